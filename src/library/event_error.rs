@@ -4,7 +4,7 @@
 //! tells them apart, and the released calls convert it when they return.
 
 use crate::service::{Error, ServiceError};
-use crate::types::event::Declined;
+use crate::types::event::{Declined, why_gone};
 
 pub(super) type EventResult<T> = Result<T, EventError>;
 
@@ -137,8 +137,8 @@ pub enum EventError {
         differs_only_in_order: bool,
     },
     /// An append condition has failed, an event's id is in use, or a position does not fit the stream.
-    #[error(transparent)]
-    Declined(#[from] Declined),
+    #[error("{}", describe_declined(.0))]
+    Declined(Declined),
     /// An error that any call can have, such as an outage of the object store.
     // Not transparent, so that a handler finds an outage among the sources of the application's own error.
     #[error("{}{}", .0, advice_for(.0))]
@@ -177,8 +177,25 @@ impl EventError {
         match self {
             Self::Store(error) => error,
             Self::Declined(Declined::OtherHistory) => ServiceError::OtherHistory.into(),
+            Self::Declined(declined) => Error::invalid(declined.to_string()),
             error => Error::invalid(error.to_string()),
         }
+    }
+}
+
+/// The message of a refusal, with the remedies that typed calls have.
+fn describe_declined(declined: &Declined) -> String {
+    match declined {
+        Declined::EventsGone { oldest } => format!(
+            "the events before position {oldest} {}, and any of them may have matched: to go on without them, use `reading_from_oldest`; \
+             a read or condition that continues from a position needs at least position {}",
+            why_gone(*oldest),
+            oldest.saturating_sub(1)
+        ),
+        Declined::IdInUse { .. } => format!(
+            "{declined}; if an event has a `HashSet`, use a `BTreeSet`, whose order is the same in each retry"
+        ),
+        _ => declined.to_string(),
     }
 }
 
@@ -201,6 +218,13 @@ pub(super) fn is_unavailable(error: &Error) -> bool {
             | Error::RateLimited(_)
             | Error::TransactionConflict(_)
     )
+}
+
+// Not derived, because a source would repeat the message with the remedies of the HTTP API.
+impl From<Declined> for EventError {
+    fn from(declined: Declined) -> Self {
+        Self::Declined(declined)
+    }
 }
 
 impl From<ServiceError> for EventError {

@@ -27,6 +27,7 @@ mod read_stream;
 mod recovery;
 mod stream;
 mod subscription;
+mod subscription_status;
 pub mod testing;
 mod turns;
 pub mod typed;

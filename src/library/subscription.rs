@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::api;
 use crate::library::event_error::{EventError, EventResult};
+use crate::library::subscription_status::SubscriptionStatus;
 use crate::library::{Process, Stream, invalid, of_basin};
 use crate::service::subscriptions::{
     self, Change, HANDLER_URL, Settings, Subscription as Document, Tuning,
@@ -50,7 +51,7 @@ pub(super) enum Destination {
 #[must_use]
 #[non_exhaustive]
 pub struct Subscription {
-    pub(super) query: Query,
+    query: Query,
     options: Options,
 }
 
@@ -153,6 +154,8 @@ impl Subscription {
     }
 
     /// Parks (dead-letters) an event after it has failed this often. By default, it blocks all later events.
+    ///
+    /// With a started handler, a crash during the reaction counts, too, except for the first in a row.
     pub fn park_after(mut self, failures: u64) -> Self {
         self.options.park_after = Some(failures);
         self
@@ -246,7 +249,22 @@ impl<'a> Subscriber<'a> {
         })
     }
 
-    pub(super) async fn subscribe(&self, mut wanted: Subscription) -> EventResult<()> {
+    /// Stores the subscription, and tells the started handlers which events this process has asked for. `expand` gives
+    /// the types of a query their stored names.
+    pub(super) async fn subscribe(
+        &self,
+        wanted: Subscription,
+        expand: impl FnOnce(&Query) -> EventResult<Query>,
+    ) -> EventResult<()> {
+        let handlers = &self.stream.leat.0.handlers;
+        handlers.note_subscribe(self.id(), None);
+        let query = expand(&wanted.query)?;
+        self.store(wanted.query(query.clone())).await?;
+        handlers.note_subscribe(self.id(), Some(query));
+        Ok(())
+    }
+
+    async fn store(&self, mut wanted: Subscription) -> EventResult<()> {
         use subscriptions::Error::{NotFound, Taken};
         // A test clock passes all deliveries to its handler as webhooks.
         if self.stream.leat.0.process == Process::Test
@@ -290,6 +308,14 @@ impl<'a> Subscriber<'a> {
         }
         self.stream.leat.0.handlers.forget(&self.id());
         Ok(())
+    }
+
+    pub(super) async fn status(&self) -> EventResult<SubscriptionStatus> {
+        let missing = || subscriptions::Error::NotFound(self.name.clone());
+        let found = self.find().await?.ok_or_else(missing)?;
+        let manage = self.service.subscriptions().manage();
+        let status = Box::pin(manage.subscription_status(found)).await?;
+        Ok(SubscriptionStatus::of(status))
     }
 
     fn id(&self) -> SubscriptionId {

@@ -421,7 +421,8 @@ pub enum Declined {
     UnknownMark,
 }
 
-fn why_gone(oldest: u64) -> &'static str {
+/// What has happened to the events before the position `oldest`, as the predicate of a sentence.
+pub(crate) fn why_gone(oldest: u64) -> &'static str {
     if oldest < REBUILT_POSITION_MIN {
         "were trimmed or have expired"
     } else {

@@ -36,13 +36,21 @@ pub fn handler(shop: &Shop, mailer: impl Mailer) -> Handler<ShopEvent> {
         })
 }
 
+/// A later release may have added a type to a query. `Ok` would lose its events, so Leat must retry them.
+fn unexpected(event_type: &str) -> ReactionError {
+    ReactionError::unavailable(format!("this release has no reaction to `{event_type}`"))
+}
+
 async fn enforce_deadline(
     event: RecordedEvent<ShopEvent>,
     context: ReactionContext<ShopEvent>,
 ) -> Result<(), ReactionError> {
-    if let ShopEvent::Ordered(sale) = event.data? {
-        cancel_if_unpaid(&context.stream, &sale.order).await?;
-    }
+    let sale = match event.data {
+        Ok(ShopEvent::Ordered(sale)) => sale,
+        Ok(_) => return Err(unexpected(&event.event_type)),
+        Err(_erased) => return Ok(()),
+    };
+    cancel_if_unpaid(&context.stream, &sale.order).await?;
     Ok(())
 }
 
@@ -52,8 +60,10 @@ async fn mail_ticket(
     mailer: impl Mailer,
 ) -> Result<(), ReactionError> {
     let shop = &context.stream;
-    let ShopEvent::Paid(sale) = event.data? else {
-        return Ok(());
+    let sale = match event.data {
+        Ok(ShopEvent::Paid(sale)) => sale,
+        Ok(_) => return Err(unexpected(&event.event_type)),
+        Err(_erased) => return Ok(()),
     };
     // A mail service forgets its idempotency keys after a while, and a replay can come years later.
     if let Order::Mailed(_) = shop.state(&order_of(&sale.order)).await? {

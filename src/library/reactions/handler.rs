@@ -51,6 +51,8 @@ impl<E: DomainEvent> Handler<E> {
     /// Adds the reaction to the events of a subscription. It can get an event more than once, and is cancelled when
     /// [its time](ReactionContext::time_left) is over. An erased timer is skipped.
     ///
+    /// A reaction that blocks its thread cannot be cancelled, so move synchronous calls into `spawn_blocking`.
+    ///
     /// A closure gives each reaction its own clone of a service: `move |event, context| mail(event, context, mailer.clone())`.
     /// An `async` closure cannot capture one, and the compiler then says that it "does not implement `Fn`".
     ///
@@ -78,6 +80,9 @@ impl<E: DomainEvent> Handler<E> {
 
     /// Sets the function that is told about events that were lost, trimmed or have expired before their delivery. If it
     /// succeeds, the subscription goes on. Without it, such events fail.
+    ///
+    /// Timers that are removed while they wait for their due time appear only in the log and in the
+    /// [status](EventStream::subscription_status).
     pub fn on_missing<F>(
         mut self,
         report: impl Fn(MissingEvents, ReactionContext<E>) -> F + Send + Sync + 'static,
@@ -128,6 +133,9 @@ impl<E: DomainEvent> Handler<E> {
     ///
     /// Any number of instances may start the same handler. Each batch goes to the instance that gets the subscription's
     /// lease. Under a [`TestClock`](crate::testing::TestClock), only the clock runs reactions.
+    ///
+    /// The handler stops before the first event outside the query of the last successful
+    /// [`subscribe`](EventStream::subscribe) on its [`Leat`](crate::Leat). That event waits for another instance.
     ///
     /// # Errors
     ///

@@ -18,7 +18,7 @@ use crate::library::typed::DomainEvent;
 use crate::library::{Process, Stream, closed};
 use crate::service::Error;
 use crate::service::subscriptions::{Answer, LocalHandler, Reactions, run_handler};
-use crate::types::subscription::SubscriptionName;
+use crate::types::{query::Query, subscription::SubscriptionName};
 
 const POLL_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(250)..=Duration::from_secs(60 * 60);
@@ -46,6 +46,12 @@ impl<E: DomainEvent> Reactions for StartedHandler<E> {
         };
         let (Ok(reply) | Err(reply)) = webhook.respond_directly(&body, timeout, attempt).await;
         reply.into_answer()
+    }
+
+    fn subscribed_query(&self, name: &SubscriptionName) -> Option<Query> {
+        let Stream { leat, target, .. } = self.reactor.stream.untyped();
+        let id = (target.basin.clone(), name.clone());
+        leat.0.handlers.subscribed_query(&id)
     }
 }
 
@@ -109,7 +115,10 @@ fn register(stream: &Stream, names: &[SubscriptionName]) -> EventResult<()> {
             "this program has already started a handler for the subscription `{name}`: give each reaction a subscription of its own"
         ));
     }
-    started.extend(ids);
+    for id in ids {
+        stream.leat.0.handlers.warn_if_refused(&id);
+        started.insert(id);
+    }
     Ok(())
 }
 

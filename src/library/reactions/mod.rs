@@ -19,11 +19,15 @@
 //! # impl DomainEvent for ClubEvent { fn tags(&self) -> Vec<String> { Vec::new() } }
 //!
 //! async fn welcome(event: RecordedEvent<ClubEvent>, context: ReactionContext<ClubEvent>) -> Result<(), ReactionError> {
-//!     // A member who was erased meanwhile needs no welcome. With `event.data?`, that event would fail.
-//!     if let Ok(ClubEvent::Joined { member }) = event.data {
-//!         let id = format!("welcomed:{member}");
-//!         context.stream.append([EventDraft::new(ClubEvent::Welcomed { member }).with_id(id)]).await?;
-//!     }
+//!     let member = match event.data {
+//!         Ok(ClubEvent::Joined { member }) => member,
+//!         // A later release may have added this type to the query, so the event must come again.
+//!         Ok(_) => return Err(ReactionError::unavailable("this release expects only `joined`")),
+//!         // A member who was erased meanwhile needs no welcome. With `event.data?`, that event would fail.
+//!         Err(_erased) => return Ok(()),
+//!     };
+//!     let id = format!("welcomed:{member}");
+//!     context.stream.append([EventDraft::new(ClubEvent::Welcomed { member }).with_id(id)]).await?;
 //!     Ok(())
 //! }
 //!
@@ -66,3 +70,4 @@ pub use sqs::{SqsBatch, SqsResponse};
 pub(super) use state::HandlerState;
 
 pub use crate::library::subscription::Subscription;
+pub use crate::library::subscription_status::SubscriptionStatus;

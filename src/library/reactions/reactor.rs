@@ -206,7 +206,14 @@ impl<E: DomainEvent> Reactor<E> {
             history: envelope.history(),
             end: batch.limit.end,
         };
-        let stored = match self.resolve(sent).await? {
+        let resolved = self.resolve(sent).await?;
+        // The process may have been suspended since this task was spawned, and another one may have taken over.
+        if batch.limit.end.has_passed() {
+            return Err(ReactionError::unavailable(
+                "the time was over before the reaction could begin",
+            ));
+        }
+        let stored = match resolved {
             Some(stored) if !stored.is_lost => stored,
             placeholder => {
                 let missing = MissingEvents {

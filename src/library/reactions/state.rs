@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use crate::library::reactions::{call_order::CallOrder, gate::Gate, signatures::KeyCache};
 use crate::library::subscription::{Destination, SubscriptionId};
 use crate::library::{DELIVERY_TIMEOUT_MIN, Leat, Process};
+use crate::types::query::Query;
 
 /// Time that a program has after `subscribe` to start its handler or to make its router.
 const START_TIME: Duration = Duration::from_secs(10);
@@ -27,6 +28,8 @@ pub(in crate::library) struct HandlerState {
     pub(super) route_gate: Gate,
     /// The subscriptions that this program has set up.
     subscribed: Mutex<BTreeMap<SubscriptionId, Destination>>,
+    /// The query of this program's last successful `subscribe` for each subscription, or `None` if no call has succeeded.
+    queries: Mutex<BTreeMap<SubscriptionId, Option<Query>>>,
 }
 
 impl HandlerState {
@@ -41,6 +44,30 @@ impl HandlerState {
             let _ = tokio::time::timeout(DELIVERY_TIMEOUT_MIN, leat.finish_deliveries()).await;
         }
         self.route_gate.close().await;
+    }
+
+    /// Records a call of `subscribe`, with its query if it has succeeded.
+    pub(in crate::library) fn note_subscribe(&self, id: SubscriptionId, accepted: Option<Query>) {
+        let mut queries = self.queries.lock();
+        let known = queries.entry(id).or_default();
+        *known = accepted.or(known.take());
+    }
+
+    pub(super) fn subscribed_query(&self, id: &SubscriptionId) -> Option<Query> {
+        self.queries.lock().get(id)?.clone()
+    }
+
+    /// Warns if a handler starts although each `subscribe` has failed, as it does in an old release that restarts.
+    pub(super) fn warn_if_refused(&self, id: &SubscriptionId) {
+        if self.queries.lock().get(id) == Some(&None) {
+            let (basin, subscription) = id;
+            tracing::warn!(
+                %basin,
+                %subscription,
+                "`subscribe` was refused or has failed, so the started handler gets all events of the stored query: \
+                 its reaction must return `ReactionError::unavailable` for a type that it does not expect"
+            );
+        }
     }
 
     /// Warns once unless this program soon delivers a subscription that it has set up. That is no error, because another

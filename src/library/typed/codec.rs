@@ -172,6 +172,7 @@ impl<E: DomainEvent> Codec<E> {
         Ok(RecordedEvent {
             data,
             position,
+            stream: stored.stream,
             timestamp: stored.timestamp,
             event_type,
             tags: stored.tags,

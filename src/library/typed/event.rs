@@ -153,6 +153,8 @@ pub struct RecordedEvent<E> {
     pub data: Result<E, ErasedEvent>,
     /// The position in the stream, which counts from 0.
     pub position: u64,
+    /// In a feed, the stream that the event comes from.
+    pub stream: Option<String>,
     /// The time of the append, in milliseconds since 1970.
     pub timestamp: u64,
     /// The name of the variant, which is also known for an erased event.

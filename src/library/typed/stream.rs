@@ -11,6 +11,7 @@ use crate::library::event_error::{CommandError, EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Beginning;
 use crate::library::subscription::{Subscriber, Subscription};
+use crate::library::subscription_status::SubscriptionStatus;
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
 use crate::library::typed::model::EventModel;
@@ -286,15 +287,22 @@ impl<E: DomainEvent> EventStream<E> {
     /// Creates a subscription, which sends events to a [`Handler`](crate::reactions::Handler). Call it at each
     /// deployment: an existing subscription keeps its position and its parked events, and gets the given settings.
     ///
-    /// All streams of a basin share the names of subscriptions.
+    /// All streams of a basin share the names of subscriptions. A handler cannot follow the feed.
     pub async fn subscribe(
         &self,
         name: &str,
-        mut subscription: Subscription,
+        subscription: Subscription,
     ) -> Result<(), EventError> {
-        subscription.query = self.codec.expand(&subscription.query)?;
         let subscriber = Subscriber::new(&self.stream, name)?;
-        subscriber.subscribe(subscription).boxed().await
+        let expand = |query: &_| self.codec.expand(query);
+        subscriber.subscribe(subscription, expand).boxed().await
+    }
+
+    /// Loads the lag and the failures of a subscription of this stream, as a health check needs them. Fails if the
+    /// subscription does not exist.
+    pub async fn subscription_status(&self, name: &str) -> Result<SubscriptionStatus, EventError> {
+        let subscriber = Subscriber::new(&self.stream, name)?;
+        subscriber.status().boxed().await
     }
 
     /// Deletes a subscription with its parked events, if it exists.

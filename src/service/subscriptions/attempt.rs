@@ -1,8 +1,8 @@
 //! One delivery attempt: reads the next events, and sends them or a wake to the receiver.
 //!
-//! The sender has committed a lease before, so the attempt must end within its timeout, which includes reading the
-//! events. It changes nothing in the subscription, and only returns an outcome for the sender to commit. After a crash
-//! in between, the lease expires and the events are sent again.
+//! The sender has committed a lease before. The attempt ends within that lease and within its timeout, which includes
+//! reading the events. It changes nothing in the subscription, and only returns an outcome for the sender to commit.
+//! After a crash in between, the lease expires and the events are sent again.
 //!
 //! A body stays in memory until the receiver responds. So that slow receivers cannot starve the others, an attempt
 //! sends a smaller batch when memory is short, and waits only if a single event is too large.
@@ -19,6 +19,7 @@ use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::lease::{AttemptLease, PROBE_TIMEOUT_MS};
 use crate::service::subscriptions::outcome::{AttemptOutcome, Refusal, Span, named_event};
 use crate::service::subscriptions::payload::{self, Batch, Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
@@ -36,8 +37,6 @@ const BATCH_BYTES: [u64; 2] = [BATCH_METERED_BYTES_MAX, 64 * 1_024];
 const TINY_BATCH_BYTES: u64 = 4 * 1_024;
 /// Size up to which a body may be sent without memory from the budget. The connection alone needs as much.
 const TINY_BODY_BYTES: usize = 16 * 1_024;
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The events that an attempt may send, unless it resends a parked one.
 pub(super) enum DueEvents {
@@ -80,6 +79,7 @@ pub(super) struct Attempt<'a> {
     source: &'a Source,
     doc: &'a Subscription,
     due: &'a DueEvents,
+    lease: &'a AttemptLease,
     /// When the attempt stops waiting for the receiver.
     end: Deadline,
     /// The middle of the attempt's time. A request that begins later has too little time to blame a timeout on its
@@ -109,9 +109,13 @@ impl<'a> Attempt<'a> {
         source: &'a Source,
         doc: &'a Subscription,
         due: &'a DueEvents,
+        lease: &'a AttemptLease,
         process_end: Option<Deadline>,
     ) -> (AttemptOutcome, Warnings) {
-        let available = |time: Duration| process_end.map_or(time, |end| time.min(end.remaining()));
+        let available = |time: Duration| {
+            let time = time.min(lease.time_left());
+            process_end.map_or(time, |end| time.min(end.remaining()))
+        };
         let limit = Duration::from_millis(doc.settings.timeout_ms);
         let timeout = available(limit);
         let collection_epoch = source.collection_epoch();
@@ -119,6 +123,7 @@ impl<'a> Attempt<'a> {
             source,
             doc,
             due,
+            lease,
             end: Deadline::after(timeout),
             halfway: Deadline::after(timeout / 2),
             span: None,
@@ -149,9 +154,9 @@ impl<'a> Attempt<'a> {
             AttemptOutcome::Failed(refusal, Some(span)) if refusal.cause == Cause::Unclear => {
                 let may_park =
                     doc.settings.park_after.is_some() && span.events == 1 && !span.is_resent;
-                // If the process's deadline has cut the request short, no time is left for a probe. The cause then
+                // If a deadline or the lease has cut the request short, no time is left for a probe. The cause then
                 // stays unclear, which does not count towards parking.
-                let probe_timeout = available(PROBE_TIMEOUT);
+                let probe_timeout = available(Duration::from_millis(PROBE_TIMEOUT_MS));
                 if may_park && !probe_timeout.is_zero() {
                     refusal.cause = Box::pin(attempt.probe(probe_timeout)).await;
                 }
@@ -218,7 +223,8 @@ impl<'a> Attempt<'a> {
             let batch = self.batch(bytes_max).await?;
             self.span = Some(Span::of(&batch, 1));
             self.labels.extend(batch.events.first().map(Event::label));
-            let count = Box::pin(queues::send(url, doc, &batch, self.halfway)).await?;
+            let end = Deadline::after(self.time_left());
+            let count = Box::pin(queues::send(url, doc, &batch, self.halfway, end)).await?;
             self.warnings = self.warnings_about(&batch, count);
             return Ok(AttemptOutcome::Batch(Span::of(&batch, count)));
         }
@@ -235,12 +241,9 @@ impl<'a> Attempt<'a> {
         let Some(handler) = &self.source.subscriptions.handler else {
             return self.post(body).await;
         };
-        self.begin_call();
+        let timeout = self.begin_call()?;
         let attempt = self.doc.progress.attempt();
-        let answer = handler
-            .reactions
-            .react(body, self.end.remaining(), attempt)
-            .await;
+        let answer = handler.reactions.react(body, timeout, attempt).await;
         if self.is_success(&answer) {
             Ok(answer.body)
         } else {
@@ -248,11 +251,21 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Notes that the receiver gets the events now. If enough time is left, they may be the cause of a timeout.
-    fn begin_call(&mut self) {
+    fn time_left(&self) -> Duration {
+        self.end.remaining().min(self.lease.time_left())
+    }
+
+    /// Notes that the receiver gets the events now, and returns its timeout. If enough time is left, the events may be
+    /// the cause of a timeout. Fails if none is left, as after a suspension of the process.
+    fn begin_call(&mut self) -> std::result::Result<Duration, Refusal> {
+        let timeout = self.time_left();
+        if timeout.is_zero() {
+            return Err(Refusal::too_late());
+        }
         if !self.halfway.has_passed() {
             self.timeout_cause = Cause::Unclear;
         }
+        Ok(timeout)
     }
 
     /// Signs a body, and sends it to the webhook.
@@ -286,14 +299,14 @@ impl<'a> Attempt<'a> {
                 signature
             }
         };
-        self.begin_call();
+        let timeout = self.begin_call()?;
         let call = Call {
             url: settings.url(),
             signature,
             headers,
             body,
             needs_answer: self.span.is_none(),
-            timeout: Some(self.end.remaining()),
+            timeout: Some(timeout),
             attempt: self.span.map(|_| self.doc.progress.attempt()),
         };
         match subscriptions.webhooks()?.call(call).await {
@@ -376,7 +389,6 @@ impl<'a> Attempt<'a> {
     /// Reads the batch to send: a parked event that a client has asked to resend, or else the next events.
     async fn batch(&self, bytes_max: u64) -> Result<Batch> {
         let Subscription {
-            settings,
             progress,
             container,
             ..
@@ -393,12 +405,26 @@ impl<'a> Attempt<'a> {
                 parked_in: copy.history.map(History),
             });
         }
-        let end = match self.due {
-            DueEvents::Before(end) => *end,
-            DueEvents::Timers(timers) => {
-                return Box::pin(self.batch_of_timers(timers, bytes_max)).await;
-            }
+        let mut batch = match self.due {
+            DueEvents::Before(end) => self.batch_before(*end, bytes_max).await?,
+            DueEvents::Timers(timers) => Box::pin(self.batch_of_timers(timers, bytes_max)).await?,
         };
+        if let Some(handler) = &self.source.subscriptions.handler
+            && let Some(query) = handler.differing_query(self.doc)
+            && let Some(index) = batch
+                .events
+                .iter()
+                .position(|event| event.is_outside(&query))
+        {
+            batch.truncate(index);
+        }
+        Ok(batch)
+    }
+
+    async fn batch_before(&self, end: u64, bytes_max: u64) -> Result<Batch> {
+        let Subscription {
+            settings, progress, ..
+        } = self.doc;
         let mut page = SourceReader(self.source)
             .read_range(settings, progress.position..end, bytes_max)
             .await?;
@@ -418,8 +444,7 @@ impl<'a> Attempt<'a> {
         };
         let count = usize::try_from(progress.batches.events_max(settings.batch_events))
             .unwrap_or(usize::MAX);
-        batch.next = batch.next_after(count);
-        batch.events.truncate(count);
+        batch.truncate(count);
         Ok(batch)
     }
 

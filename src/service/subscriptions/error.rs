@@ -61,6 +61,22 @@ impl Error {
         matches!(self, Self::Other(durable::Error::Invalid(_)))
     }
 
+    /// Whether a commit may have taken effect, or still may.
+    pub(super) fn is_indefinite(&self) -> bool {
+        matches!(self, Self::Other(durable::Error::Other(error)) if error.is_indefinite())
+    }
+
+    /// Whether the store has failed or other writers came first, so that a retry can succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        use ServiceError::{Indefinite, RateLimited, TransactionConflict, Unavailable};
+        matches!(
+            self,
+            Self::Other(durable::Error::Other(
+                Unavailable { .. } | Indefinite { .. } | RateLimited(_) | TransactionConflict(_)
+            ))
+        )
+    }
+
     /// Whether stored data cannot be used.
     pub(super) fn is_damage(&self) -> bool {
         matches!(

@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use crate::service::lifecycle::container::Containers;
 use crate::service::subscriptions::{error::Result, webhooks::Answer};
-use crate::storage::format::subscription::Entry;
+use crate::storage::format::subscription::{Entry, Subscription};
 use crate::storage::{format::basin::BasinRecord, key::StreamKind};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, StreamName};
-use crate::types::subscription::SubscriptionName;
+use crate::types::{query::Query, subscription::SubscriptionName};
 
 /// The application's code for the batches of a [`LocalHandler`].
 #[async_trait]
@@ -24,6 +24,9 @@ pub(crate) trait Reactions: fmt::Debug + Send + Sync {
     /// Takes the body of a webhook request, and responds as a webhook would. `attempt` counts the deliveries of the
     /// first event.
     async fn react(&self, body: Bytes, timeout: Duration, attempt: u32) -> Answer;
+
+    /// The query of this process's last successful `subscribe` under that name, if any.
+    fn subscribed_query(&self, name: &SubscriptionName) -> Option<Query>;
 }
 
 /// The reactions of this process for some subscriptions of one stream.
@@ -62,6 +65,12 @@ impl LocalHandler {
                 );
             }
         }
+    }
+
+    /// The query that this process has subscribed with, if the stored one differs. The handler must get no event outside it.
+    pub(super) fn differing_query(&self, doc: &Subscription) -> Option<Query> {
+        let own = self.reactions.subscribed_query(&doc.name);
+        own.filter(|own| *own != doc.settings.to_query())
     }
 
     pub(super) fn is_stopping(&self) -> bool {

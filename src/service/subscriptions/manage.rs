@@ -180,7 +180,9 @@ impl Management<'_> {
             .await?
             .ok_or_else(|| ServiceError::StreamNotFound(name.to_string()))?;
         let why = match &source.version()?.doc {
-            found if found.is_feed() => "is the feed: leave out `stream`",
+            found if found.is_feed() => {
+                "is the feed, which no handler can follow: subscribe to each of its streams; only the HTTP API subscribes to a feed, with a request that names no stream"
+            }
             found if found.cipher.is_some() && settings.has_timers => {
                 "is encrypted, which hides the due times of its events"
             }
@@ -188,7 +190,7 @@ impl Management<'_> {
                 "is encrypted, which hides types and tags from a `query`"
             }
             found if found.cipher.is_some() && settings.has_event_format => {
-                "is encrypted, which hides its events: leave out `format`"
+                "is encrypted, which hides its events from a handler: only a subscription over HTTP without `format` can follow it"
             }
             _ if is_parked(container, &name) => "has the parked events, and cannot be followed",
             _ => return Ok(source),

@@ -25,8 +25,9 @@
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
 //! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
-//! | `sender`, `decisions`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
+//! | `sender`, `decisions`, `lease`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
 //! | `webhooks`, `queues`, `local_handler` | the three kinds of receivers |
+//! | `handler_checks` | expired leases of local handlers, and events that their process has not subscribed to |
 //! | `scheduler` | runs the senders of one feed or stream |
 //! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
@@ -40,7 +41,9 @@ mod decisions;
 mod delay;
 mod documents;
 mod error;
+mod handler_checks;
 mod history;
+mod lease;
 mod local_handler;
 mod manage;
 mod outcome;

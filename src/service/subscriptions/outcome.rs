@@ -14,7 +14,7 @@ use crate::service::subscriptions::error::Error;
 use crate::service::subscriptions::payload::{Batch, Event, Label};
 use crate::service::subscriptions::webhooks::Answer;
 use crate::storage::format::subscription::{
-    Cause, Cursor, FailedBatch, Failure, Phase, Progress, Subscription, retry_pause_ms,
+    Cause, Cursor, FailedBatch, Phase, Progress, Subscription, retry_pause_ms,
 };
 
 /// Cap on a receiver's `Retry-After`.
@@ -141,6 +141,12 @@ impl Refusal {
             event: None,
             collection_epoch: 0,
         }
+    }
+
+    /// The failure of an attempt whose time was over before the receiver got anything.
+    pub(super) fn too_late() -> Self {
+        Error::invalid("not called: the time of the attempt was over before its request began")
+            .into()
     }
 
     /// Keeps the start of a text from the receiver. Unlike the message, that text is never logged, and an erasure removes it.
@@ -271,22 +277,12 @@ impl Refusal {
         progress.fail(&self.message, now_ms);
         let mut pause_ms = retry_pause_ms(progress.failures);
         match span {
-            // A resent event that fails stays parked, so that it does not block the others a second time.
             Some(Span {
                 is_resent: true,
                 first,
                 ..
             }) if self.cause != Cause::Outage => {
-                progress
-                    .batches
-                    .parked
-                    .entry(first)
-                    .and_modify(|copy| copy.is_due = false);
-                let message = format!("event {first} stays parked: {}", self.message);
-                progress.last_error = Some(Failure {
-                    at_ms: now_ms,
-                    message,
-                });
+                progress.keep_parked(first, &self.message, now_ms);
                 if self.cause.may_be_event() {
                     progress.end_wake();
                 }
@@ -308,6 +304,7 @@ impl Refusal {
                     answer: self.answer.clone(),
                     collection_epoch: self.collection_epoch,
                     is_expired: events == 1 && expired > 0,
+                    is_unreported: false,
                 };
                 let refusals = progress.batches.fail(failed, self.cause);
                 if self.cause.may_be_event() {

@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::engine::{self, ManifestVersion, Stream};
+use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::events::PageSize;
 use crate::service::lifecycle::{create::NewStream, live_version};
@@ -21,7 +22,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::payload::{Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
 use crate::storage::feed_role::parked_name;
@@ -224,6 +225,14 @@ impl Parking<'_> {
             has_more: false,
         })
     }
+}
+
+/// Logs and counts that the event at `position` was parked after the `failed` event's attempt.
+pub(super) fn report_parked(doc: &Subscription, position: u64, failed: Option<Label>) {
+    let parked = failed.filter(|event| event.position == position);
+    let event_type = parked.map(|event| event.event_type);
+    tracing::warn!(position, event_type, container = %doc.container, subscription = %doc.name, "an event was parked");
+    metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => "parked").increment(1);
 }
 
 /// The reason to store with a parked event. It includes the receiver's response only if that cannot quote anything that

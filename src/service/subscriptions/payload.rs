@@ -17,7 +17,7 @@ use crate::storage::format::subscription::{Cursor, Link, Settings, Subscription}
 use crate::types::event::{History, StoredEvent};
 use crate::types::event_json::{EventJson, HeaderJson};
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
-use crate::types::query::{ID, Source, TAG, TYPE};
+use crate::types::query::{ID, Query, Source, TAG, TYPE};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::subscription::stream_path;
 
@@ -56,6 +56,15 @@ impl Event {
         match self {
             Self::Expired { .. } => None,
             Self::Change(_, record) => Cursor::of(record),
+        }
+    }
+
+    /// Whether a query excludes this event of a followed stream. No query excludes expired events or a placeholder.
+    pub(super) fn is_outside(&self, query: &Query) -> bool {
+        match self {
+            Self::Expired { .. } => false,
+            Self::Change(_, record) => Header::terms(&record.headers, Source::Stream)
+                .is_some_and(|terms| !query.matches(&terms)),
         }
     }
 
@@ -290,6 +299,13 @@ impl Batch {
     pub(super) fn clock_after(&self, count: usize) -> Option<Cursor> {
         let end = self.clock?;
         Some(self.events.get(count).and_then(Event::timer).unwrap_or(end))
+    }
+
+    /// Keeps the first `count` events, so that an acknowledgement moves no cursor past the others.
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.next = self.next_after(count);
+        self.clock = self.clock_after(count);
+        self.events.truncate(count);
     }
 
     /// Position of the event at `index`, or the position after the batch if it has no such event.

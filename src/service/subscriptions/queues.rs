@@ -50,19 +50,24 @@ pub(super) fn is_fifo(url: &str) -> bool {
     url.ends_with(".fifo")
 }
 
-/// Sends the first events of a batch, and returns their number. It begins no further request after the deadline or a failure.
+/// Sends the first events of a batch, and returns their number. It begins no request after the `end` of the attempt, and
+/// no further one after `halfway` or a failure.
 pub(super) async fn send(
     url: &str,
     doc: &Subscription,
     batch: &Batch,
-    deadline: Deadline,
+    halfway: Deadline,
+    end: Deadline,
 ) -> std::result::Result<usize, Refusal> {
     let failed = |cause, why| Refusal::new(cause, format!("{QUEUE_FAILURE}{why}"));
     let client = Box::pin(QueueClient::new(url))
         .await
         .map_err(|error| failed(Cause::Outage, describe(&*error)))?;
+    if end.has_passed() {
+        return Err(Refusal::too_late());
+    }
     let mut sent = 0;
-    while sent < batch.events.len() && (sent == 0 || !deadline.has_passed()) {
+    while sent < batch.events.len() && (sent == 0 || !halfway.has_passed()) {
         let messages = next_request(doc, batch, sent);
         let count = messages.len();
         match client.send_batch(messages).await {

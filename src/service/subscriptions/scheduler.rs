@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::{sync::mpsc, task::JoinSet};
+use tokio_util::sync::CancellationToken;
 
 use crate::runtime::priority::Priority;
 use crate::service::error::durable;
@@ -75,6 +76,8 @@ pub(super) struct Scheduler {
     tail: u64,
     /// Deadline of the function invocation, or `None` in a server.
     process_end: Option<Deadline>,
+    /// Tells the senders that the scheduler only waits for them to end.
+    ending: CancellationToken,
 }
 
 /// What is left after [`Service::deliver`](crate::service::Service::deliver).
@@ -168,6 +171,7 @@ impl Scheduler {
             next_round: Some(monotonic()),
             tail: 0,
             process_end: None,
+            ending: CancellationToken::new(),
         }
     }
 
@@ -247,6 +251,7 @@ impl Scheduler {
     }
 
     async fn wait_for_senders(&mut self) {
+        self.ending.cancel();
         while !self.running.is_empty() {
             self.wait(monotonic() + IDLE_MAX).await;
         }
@@ -373,7 +378,14 @@ impl Scheduler {
             if !slot.is_running && slot.due.take_if(|due| *due <= now).is_some() {
                 slot.is_running = true;
                 slot.next = Next::OnEvent;
-                let new = || Box::new(Sender::new(source.clone(), slot.entry.clone(), process_end));
+                let new = || {
+                    Box::new(Sender::new(
+                        source.clone(),
+                        slot.entry.clone(),
+                        process_end,
+                        self.ending.clone(),
+                    ))
+                };
                 let mut sender = slot.sender.take().unwrap_or_else(new);
                 let listed = self.listed.clone();
                 let revised = self.revised.clone();

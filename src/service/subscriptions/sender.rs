@@ -12,6 +12,8 @@
 
 use std::time::Duration;
 
+use tokio_util::sync::CancellationToken;
+
 use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
 use crate::service::subscriptions::attempt::{Attempt, DueEvents};
 use crate::service::subscriptions::decisions::{
@@ -19,13 +21,16 @@ use crate::service::subscriptions::decisions::{
 };
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::handler_checks::HandlerChecks;
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::lease::AttemptLease;
 use crate::service::subscriptions::outcome::{AttemptOutcome, Refusal, Span};
+use crate::service::subscriptions::parking::report_parked;
 use crate::service::subscriptions::payload::Label;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::work::Work;
-use crate::service::subscriptions::{COMMITS_MS, Subscriptions, queues};
+use crate::service::subscriptions::{Subscriptions, queues};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Entry, Failure, Settings, Subscription, retry_pause_ms,
@@ -55,10 +60,19 @@ pub(super) struct Sender {
     allowed_receiver: Option<String>,
     /// Deadline of the function invocation, or `None` in a server.
     process_end: Option<Deadline>,
+    /// Is cancelled when the scheduler only waits for its senders to end.
+    ending: CancellationToken,
+    /// How long the commit of the last lease took.
+    last_commit_ms: u64,
 }
 
 impl Sender {
-    pub(super) fn new(source: Source, entry: Entry, process_end: Option<Deadline>) -> Self {
+    pub(super) fn new(
+        source: Source,
+        entry: Entry,
+        process_end: Option<Deadline>,
+        ending: CancellationToken,
+    ) -> Self {
         Self {
             source,
             entry,
@@ -67,6 +81,8 @@ impl Sender {
             errors: 0,
             allowed_receiver: None,
             process_end,
+            ending,
+            last_commit_ms: 0,
         }
     }
 
@@ -180,9 +196,39 @@ impl Sender {
             return Ok(wait);
         }
 
-        if let Some(due) = self.take_lease(&base, &mut doc).await? {
-            drop(permit);
-            self.attempt(&doc, &due).await?;
+        if let Some(handler) = handler {
+            let checks = HandlerChecks {
+                source: &self.source,
+                handler,
+                base: &base,
+                scanned: &doc,
+                work,
+            };
+            if let Some(next) = Box::pin(checks.run(now_ms)).await? {
+                return Ok(next);
+            }
+        }
+
+        let due = Box::pin(DueEvents::find(&self.source, &mut doc)).await?;
+        let lease = AttemptLease::start(&subscriptions.context, &mut doc, self.last_commit_ms);
+        let committed = Documents(&subscriptions).replace(&base, &mut doc).await;
+        self.last_commit_ms = lease.age_ms();
+        drop(permit);
+        let has_time = lease.time_left() >= Duration::from_millis(doc.settings.timeout_ms / 2);
+        match committed {
+            Ok(Outcome::Committed(_)) if has_time => self.attempt(&doc, &due, &lease).await?,
+            Ok(Outcome::Committed(_)) => {
+                self.log("not called: the store is slow or the process was suspended, so too little of the lease was left");
+                Box::pin(self.release(&doc, &lease)).await?;
+            }
+            Ok(Outcome::Conflict(_)) => {}
+            Err(error) => {
+                // The lease may be stored, and its expiry would count against an event that no reaction has seen.
+                if handler.is_some() && error.is_indefinite() {
+                    Box::pin(self.release(&doc, &lease)).await?;
+                }
+                return Err(error);
+            }
         }
         Ok(Next::AT_ONCE)
     }
@@ -220,21 +266,59 @@ impl Sender {
         Ok(base)
     }
 
-    /// Commits the start of an attempt, and returns the events that it may send. `None` if another commit came first.
-    async fn take_lease(
+    /// Ends the unused lease in `doc` without a failure, so that any sender can take a new one at once.
+    async fn release(&self, doc: &Subscription, lease: &AttemptLease) -> Result<()> {
+        let release = |mut current: Subscription| {
+            if current.progress.wake == doc.progress.wake {
+                let now_ms = self.source.subscriptions.context.now_ms();
+                current.progress.retry_at(now_ms);
+            }
+            current
+        };
+        self.store_outcome(lease, release).await.map(drop)
+    }
+
+    /// Commits the outcome of a lease. It retries through an outage, because a finished batch would otherwise be sent
+    /// again. So `record` must change nothing once the outcome is stored, or its wake is replaced.
+    async fn store_outcome(
         &self,
-        base: &SubscriptionVersion,
-        doc: &mut Subscription,
-    ) -> Result<Option<DueEvents>> {
-        let subscriptions = &self.source.subscriptions;
-        let due = Box::pin(DueEvents::find(&self.source, doc)).await?;
-        let now_ms = subscriptions.context.now_ms();
-        let lease_end_ms = now_ms + doc.settings.timeout_ms + COMMITS_MS;
-        doc.progress.start_attempt(now_ms, lease_end_ms);
-        match Documents(subscriptions).replace(base, doc).await? {
-            Outcome::Committed(_) => Ok(Some(due)),
-            Outcome::Conflict(_) => Ok(None),
+        lease: &AttemptLease,
+        record: impl Fn(Subscription) -> Subscription,
+    ) -> Result<Subscription> {
+        let documents = Documents(&self.source.subscriptions);
+        let change = |current| std::future::ready(Ok(record(current)));
+        let mut is_logged = false;
+        loop {
+            // The pause does not grow, because the outcome should be stored before another sender takes over.
+            let pause = Duration::from_millis(retry_pause_ms(1));
+            let error = match documents.change(&self.entry, &change).await {
+                Err(error) if error.is_transient() && self.may_wait(pause, lease) => error,
+                stored => return stored,
+            };
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(
+                    error = describe(&error),
+                    container = %self.entry.container,
+                    subscription = %self.entry.name,
+                    "cannot store the outcome of a delivery; retrying"
+                );
+            }
+            tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Whether the process has time for a pause. One that stops without a deadline has until the end of the lease.
+    fn may_wait(&self, pause: Duration, lease: &AttemptLease) -> bool {
+        match self.deadline() {
+            Some(end) => pause < end.remaining(),
+            None => !self.ending.is_cancelled() || pause < lease.time_left(),
+        }
+    }
+
+    /// The deadline of the function invocation, or of a server that stops.
+    fn deadline(&self) -> Option<Deadline> {
+        let server_end = self.source.subscriptions.shared.calls_end.get().copied();
+        self.process_end.or(server_end)
     }
 
     /// Ends a step that has nothing to send, and stores the scan if that is worth a commit.
@@ -279,11 +363,14 @@ impl Sender {
     }
 
     /// Sends the committed wake of `doc`, and stores the outcome.
-    async fn attempt(&mut self, doc: &Subscription, due: &DueEvents) -> Result<()> {
+    async fn attempt(
+        &mut self,
+        doc: &Subscription,
+        due: &DueEvents,
+        lease: &AttemptLease,
+    ) -> Result<()> {
         let backlog_end = due.backlog_end(doc, self.source.tail()?);
-        let server_end = self.source.subscriptions.shared.calls_end.get().copied();
-        let end = self.process_end.or(server_end);
-        let (sent, warnings) = Attempt::run(&self.source, doc, due, end).await;
+        let (sent, warnings) = Attempt::run(&self.source, doc, due, lease, self.deadline()).await;
         let known_warnings = doc.progress.warnings.unwrap_or_default();
         for warning in warnings.new_since(known_warnings).messages() {
             tracing::warn!(container = %doc.container, subscription = %doc.name, "{warning}");
@@ -318,9 +405,9 @@ impl Sender {
             if next.settings.query == doc.settings.query {
                 next.progress.warn(warnings);
             }
-            std::future::ready(Ok(next))
+            next
         };
-        let stored = Documents(subscriptions).change(&self.entry, record).await?;
+        let stored = self.store_outcome(lease, record).await?;
         if !stored.settings.has_receiver_of(&doc.settings) {
             return Ok(());
         }
@@ -375,10 +462,7 @@ impl Sender {
         };
         let stored = Documents(subscriptions).change(&self.entry, park).await?;
         if stored.progress.batches.parked.get(&position) == Some(&copied?) {
-            let parked = failed.filter(|event| event.position == position);
-            let event_type = parked.map(|event| event.event_type);
-            tracing::warn!(position, event_type, container = %doc.container, subscription = %doc.name, "an event was parked");
-            metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => "parked").increment(1);
+            report_parked(doc, position, failed);
         }
         Ok(())
     }

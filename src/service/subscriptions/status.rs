@@ -13,7 +13,7 @@ use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{timers, work::Work};
 use crate::storage::format::identity::Identity;
-use crate::storage::format::subscription::{Delivery, Entry, Failure, Subscription};
+use crate::storage::format::subscription::{Delivery, EXPIRED_LEASE, Entry, Failure, Subscription};
 use crate::types::{error::describe, name::StreamName};
 
 /// A subscription as clients see it, with the tail of its feed or stream and its lag.
@@ -96,7 +96,7 @@ impl Status {
             Ok(work) if scanned.progress.failures > 0 => (work, None),
             Ok(work) => (work, blocked),
         };
-        if let Some(message) = problem {
+        if let Some(message) = problem.or_else(|| handler_problem(&scanned, work, now_ms)) {
             scanned.progress.failures += 1;
             scanned.progress.last_error = Some(Failure {
                 at_ms: now_ms,
@@ -122,6 +122,26 @@ impl Status {
             search_ms,
         })
     }
+}
+
+/// What holds up the subscription of a local handler, although it is not stored as a failure.
+fn handler_problem(doc: &Subscription, work: Work, now_ms: u64) -> Option<String> {
+    let progress = &doc.progress;
+    if !doc.settings.is_for_handler() {
+        return None;
+    }
+    if progress.has_unreported_attempt(now_ms) {
+        return Some(EXPIRED_LEASE.to_owned());
+    }
+    let position = progress.left_event.filter(|_| work.since_ms().is_some())?;
+    let why = format!(
+        "event {position} waits for another instance, because it is outside the query that a started handler's process gave to `subscribe`: \
+         start an instance that subscribes with the stored query, or change that query back"
+    );
+    Some(match &progress.last_error {
+        Some(error) if progress.failures > 0 => format!("{why}; before that, {}", error.message),
+        _ => why,
+    })
 }
 
 /// Age of the oldest change that waits for a subscription, after a scan that has returned `since_ms`. A delay does not count.

@@ -6,14 +6,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leat::typed::{CommandError, Declaration, DomainEvent, EventError, EventModel, EventStream};
-use leat::{Leat, NewEvent, Query, QueryItem, Record, StoredEvent};
+use leat::reactions::Subscription;
+use leat::typed::{
+    CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
+};
+use leat::{FeedConfig, Leat, NewEvent, Query, QueryItem, Record, StoredEvent};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json, value::RawValue};
 
 use super::log::Log;
-use super::{BASIN, ShopEvent, new_shop, paid};
+use super::{BASIN, Shop, ShopEvent, new_shop, paid, shop_in};
 
 /// Events with any data.
 #[derive(Serialize, Deserialize)]
@@ -196,6 +199,33 @@ async fn an_array_in_another_order_is_refused_with_the_advice_of_a_sorted_set() 
         assert!(message.contains("has this command id"), "{message}");
         assert_eq!(message.contains("BTreeSet"), is_reordered, "{message}");
     }
+}
+
+#[tokio::test]
+async fn an_event_with_an_id_and_another_order_gets_the_advice_of_a_sorted_set() {
+    let forms = EventStream::<Form<Value>>::new(&new_store().await, BASIN, "forms").unwrap();
+    forms.set_up().await.unwrap();
+    let form = |seats| [EventDraft::new(Form::FilledIn(seats)).with_id("seats")];
+    forms.append(form(json!([1, 2]))).await.unwrap();
+    let error = forms.append(form(json!([2, 1]))).await.unwrap_err();
+    assert!(error.to_string().contains("`BTreeSet`"), "{error}");
+}
+
+#[tokio::test]
+async fn a_feed_names_the_stream_of_each_event_and_refuses_a_handler() {
+    let leat = new_store().await;
+    let shop = shop_in(&leat).await;
+    let basin = leat.basin(BASIN).unwrap();
+    basin.enable_feed(&FeedConfig::default()).await.unwrap();
+    shop.append([paid(1)]).await.unwrap();
+    let feed = Shop::new(&leat, BASIN, "$all").unwrap();
+    for (source, expected) in [(&feed, Some("shop")), (&shop, None)] {
+        let event = source.last(QueryItem::of_type("paid")).await.unwrap();
+        assert_eq!(event.unwrap().stream.as_deref(), expected);
+    }
+    let refused = feed.subscribe("mails", Subscription::to_handler()).await;
+    let error = refused.unwrap_err();
+    assert!(error.to_string().contains("each of its streams"), "{error}");
 }
 
 #[tokio::test]

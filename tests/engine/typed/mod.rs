@@ -2,6 +2,7 @@
 
 mod declarations;
 mod delivery_queue;
+mod deployments;
 mod handlers;
 pub(crate) mod log;
 mod mistakes;

@@ -23,7 +23,7 @@ use crate::timed::Timed;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MAIL_TIME: Duration = Duration::from_millis(700);
-const TOKEN: &str = "a-root-token-for-the-console-of-a-test-0123456789";
+pub(super) const TOKEN: &str = "a-root-token-for-the-console-of-a-test-0123456789";
 
 /// The orders for which a mail was begun.
 type Mails = Arc<Mutex<Vec<u64>>>;
@@ -91,7 +91,7 @@ impl Instance {
 }
 
 /// Sends a request about the subscription `mails`, as the console does.
-async fn call(router: &Router, method: &str, suffix: &str, body: Value) -> Value {
+pub(super) async fn call(router: &Router, method: &str, suffix: &str, body: Value) -> Value {
     let request = Request::builder()
         .method(method)
         .uri(format!("/v1/basins/{BASIN}/subscriptions/mails{suffix}"))
@@ -139,29 +139,6 @@ async fn closing_finishes_the_running_reactions_and_another_instance_continues_a
         assert_eq!(recorded.len(), 15);
         assert_eq!(status_in(&second.leat).await["last_error"], Value::Null);
     }
-}
-
-#[apply(simulated_test!)]
-async fn instances_that_are_replaced_at_random_times_run_each_event_once_and_in_order() {
-    let cluster = Cluster::new();
-    let mut random = fastrand::Rng::with_seed(7);
-    let mails = Mails::default();
-    let mut running = Vec::new();
-    for order in (0..120).step_by(3) {
-        let instance = Instance::open(&cluster).await;
-        instance.process.faults.interleave(random.u64(1..));
-        let handler = mailer(&instance.shop, &mails, SECOND / 5);
-        handler.start().await.unwrap();
-        running.push(instance);
-        let writer = &running[random.usize(..running.len())].shop;
-        writer.append((order..order + 3).map(paid)).await.unwrap();
-        sleep(SECOND / 4 * random.u32(..5)).await;
-        if running.len() > 2 {
-            running.remove(random.usize(..3)).leat.close().await;
-        }
-    }
-    sleep(30 * SECOND).await;
-    assert_eq!(*mails.lock(), Vec::from_iter(0..120));
 }
 
 #[apply(simulated_test!)]

@@ -38,7 +38,7 @@ async fn nothing_is_sent_before_its_commit_or_after_a_conflict() {
 }
 
 #[apply(simulated_test!)]
-async fn a_delivery_whose_outcome_was_not_stored_is_repeated() {
+async fn an_outcome_is_stored_after_an_outage_without_a_second_delivery() {
     let leat = Setup::new().await;
     leat.of_basin("PUT", "s", json!({"url": "ok"}))
         .await
@@ -55,8 +55,52 @@ async fn a_delivery_whose_outcome_was_not_stored_is_repeated() {
     assert_eq!(leat.positions("ok").await, json!([[0, 1]]));
     leat.faults.heal();
     wait(120).await;
-    assert_eq!(leat.positions("ok").await, json!([[0, 1]]));
+    assert_eq!(leat.positions("ok").await, json!([]));
     assert_eq!(leat.show("s").await["position"], 2);
+}
+
+#[apply(simulated_test!)]
+async fn a_server_that_stops_during_an_outage_leaves_its_batch_to_another() {
+    let leat = Setup::following(&["1"], json!({"url": "slow"})).await;
+    assert_eq!(leat.positions("slow").await, json!([[0]]));
+    leat.faults.inject(
+        Operation::Replace,
+        DOCUMENTS,
+        usize::MAX,
+        Fault::Unavailable,
+    );
+    wait(60).await;
+    leat.stop.send_replace(true);
+    wait(10).await;
+    assert!(leat.stop.is_closed());
+    leat.faults.heal();
+    let other = Setup::on(leat.faults.clone());
+    assert_eq!(other.positions("slow").await, json!([[0]]));
+}
+
+#[apply(simulated_test!)]
+async fn a_lease_that_its_commit_has_used_up_sends_nothing_and_the_next_one_is_longer() {
+    let leat = Setup::following(&["1"], json!({"url": "ok", "timeout_ms": 1_000})).await;
+    assert_eq!(leat.positions("ok").await, json!([[0]]));
+    let slow = Fault::Delay(Duration::from_millis(3_500));
+    leat.faults
+        .inject(Operation::Replace, DOCUMENTS, usize::MAX, slow);
+    leat.client.append_bodies("a", &["2"]).await;
+    wait(5).await;
+    assert_eq!(leat.positions("ok").await, json!([]));
+    wait(20).await;
+    assert_eq!(leat.positions("ok").await, json!([[1]]));
+    assert_eq!(leat.show("s").await["last_error"], json!(null));
+}
+
+#[apply(simulated_test!)]
+async fn a_probe_ends_within_its_lease_so_that_no_other_server_replaces_the_failure() {
+    let settings = json!({"url": "hangs", "timeout_ms": 5_000, "park_after": 1});
+    let leat = Setup::following(&["1"], settings).await;
+    wait(1).await;
+    let _other = Setup::on(leat.faults.clone());
+    wait(18).await;
+    assert_eq!(leat.show("s").await["failures"], 2);
 }
 
 #[apply(simulated_test!)]

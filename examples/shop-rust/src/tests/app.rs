@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::{Router, http::Request, response::Response};
-use leat::reactions::{Handler, ReactionError, Subscription};
-use leat::{Leat, testing::TestClock};
+use leat::reactions::{FailureKind, Handler, ReactionError, Subscription};
+use leat::{Erase, Leat, Query, testing::TestClock};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
@@ -132,9 +132,33 @@ async fn a_paid_order_is_mailed_once_despite_an_outage_and_a_replay() {
 
     app.shop.unsubscribe("mails").await.unwrap();
     let replay = Subscription::to_handler().start_at(0);
-    app.shop.subscribe("mails", replay).await.unwrap();
+    reactions::subscribe(&app.shop, replay, TIME_TO_PAY)
+        .await
+        .unwrap();
     app.run_for(MINUTE).await;
     assert_eq!(app.recipients(), ["ann@example.com"]);
+}
+
+#[tokio::test]
+async fn a_type_that_a_later_release_has_subscribed_to_is_retried() {
+    for name in ["mails", "deadlines"] {
+        let app = App::with_order().await;
+        let all_types = Subscription::to_handler().delay(MINUTE).change_query();
+        app.shop.subscribe(name, all_types).await.unwrap();
+        assert_eq!(app.register("bob", "bob@example.com").await, 204);
+        let delivered = app.clock.run_for(TIME_TO_PAY, &app.handler).await;
+        assert_eq!(delivered.unwrap_err().kind, FailureKind::Unavailable);
+    }
+}
+
+#[tokio::test]
+async fn an_erased_order_blocks_no_reaction() {
+    let app = App::with_order().await;
+    assert_eq!(app.pay("o1").await, 204);
+    let order = Erase::matching(Query::tag("order:o1"));
+    app.shop.erase(order).await.unwrap();
+    app.run_for(TIME_TO_PAY).await;
+    assert!(app.recipients().is_empty());
 }
 
 #[tokio::test]

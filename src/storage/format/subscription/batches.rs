@@ -61,6 +61,10 @@ pub(crate) struct FailedBatch {
     /// Whether the batch had only the event that stands for expired ones.
     #[prost(bool, tag = "8")]
     pub(crate) is_expired: bool,
+    /// Whether the lease of the attempt has expired without an outcome. Only the batch's first event is known then.
+    /// Releases up to 0.1.9 drop this field.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_unreported: bool,
 }
 
 impl FailedBatch {
@@ -181,6 +185,22 @@ impl Batches {
             .saturating_add(cause.may_be_event().into());
         self.failed = Some(FailedBatch { refusals, ..batch });
         refusals
+    }
+
+    /// Records an attempt that has never reported back, and limits the next batch to its first event.
+    ///
+    /// Any kill of a process looks like this. So the event is blamed only if the previous attempt has ended in the
+    /// same way, which proves that this batch had no other event.
+    pub(super) fn fail_unreported(&mut self, mut first_event: FailedBatch) {
+        let cause = match &self.failed {
+            Some(last) if last.is_unreported && last.is_repeated_by(&first_event) => Cause::Content,
+            _ => Cause::Unclear,
+        };
+        first_event.is_unreported = true;
+        self.fail(first_event, cause);
+        // Halving would cost a crash for each step, and would repeat the earlier reactions each time.
+        self.limit = Some(1);
+        self.taken = 0;
     }
 
     /// Forgets the text with which the receiver has answered the failed batch.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use prost::{Enumeration, Message};
 
 use crate::storage::format::parked_answer::{QUEUE_FAILURE, message_before_answer};
-use crate::storage::format::subscription::batches::Batches;
+use crate::storage::format::subscription::batches::{Batches, FailedBatch};
 use crate::storage::format::subscription::timers::{Cursor, Step, Timers};
 use crate::storage::format::subscription::warnings::Warnings;
 use crate::types::feed::FeedEvent;
@@ -30,6 +30,9 @@ const LINKS_MAX: usize = 1_000;
 pub(crate) const NAMED_STREAMS_MAX: usize = LINKS_MAX / 2;
 /// Number of links from which on the acknowledged ones are evicted, because every commit writes all links.
 const LINKS_KEPT: usize = 100;
+
+/// The error of an attempt by a local handler that has never reported back.
+pub(crate) const EXPIRED_LEASE: &str = "the lease of a batch has expired without an outcome: its process has crashed, was suspended or cannot reach the store, or a reaction blocks its thread";
 
 /// Exponential backoff after this many consecutive failures: from 1 s up to 60 s, with a jitter of 20%.
 pub(crate) fn retry_pause_ms(failures: u32) -> u64 {
@@ -118,6 +121,9 @@ pub(crate) struct Wake {
     /// When the tails that this wake reports were taken from the links.
     #[prost(uint64, tag = "6")]
     woken_ms: u64,
+    /// Position of the parked event that the attempt resends. Releases up to 0.1.9 drop this field.
+    #[prost(uint64, optional, tag = "7")]
+    resent: Option<u64>,
 }
 
 /// The last error of a subscription, as its status shows it.
@@ -179,6 +185,10 @@ pub(crate) struct Progress {
     /// Doubtful deliveries, which the status shows. Releases up to 0.1.7 drop this field.
     #[prost(message, optional, tag = "17")]
     pub(crate) warnings: Option<Warnings>,
+    /// Position of the event that a local handler has left to other instances, because its process has not subscribed
+    /// to it. Only the status uses it, and the next lease clears it. Releases up to 0.1.9 drop this field.
+    #[prost(uint64, optional, tag = "18")]
+    pub(crate) left_event: Option<u64>,
 }
 
 impl Progress {
@@ -349,6 +359,7 @@ impl Progress {
         self.position = position;
         self.scanned_from = None;
         self.failures = 0;
+        self.left_event = None;
         self.batches.end_search();
         self.wake.take_if(|wake| wake.has_failed);
         if let Some(wake) = &mut self.wake {
@@ -364,7 +375,7 @@ impl Progress {
         }
     }
 
-    /// Number of the attempt at the first event of the next batch. Attempts without a stored outcome do not count.
+    /// Number of the attempt at the first event of the next batch. Only stored failures count.
     pub(crate) fn attempt(&self) -> u32 {
         let failures = match &self.batches.failed {
             None => self.failures,
@@ -454,7 +465,40 @@ impl Progress {
         if let Some(wake) = &mut self.wake {
             wake.due_ms = due_ms;
             wake.has_failed = false;
+            wake.resent = self.batches.to_resend().map(|(position, _)| position);
         }
+        self.left_event = None;
+    }
+
+    /// Whether the lease of a batch has expired without an outcome. A void wake does not count.
+    pub(crate) fn has_unreported_attempt(&self, now_ms: u64) -> bool {
+        self.wake
+            .as_ref()
+            .is_some_and(|wake| !wake.id.is_empty() && !wake.has_failed && wake.due_ms <= now_ms)
+    }
+
+    /// Records that an unreported attempt has failed. Its batch began with `first_event`, unless it resent a parked one.
+    /// The wait for the lease has served as the backoff.
+    pub(crate) fn fail_unreported(&mut self, first_event: Option<FailedBatch>, now_ms: u64) {
+        self.fail(EXPIRED_LEASE, now_ms);
+        self.retry_at(now_ms);
+        if let Some(position) = self.wake.as_ref().and_then(|wake| wake.resent) {
+            self.keep_parked(position, EXPIRED_LEASE, now_ms);
+            self.end_wake();
+        } else if let Some(first_event) = first_event {
+            self.batches.fail_unreported(first_event);
+        }
+    }
+
+    /// Returns a resent event that has failed to the parked ones, so that it does not block the others a second time.
+    pub(crate) fn keep_parked(&mut self, position: u64, why: &str, now_ms: u64) {
+        if let Some(copy) = self.batches.parked.get_mut(&position) {
+            copy.is_due = false;
+        }
+        self.last_error = Some(Failure {
+            at_ms: now_ms,
+            message: format!("event {position} stays parked: {why}"),
+        });
     }
 
     /// Records that an attempt has failed, and schedules the next.

@@ -222,6 +222,11 @@ async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event
         shop.catch_up(&payments).await,
         Err(EventError::Declined(Declined::EventsGone { oldest: 2 }))
     ));
+    let message = shop.catch_up(&payments).await.unwrap_err().to_string();
+    assert!(
+        message.contains("`reading_from_oldest`") && !message.contains("`after`"),
+        "{message}"
+    );
     assert_eq!(payments.rows(), Rows::new());
 
     steps(&lenient, &payments).await;

@@ -1,0 +1,38 @@
+//! What a program can learn about the health of a subscription.
+
+use std::time::Duration;
+
+use crate::service::subscriptions::Status;
+
+/// The lag and the failures of a subscription, from
+/// [`EventStream::subscription_status`](crate::typed::EventStream::subscription_status). All instances see the same status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SubscriptionStatus {
+    /// How long the next event has been due. It is zero if events only wait for their delay or due time.
+    pub lag: Duration,
+    /// The failed attempts since the last success. Another obstacle, such as an unreadable event, counts as one.
+    pub failures: u32,
+    /// Leat's description of the last failure or loss, which can stay after a success. The log has the reaction's own error.
+    pub last_error: Option<String>,
+    /// The number of events that are parked (dead-lettered).
+    pub parked_events: u64,
+    /// The number of events that were gone before their delivery, including those that may have been waiting timers.
+    pub expired_events: u64,
+    /// Whether an operator or a restore has paused the subscription.
+    pub is_paused: bool,
+}
+
+impl SubscriptionStatus {
+    pub(super) fn of(status: Status) -> Self {
+        let progress = status.doc.progress;
+        Self {
+            lag: Duration::from_millis(status.lag_ms),
+            failures: progress.failures,
+            last_error: progress.last_error.map(|error| error.message),
+            parked_events: progress.batches.parked.len() as u64,
+            expired_events: progress.expired_events,
+            is_paused: progress.is_paused,
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! How long the lease of an attempt lasts, and how much of it is left for requests to the receiver.
+//!
+//! Other senders take over at the stored end of a lease, however late its holder has learned of the commit. A batch that
+//! began after that could overwrite the effects of later events, or pass on data that was erased meanwhile. So the
+//! holder counts its time from before the commit.
+
+use std::time::Duration;
+
+use crate::service::context::Context;
+use crate::service::subscriptions::{COMMITS_MS, TIMEOUT_MS_MAX};
+use crate::storage::format::subscription::Subscription;
+use crate::types::time::{Clock, Deadline};
+
+/// Timeout of the empty batch that tells a bad event from an outage.
+pub(super) const PROBE_TIMEOUT_MS: u64 = 3_000;
+/// Requests end this long before their lease, so that the outcome can be stored before another sender takes over.
+const OUTCOME_TIME: Duration = Duration::from_millis(250);
+
+/// The lease of one attempt, as its holder measures it.
+pub(super) struct AttemptLease {
+    clock: Clock,
+    start_ms: u64,
+    end_ms: u64,
+    /// Ends the lease even if the `clock` is set back.
+    end: Deadline,
+}
+
+impl AttemptLease {
+    /// Begins a lease in `doc`, which the caller must commit. `last_commit_ms` is how long that took for the previous
+    /// lease. A slow store gets a longer lease, because it would otherwise leave no attempt its timeout.
+    pub(super) fn start(context: &Context, doc: &mut Subscription, last_commit_ms: u64) -> Self {
+        let Subscription {
+            settings, progress, ..
+        } = doc;
+        let slowness_ms = last_commit_ms.saturating_sub(COMMITS_MS / 2);
+        let mut length_ms = (settings.timeout_ms + slowness_ms).min(TIMEOUT_MS_MAX) + COMMITS_MS;
+        // Only an event that has failed alone causes a probe, and a local handler answers that at once.
+        let is_alone = progress.batches.events_max(settings.batch_events) == 1;
+        if is_alone && settings.park_after.is_some() && !settings.is_for_handler() {
+            length_ms += PROBE_TIMEOUT_MS;
+        }
+        let end = Deadline::after(Duration::from_millis(length_ms));
+        let start_ms = context.now_ms();
+        let end_ms = start_ms + length_ms;
+        progress.start_attempt(start_ms, end_ms);
+        Self {
+            clock: context.engine.clock().clone(),
+            start_ms,
+            end_ms,
+            end,
+        }
+    }
+
+    pub(super) fn age_ms(&self) -> u64 {
+        self.clock.now_ms().saturating_sub(self.start_ms)
+    }
+
+    /// The time within which all requests to the receiver must end.
+    pub(super) fn time_left(&self) -> Duration {
+        let by_clock = Duration::from_millis(self.end_ms.saturating_sub(self.clock.now_ms()));
+        let remaining = by_clock.min(self.end.remaining());
+        remaining.saturating_sub(OUTCOME_TIME)
+    }
+}
