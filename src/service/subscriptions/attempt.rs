@@ -257,10 +257,10 @@ impl<'a> Attempt<'a> {
 
     /// Notes that the receiver gets the events now, and returns its timeout. If enough time is left, the events may be
     /// the cause of a timeout. Fails if none is left, as after a suspension of the process.
-    fn begin_call(&mut self) -> std::result::Result<Duration, Refusal> {
+    fn begin_call(&mut self) -> Result<Duration> {
         let timeout = self.time_left();
         if timeout.is_zero() {
-            return Err(Refusal::too_late());
+            return Err(Error::too_late());
         }
         if !self.halfway.has_passed() {
             self.timeout_cause = Cause::Unclear;

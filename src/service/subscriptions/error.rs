@@ -40,6 +40,11 @@ impl Error {
         Self::Other(durable::Error::Invalid(why.into()))
     }
 
+    /// The error of an attempt whose time was over before the receiver got anything.
+    pub(super) fn too_late() -> Self {
+        Self::invalid("not called: the time of the attempt was over before its request began")
+    }
+
     pub(crate) fn is_missing_stream(&self) -> bool {
         matches!(
             self,

@@ -143,12 +143,6 @@ impl Refusal {
         }
     }
 
-    /// The failure of an attempt whose time was over before the receiver got anything.
-    pub(super) fn too_late() -> Self {
-        Error::invalid("not called: the time of the attempt was over before its request began")
-            .into()
-    }
-
     /// Keeps the start of a text from the receiver. Unlike the message, that text is never logged, and an erasure removes it.
     pub(super) fn with_answer(mut self, answer: &str) -> Self {
         let start = answer.get(..answer.floor_char_boundary(ANSWER_BYTES_MAX));

@@ -64,7 +64,7 @@ pub(super) async fn send(
         .await
         .map_err(|error| failed(Cause::Outage, describe(&*error)))?;
     if end.has_passed() {
-        return Err(Refusal::too_late());
+        return Err(Error::too_late().into());
     }
     let mut sent = 0;
     while sent < batch.events.len() && (sent == 0 || !halfway.has_passed()) {

@@ -39,6 +39,8 @@ use crate::types::{error::describe, time::Deadline};
 
 /// Time after which a sender starts no further attempt without asking its scheduler.
 const RUN_MAX: Duration = Duration::from_secs(1);
+/// Pause before the retry of an outcome. It does not grow, so that the outcome is stored before another sender takes over.
+const OUTCOME_PAUSE: Duration = Duration::from_secs(1);
 
 /// A scan without work that a sender keeps in memory. Only a matching event, a due time or a client can give the
 /// subscription work, so other events need no request for its document.
@@ -289,10 +291,8 @@ impl Sender {
         let change = |current| std::future::ready(Ok(record(current)));
         let mut is_logged = false;
         loop {
-            // The pause does not grow, because the outcome should be stored before another sender takes over.
-            let pause = Duration::from_millis(retry_pause_ms(1));
             let error = match documents.change(&self.entry, &change).await {
-                Err(error) if error.is_transient() && self.may_wait(pause, lease) => error,
+                Err(error) if error.is_transient() && self.may_retry(lease) => error,
                 stored => return stored,
             };
             if !std::mem::replace(&mut is_logged, true) {
@@ -303,15 +303,15 @@ impl Sender {
                     "cannot store the outcome of a delivery; retrying"
                 );
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(OUTCOME_PAUSE).await;
         }
     }
 
-    /// Whether the process has time for a pause. One that stops without a deadline has until the end of the lease.
-    fn may_wait(&self, pause: Duration, lease: &AttemptLease) -> bool {
+    /// Whether the process has time to retry an outcome. One that stops without a deadline has until the end of the lease.
+    fn may_retry(&self, lease: &AttemptLease) -> bool {
         match self.deadline() {
-            Some(end) => pause < end.remaining(),
-            None => !self.ending.is_cancelled() || pause < lease.time_left(),
+            Some(end) => OUTCOME_PAUSE < end.remaining(),
+            None => !self.ending.is_cancelled() || OUTCOME_PAUSE < lease.time_left(),
         }
     }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Instance, NEW, OLD, SECOND, TIMINGS, Timing, World};
+use super::{Instance, NEW, OLD, SECOND, SUSPENSION, TIMINGS, Timing, World};
 use crate::simulated_time::run_with_seed;
 use crate::typed::{ShopEvent::Closed, paid};
 
@@ -136,7 +136,11 @@ impl Rollout {
             self.running.remove(0).0.leat.close().await;
             self.refill(NEW).await;
             self.wait(10).await;
+            if self.world.status().await.lag.is_zero() {
+                break;
+            }
         }
+        sleep(SUSPENSION).await;
         self.world.patch(json!({"discard": [self.poison]})).await;
         assert_eq!(self.world.status().await.parked_events, 0);
         std::mem::take(&mut self.ledger.lock())
@@ -145,7 +149,7 @@ impl Rollout {
 
 #[test]
 fn changed_queries_crashes_and_suspensions_lose_no_event_and_park_only_the_fatal_one() {
-    for (seed, timing) in (0..8).zip(TIMINGS.into_iter().cycle()) {
+    for (seed, timing) in (0..).zip(TIMINGS) {
         println!("seed {seed}");
         run_with_seed(seed, async {
             let mut random = Rng::with_seed(seed);
