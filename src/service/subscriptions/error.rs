@@ -40,6 +40,11 @@ impl Error {
         Self::Other(durable::Error::Invalid(why.into()))
     }
 
+    /// The error of an attempt whose time was over before the receiver got anything.
+    pub(super) fn too_late() -> Self {
+        Self::invalid("not called: the time of the attempt was over before its request began")
+    }
+
     pub(crate) fn is_missing_stream(&self) -> bool {
         matches!(
             self,
@@ -59,6 +64,22 @@ impl Error {
     /// Whether a retry cannot succeed until a client changes something.
     pub(super) fn is_invalid(&self) -> bool {
         matches!(self, Self::Other(durable::Error::Invalid(_)))
+    }
+
+    /// Whether a commit may have taken effect, or still may.
+    pub(super) fn is_indefinite(&self) -> bool {
+        matches!(self, Self::Other(durable::Error::Other(error)) if error.is_indefinite())
+    }
+
+    /// Whether the store has failed or other writers came first, so that a retry can succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        use ServiceError::{Indefinite, RateLimited, TransactionConflict, Unavailable};
+        matches!(
+            self,
+            Self::Other(durable::Error::Other(
+                Unavailable { .. } | Indefinite { .. } | RateLimited(_) | TransactionConflict(_)
+            ))
+        )
     }
 
     /// Whether stored data cannot be used.
