@@ -24,6 +24,7 @@ use tokio::sync::OnceCell;
 
 use crate::store::credentials::NoCredentials;
 use crate::store::profile_keys::with_reloaded_keys;
+use crate::store::proxied_credentials::with_proxy_route;
 
 /// Region if none is configured. S3-compatible services usually ignore it.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
@@ -76,7 +77,8 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     if setting("services").is_none() {
         config.set_service_config(Some(NoServices));
     }
-    Box::pin(with_reloaded_keys(config.build(), Some(name))).await
+    let config = Box::pin(with_reloaded_keys(config.build(), Some(name))).await;
+    Box::pin(with_proxy_route(config, Some(name), proxied_http_client())).await
 }
 
 /// Hides the endpoints that variables set for single services.
@@ -120,7 +122,8 @@ async fn load() -> SdkConfig {
     if variables.provide_credentials().await.is_ok() {
         return config;
     }
-    Box::pin(with_reloaded_keys(config, None)).await
+    let config = Box::pin(with_reloaded_keys(config, None)).await;
+    Box::pin(with_proxy_route(config, None, proxied_http_client())).await
 }
 
 /// Region from a variable or profile. Empty values are ignored.
@@ -171,6 +174,7 @@ fn loader() -> ConfigLoader {
 }
 
 /// Client for credentials. It uses no proxy, because a proxy cannot reach the metadata service of this machine.
+/// [`with_proxy_route`] adds the proxy for the credentials that come from AWS.
 fn http_client() -> SharedHttpClient {
     aws_smithy_http_client::Builder::new()
         .tls_provider(TLS)

@@ -14,6 +14,7 @@
 //! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
 //! | `bounded` | wrapper that limits concurrent requests |
 //! | `bulk` | wrapper whose requests yield to all others while S3 throttles |
+//! | `checksums` | wrapper that sends checksums to a bucket that demands them |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `encryption` | server-side encryption that writes to a bucket request |
@@ -25,6 +26,7 @@
 //! | `partition` | domains of the regions of AWS |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
+//! | `proxied_credentials` | temporary credentials in a network with a proxy |
 //! | `queue` | Amazon SQS |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
 //! | `renewing` | new connections and sessions after a freeze |
@@ -39,6 +41,7 @@ mod adapter;
 mod aws;
 mod bounded;
 mod bulk;
+mod checksums;
 mod classify;
 mod copied;
 mod credentials;
@@ -57,6 +60,7 @@ pub(crate) mod partition;
 mod place;
 mod probe;
 mod profile_keys;
+mod proxied_credentials;
 mod queue;
 mod quirks;
 mod renewing;
@@ -101,7 +105,7 @@ pub(crate) use response::root_element;
 pub(crate) use retrying::write_despite_throttling;
 pub use retrying::{OUTAGE_WAIT, Retrying};
 pub use s3::S3Options;
-pub(crate) use s3::check_endpoint;
+pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
 #[cfg(test)]
 pub(crate) use simulated_bucket::{Fault, SimulatedBucket, Traffic};

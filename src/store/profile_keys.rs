@@ -7,7 +7,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use aws_config::profile::{self, ProfileFileCredentialsProvider};
+use aws_config::profile::{self, ProfileFileCredentialsProvider, ProfileSet};
 use aws_config::{BehaviorVersion, SdkConfig, provider_config::ProviderConfig};
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::{
@@ -24,7 +24,7 @@ const KEYS_LIFETIME: Duration = Duration::from_secs(2);
 /// Lets `config` follow changes of its profile, if that has keys or takes them from a source profile. The SDK renews other
 /// credentials by itself. Without a `name`, the environment selects the profile.
 pub(super) async fn with_reloaded_keys(config: SdkConfig, name: Option<&str>) -> SdkConfig {
-    if !uses_keys(name).with_subscriber(Dispatch::none()).await {
+    if !uses_keys(name).await {
         return config;
     }
     let keys = ProfileKeys {
@@ -39,16 +39,41 @@ pub(super) async fn with_reloaded_keys(config: SdkConfig, name: Option<&str>) ->
 }
 
 async fn uses_keys(name: Option<&str>) -> bool {
-    let files = Default::default();
-    let selected = name.map(|name| name.to_owned().into());
-    let loaded = profile::load(&Default::default(), &Default::default(), &files, selected).await;
+    let settings = read_profile(name).await;
     let has = |key| {
-        loaded
+        settings
             .as_ref()
-            .is_ok_and(|profile| profile.get(key).is_some())
+            .is_some_and(|profile| profile.get(key).is_some())
     };
     // The SDK prefers a process to the keys beside it.
     has("source_profile") || has("aws_access_key_id") && !has("credential_process")
+}
+
+/// Reads a profile without logging. The provider of credentials reports why the files cannot be read.
+pub(super) async fn read_profile(name: Option<&str>) -> Option<ProfileSet> {
+    let files = Default::default();
+    let selected = name.map(|name| name.to_owned().into());
+    profile::load(&Default::default(), &Default::default(), &files, selected)
+        .with_subscriber(Dispatch::none())
+        .await
+        .ok()
+}
+
+/// New settings for a provider, which then reads the profile again. Clones of a [`ProviderConfig`] share the parsed files.
+pub(super) fn provider_settings(config: &SdkConfig) -> ProviderConfig {
+    let mut settings = ProviderConfig::default()
+        .with_behavior_version(Some(BehaviorVersion::latest()))
+        .with_region(config.region().cloned());
+    if let Some(client) = config.http_client() {
+        settings = settings.with_http_client(client);
+    }
+    if let Some(timeouts) = config.timeout_config() {
+        settings = settings.with_timeout_config(timeouts.clone());
+    }
+    if let Some(retries) = config.retry_config() {
+        settings = settings.with_retry_config(retries.clone());
+    }
+    settings
 }
 
 /// Provider of the credentials that a profile yields at the time of each call.
@@ -112,20 +137,8 @@ impl ProfileKeys {
         Ok(last.keys.clone())
     }
 
-    /// Builds a provider with settings of its own, because clones of a [`ProviderConfig`] share the parsed files.
     fn new_provider(&self) -> ProfileFileCredentialsProvider {
-        let mut settings = ProviderConfig::default()
-            .with_behavior_version(Some(BehaviorVersion::latest()))
-            .with_region(self.config.region().cloned());
-        if let Some(client) = self.config.http_client() {
-            settings = settings.with_http_client(client);
-        }
-        if let Some(timeouts) = self.config.timeout_config() {
-            settings = settings.with_timeout_config(timeouts.clone());
-        }
-        if let Some(retries) = self.config.retry_config() {
-            settings = settings.with_retry_config(retries.clone());
-        }
+        let settings = provider_settings(&self.config);
         let mut builder = ProfileFileCredentialsProvider::builder().configure(&settings);
         if let Some(name) = &self.name {
             builder = builder.profile_name(name);

@@ -12,15 +12,17 @@ use async_trait::async_trait;
 use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use aws_types::SdkConfig;
 use http::StatusCode;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use object_store::{BackoffConfig, ClientOptions, RetryConfig, aws::AmazonS3Builder};
+use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
 use crate::store::aws::{DEFAULT_REGION, endpoint};
+use crate::store::checksums::ChecksumsOnDemand;
 use crate::store::encryption::ServerSideEncryption;
 use crate::store::partition::Partition;
 use crate::store::renewing::{Connections, Sessions};
@@ -40,7 +42,8 @@ pub(crate) const DIRECTORY_BUCKET_SUFFIX: &str = "--x-s3";
 /// Connection settings for S3.
 #[derive(Clone, Debug, Default)]
 pub struct S3Options {
-    /// URL of an S3-compatible server, `http://` or `https://`. Requests to it are path-style. Default: AWS.
+    /// URL of an S3-compatible server, `http://` or `https://`. Requests to it are path-style, unless it is a FIPS
+    /// endpoint of AWS. Default: AWS.
     pub endpoint: Option<String>,
     /// Default: `us-east-1`.
     pub region: Option<String>,
@@ -105,7 +108,12 @@ impl S3Options {
             .with_region(region);
         if let Some(endpoint) = &self.endpoint {
             check_endpoint(endpoint)?;
-            Ok(builder.with_endpoint(endpoint))
+            Ok(match fips_bucket_url(endpoint, bucket) {
+                Some(url) => builder
+                    .with_endpoint(url)
+                    .with_virtual_hosted_style_request(true),
+                None => builder.with_endpoint(endpoint),
+            })
         } else if bucket.ends_with(DIRECTORY_BUCKET_SUFFIX) {
             // `object_store` would request S3 Express sessions from the standard AWS domain, which does not serve this
             // region.
@@ -125,6 +133,13 @@ impl S3Options {
                 .with_virtual_hosted_style_request(true))
         }
     }
+}
+
+/// The URL of a bucket, if the endpoint is a FIPS endpoint of S3. Those do not support path-style requests.
+pub(crate) fn fips_bucket_url(endpoint: &str, bucket: &str) -> Option<String> {
+    let host = endpoint.strip_prefix("https://")?.trim_end_matches('/');
+    let is_fips = host.starts_with("s3-fips.") && host.ends_with(Partition::STANDARD.domain);
+    (is_fips && !bucket.contains('.')).then(|| format!("https://{bucket}.{host}"))
 }
 
 /// Checks the URL of an S3-compatible server.
@@ -189,7 +204,11 @@ fn build_store(
     clock: Clock,
 ) -> Result<Arc<dyn Store>, Invalid> {
     if !bucket.ends_with(DIRECTORY_BUCKET_SUFFIX) {
-        return Ok(Arc::new(adapter(&builder, bucket, prefix)?));
+        let plain = adapter(&builder, bucket, prefix)?;
+        // The signature of a request needs this hash anyway.
+        let builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        let with_checksums = adapter(&builder, bucket, prefix)?;
+        return Ok(Arc::new(ChecksumsOnDemand::new(plain, with_checksums)));
     }
     let bucket = bucket.to_owned();
     let prefix = prefix.to_owned();
@@ -340,22 +359,48 @@ mod tests {
             let expected = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &params)
                 .await
                 .unwrap();
-            let builder = options(region).builder(bucket).unwrap();
-            let client = builder
-                .with_access_key_id("id")
-                .with_secret_access_key("hush")
-                .build()
-                .unwrap();
-            // Shows the URL without a request.
-            let url = client
-                .signed_url(http::Method::GET, &"k".into(), RETRY_TIMEOUT)
+            assert_eq!(bucket_url(&options(region), bucket).await, expected.url());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_bucket_at_a_fips_or_dual_stack_endpoint_has_the_same_url_as_in_the_sdk() {
+        install_tls_provider();
+        let logs = || Params::builder().region("us-east-1").bucket("logs");
+        for (name, params) in [
+            ("s3-fips", logs().use_fips(true)),
+            (
+                "s3-fips.dualstack",
+                logs().use_fips(true).use_dual_stack(true),
+            ),
+            (
+                "s3.dualstack",
+                logs().use_dual_stack(true).force_path_style(true),
+            ),
+        ] {
+            let params = params.build().unwrap();
+            let expected = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &params)
                 .await
                 .unwrap();
-            assert!(
-                url.as_str().starts_with(&format!("{}/k?", expected.url())),
-                "{url}, {expected:?}"
-            );
+            let endpoint = format!("https://{name}.us-east-1.amazonaws.com");
+            let options = S3Options::at(&endpoint, "id", "hush");
+            assert_eq!(bucket_url(&options, "logs").await, expected.url());
         }
+    }
+
+    /// Finds the URL of a bucket without a request.
+    async fn bucket_url(options: &S3Options, bucket: &str) -> String {
+        let builder = options.builder(bucket).unwrap();
+        let client = builder
+            .with_access_key_id("id")
+            .with_secret_access_key("hush")
+            .build()
+            .unwrap();
+        let url = client
+            .signed_url(http::Method::GET, &"k".into(), RETRY_TIMEOUT)
+            .await
+            .unwrap();
+        url.as_str().split_once("/k?").unwrap().0.to_owned()
     }
 
     /// Refuses every request after 50 ms.

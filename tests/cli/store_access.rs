@@ -1,4 +1,4 @@
-//! Stores that deny requests, demand an encryption header, or have a certificate from a private authority.
+//! Stores that deny requests, demand an encryption header or a checksum, or have a certificate from a private authority.
 
 use bytes::Bytes;
 use leat::store::{self, S3Options};
@@ -80,6 +80,37 @@ async fn the_main_store_the_express_store_and_a_backup_each_have_their_own_encry
         "backup --store {main} --express-store {express} --to {backup}"
     ));
     run(format!("generations --verify --from {backup}"));
+}
+
+#[tokio::test]
+async fn every_kind_of_write_gets_a_checksum_once_object_lock_demands_it() {
+    let s3 = FaultProxy::before(&bucket_demanding(&[])).await;
+    let endpoint = format!("http://{}", s3.address);
+    let options = S3Options::at(&endpoint, "id", "secret");
+    let open = || store::open(&"s3://bucket".parse().unwrap(), &options).unwrap();
+    let store = open();
+    let etag = store.put("replaced", Bytes::new()).await.unwrap();
+
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let lock = http.put(format!("{endpoint}/bucket?object-lock"));
+    lock.body("<DefaultRetention><Days>1</Days></DefaultRetention>")
+        .send()
+        .await
+        .unwrap();
+    open()
+        .replace("replaced", "new".into(), &etag)
+        .await
+        .unwrap();
+    open().create("created", Bytes::new()).await.unwrap();
+    let taken = open().create("created", Bytes::new()).await;
+    assert!(
+        matches!(taken, Err(store::Error::Conflict { .. })),
+        "{taken:?}"
+    );
+    for (key, requests) in [("first", 2), ("second", 1)] {
+        store.put(key, Bytes::new()).await.unwrap();
+        assert_eq!(s3.seen("PUT", key), requests);
+    }
 }
 
 #[test]

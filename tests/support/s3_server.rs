@@ -25,6 +25,10 @@ const SETTINGS: [&str; 5] = [
     "object-lock",
 ];
 
+/// The refusal of a bucket that has Object Lock with a default retention.
+const CHECKSUM_MISSING: &str = "<Error><Code>InvalidRequest</Code>\
+    <Message>Object Lock needs the header Content-MD5 or x-amz-checksum-*</Message></Error>";
+
 /// The most keys in one page of a listing, as on S3.
 const PAGE_KEYS_MAX: usize = 1_000;
 
@@ -148,7 +152,18 @@ async fn respond(
     if !key.is_empty() {
         let is_sent =
             |(name, value): &(&str, &str)| headers.get(*name).is_some_and(|sent| sent == value);
+        let lock = bucket.settings.get("object-lock");
+        let has_retention =
+            lock.is_some_and(|xml| String::from_utf8_lossy(xml).contains("<DefaultRetention>"));
+        let has_checksum = headers.contains_key("x-amz-checksum-sha256");
         return match method {
+            Method::PUT if has_retention && !has_checksum => {
+                (StatusCode::BAD_REQUEST, CHECKSUM_MISSING).into_response()
+            }
+            // Like the S3-compatible servers that know no checksums.
+            Method::PUT if has_checksum && !has_retention => {
+                error(StatusCode::NOT_IMPLEMENTED, "NotImplemented")
+            }
             Method::PUT if !server.demanded.iter().all(is_sent) => {
                 error(StatusCode::FORBIDDEN, "AccessDenied")
             }

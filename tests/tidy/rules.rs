@@ -174,7 +174,11 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("lambda_runtime", &["src/lambda*"]),
     (
         "aws_config",
-        &["src/store/aws.rs", "src/store/profile_keys.rs"],
+        &[
+            "src/store/aws.rs",
+            "src/store/profile_keys.rs",
+            "src/store/proxied_credentials.rs",
+        ],
     ),
     ("aws_credential_types", &["src/store/*"]),
     ("aws_smithy_http_client", &["src/store/aws.rs"]),
@@ -224,7 +228,11 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("getrandom", &["src/types/id.rs"]),
     (
         "std::env",
-        &["src/config/mod.rs", "src/config/environment.rs"],
+        &[
+            "src/config/mod.rs",
+            "src/config/environment.rs",
+            "src/store/proxied_credentials.rs",
+        ],
     ),
     ("std::time::SystemTime", &["src/types/time.rs"]),
     (

@@ -22,8 +22,8 @@ use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
 use crate::store::{
-    DEFAULT_REGION, Source, check_endpoint, explain_denial, explain_sdk_error, root_element,
-    service_config,
+    DEFAULT_REGION, Source, check_endpoint, explain_denial, explain_sdk_error, fips_bucket_url,
+    root_element, service_config,
 };
 use crate::tools::setup::plan::{Encryption, Target, Versioning};
 use crate::tools::setup::rule::{Rule, unknown_element};
@@ -67,7 +67,8 @@ impl Client {
         config.set_endpoint_url(None);
         if let Some(endpoint) = &target.endpoint {
             check_endpoint(endpoint)?;
-            let url = format!("{}/{}", endpoint.trim_end_matches('/'), target.bucket);
+            let url = fips_bucket_url(endpoint, &target.bucket)
+                .unwrap_or_else(|| format!("{}/{}", endpoint.trim_end_matches('/'), target.bucket));
             config = config
                 .endpoint_resolver(BucketUrl(url))
                 .interceptor(ContentMd5);

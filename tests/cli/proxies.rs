@@ -1,0 +1,144 @@
+//! Which requests for AWS credentials use the proxy in `HTTP_PROXY`.
+
+use std::fs;
+
+use axum::{
+    Json, Router,
+    routing::{get, post},
+};
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use crate::support::fault_proxy::{Fault, FaultProxy};
+use crate::support::{process::request, s3_server, server};
+
+const ROLE: &str = "arn:aws:iam::123456789012:role/leat";
+const EXPIRY: &str = "2100-01-01T00:00:00Z";
+const WEB_IDENTITY: [(&str, &str); 2] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", "token"),
+    ("AWS_ROLE_ARN", ROLE),
+];
+
+/// Two routes to a server that acts as STS, which gets POST requests, and as the metadata service of a container.
+struct Network {
+    direct: FaultProxy,
+    proxy: FaultProxy,
+}
+
+async fn assume_role(form: String) -> String {
+    let action = form
+        .split('&')
+        .find_map(|field| field.strip_prefix("Action="))
+        .unwrap();
+    format!(
+        "<{action}Response><{action}Result><Credentials><AccessKeyId>role</AccessKeyId>\
+         <SecretAccessKey>hush</SecretAccessKey><SessionToken>hush</SessionToken><Expiration>{EXPIRY}</Expiration>\
+         </Credentials></{action}Result></{action}Response>"
+    )
+}
+
+impl Network {
+    async fn start() -> Self {
+        let keys = json!({"AccessKeyId": "container", "SecretAccessKey": "hush", "Token": "hush", "Expiration": EXPIRY});
+        let app = Router::new()
+            .route("/", post(assume_role))
+            .route("/container", get(Json(keys)));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(axum::serve(listener, app).into_future());
+        Self {
+            direct: FaultProxy::before(&address).await,
+            proxy: FaultProxy::before(&address).await,
+        }
+    }
+
+    /// Runs a command that reads an empty bucket. Returns the ids of the keys that signed its requests, and its log.
+    async fn inspect(&self, variables: &[(&str, &str)]) -> (Vec<String>, String) {
+        let folder = tempfile::tempdir().unwrap();
+        let profiles = format!(
+            "[keys]\naws_access_key_id = keys\naws_secret_access_key = hush\n\
+             [from-keys]\nrole_arn = {ROLE}\nsource_profile = keys\n\
+             [from-container]\nrole_arn = {ROLE}\ncredential_source = EcsContainer\n"
+        );
+        fs::write(folder.path().join("profiles"), profiles).unwrap();
+        fs::write(folder.path().join("token"), "identity").unwrap();
+        let bucket = s3_server::start_demanding(&[]);
+        assert_eq!(request(&bucket, "PUT", "/bucket"), Some(200));
+        let s3 = FaultProxy::before(&bucket).await;
+        // Only the bucket has the name that `NO_PROXY` exempts.
+        let store = format!(
+            "http://{}/bucket",
+            s3.address.replace("127.0.0.1", "localhost")
+        );
+        let direct = format!("http://{}", self.direct.address);
+        let output = tokio::process::Command::from(server::leat())
+            .args(["inspect", "--store", &store])
+            .current_dir(&folder)
+            .env("HTTP_PROXY", format!("http://{}", self.proxy.address))
+            .env("NO_PROXY", "localhost")
+            .env("AWS_REGION", "us-east-1")
+            .env("AWS_SHARED_CREDENTIALS_FILE", "profiles")
+            .env("AWS_ENDPOINT_URL_STS", &direct)
+            .env(
+                "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+                format!("{direct}/container"),
+            )
+            .envs(variables.iter().copied())
+            .output()
+            .await
+            .unwrap();
+        (s3.signers(), crate::stderr(&output))
+    }
+
+    async fn assert_signer(&self, variables: &[(&str, &str)], expected: &str) {
+        let (signers, log) = self.inspect(variables).await;
+        assert_eq!(signers, [expected], "{variables:?}: {log}");
+        assert_eq!(self.proxy.seen("GET", "/container"), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_role_is_assumed_through_the_proxy_if_direct_requests_are_dropped() {
+    let network = Network::start().await;
+    network.direct.inject_every(1, "POST", "", Fault::Swallow);
+    network.assert_signer(&WEB_IDENTITY, "role").await;
+    for profile in ["from-keys", "from-container"] {
+        network
+            .assert_signer(&[("AWS_PROFILE", profile)], "role")
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_role_is_assumed_directly_if_the_proxy_does_not_reach_sts() {
+    for fault in [Fault::Swallow, Fault::Answer(403)] {
+        let network = Network::start().await;
+        network.proxy.inject_every(1, "POST", "", fault);
+        network.assert_signer(&WEB_IDENTITY, "role").await;
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_does_not_change_the_source_of_the_credentials() {
+    let network = Network::start().await;
+    network.assert_signer(&[], "container").await;
+    let [token, role] = WEB_IDENTITY;
+    network
+        .assert_signer(&[token, role, ("AWS_PROFILE", "keys")], "keys")
+        .await;
+    assert_eq!(network.proxy.log(), []);
+}
+
+#[tokio::test]
+async fn the_error_names_both_routes() {
+    let network = Network::start().await;
+    for route in [&network.direct, &network.proxy] {
+        route.inject_every(1, "POST", "", Fault::Answer(403));
+    }
+    let (signers, log) = network.inspect(&WEB_IDENTITY).await;
+    assert!(signers.is_empty(), "{signers:?}");
+    assert!(
+        log.contains("without the proxy: ") && log.contains("through the proxy: "),
+        "{log}"
+    );
+}
