@@ -171,6 +171,8 @@ Resources:
             - { Name: LEAT_DEFAULT_STORAGE_CLASS, Value: !Ref DefaultStorageClass }
             - { Name: LEAT_ROOT_TOKEN_SECRET, Value: !Ref TokenSecret }
             - { Name: LEAT_LOCATION, Value: !Sub 'aws:${AWS::Region}' }
+            # A quarter of the task's memory. A container may not see that limit, but only the larger machine.
+            - { Name: LEAT_MEMORY_MIB, Value: '256' }
             - { Name: LEAT_LOG_FORMAT, Value: json }
             - { Name: LEAT_LOG, Value: warn }
             # The main stack has a sweeper.

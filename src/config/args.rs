@@ -181,7 +181,7 @@ pub(crate) struct ServiceArgs {
     pub(crate) location: String,
 
     /// Memory in MiB for requests, responses and caches: 32 to 1048576 [default: a quarter of the memory of the machine,
-    /// container or function]
+    /// container, service or function]
     #[arg(long, env = "LEAT_MEMORY_MIB", value_name = "MIB")]
     #[arg(help_heading = "Limits")]
     pub(crate) memory_mib: Option<String>,

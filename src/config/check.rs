@@ -575,28 +575,38 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Refuses a folder that does not exist, if its name ends with white space or has a comment. `docker run --env-file`
-/// makes both a part of the value, and Leat would start on an empty store. Trimming the name could select a wrong store, too.
+/// Refuses a folder that does not exist, if its name has text that is hardly meant as a part of it. Leat would start on
+/// an empty store. Trimming the name could select a wrong store, too.
 fn check_new_folder(url: StoreUrl) -> Result<StoreUrl, Invalid> {
     let Some(folder) = url.folder() else {
         return Ok(url);
     };
-    let has_stray_text = folder
+    let stray_text = folder
         .ancestors()
         .take_while(|folder| matches!(folder.try_exists(), Ok(false)))
-        .filter_map(|folder| folder.file_name()?.to_str())
-        .any(|name| {
-            name.split('#')
-                .any(|part| part.ends_with(char::is_whitespace))
-        });
-    if has_stray_text {
+        .find_map(|folder| describe_stray_text(folder.file_name()?.to_str()?));
+    if let Some(stray_text) = stray_text {
         return Err(Invalid(format!(
-            "the folder `{}` does not exist, and a name in it ends with white space or a `#` comment: remove that from the \
-             setting, or create the folder yourself if the name is right",
+            "the folder `{}` does not exist, and a name in it ends with {stray_text}: remove that from the setting, or \
+             create the folder yourself if the name is right",
             folder.display()
         )));
     }
     Ok(url)
+}
+
+fn describe_stray_text(name: &str) -> Option<&'static str> {
+    // `docker run --env-file` makes both a part of the value.
+    if name
+        .split('#')
+        .any(|part| part.ends_with(char::is_whitespace))
+    {
+        return Some("white space or a `#` comment");
+    }
+    let (_, query) = name.split_once('?')?;
+    query
+        .contains('=')
+        .then_some("a query, but only a bucket can request server-side encryption")
 }
 
 /// What follows `http://` or `https://`; `None` if a text begins with neither.

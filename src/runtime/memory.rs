@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::runtime::cgroup;
 use crate::runtime::telemetry::frequent::HELD_MEMORY;
 use crate::runtime::timeout::within;
 
@@ -229,17 +230,10 @@ impl AsRef<[u8]> for HeldBytes {
     }
 }
 
-/// Memory that this process may use, in bytes: that of its container, or of the machine.
+/// Memory that this process may use, in bytes: that of its container or service, or of the machine.
 #[must_use]
 pub fn of_machine() -> Option<usize> {
-    let limits = [
-        "/sys/fs/cgroup/memory.max",
-        "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-    ];
-    let limit = limits
-        .into_iter()
-        .filter_map(|file| number(&std::fs::read_to_string(file).ok()?))
-        .min();
+    let limit = cgroup::memory_limit();
     let machine = std::fs::read_to_string("/proc/meminfo").ok();
     let machine =
         machine.and_then(|text| number(text.strip_prefix("MemTotal:")?)?.checked_mul(1_024));

@@ -4,6 +4,7 @@
 //! when a computation would block other requests, or when Lambda freezes it between two steps.
 
 pub(crate) mod beside;
+mod cgroup;
 pub(crate) mod cpu;
 pub(crate) mod crypto;
 pub(crate) mod freeze;

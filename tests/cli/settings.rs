@@ -99,7 +99,7 @@ async fn a_store_whose_name_ends_with_a_line_end_is_not_replaced_by_an_empty_one
 }
 
 #[tokio::test]
-async fn a_folder_whose_name_ends_with_a_space_or_comment_is_used_but_not_created() {
+async fn a_folder_whose_name_ends_with_a_space_comment_or_query_is_used_but_not_created() {
     let folder = folder_with_store("old #1 ").await;
     let path = |name: &str| format!("{}/{name}", folder.path().display());
     for name in [
@@ -108,6 +108,8 @@ async fn a_folder_whose_name_ends_with_a_space_or_comment_is_used_but_not_create
         "new/ ",
         "new  # the volume",
         "new #see a/b",
+        "new?sse=AES256",
+        "new/?sse=aws:kms&sse-kms-key-id=alias/leat",
     ] {
         for (command, variable) in [
             ("setup", "LEAT_STORE"),
@@ -124,7 +126,8 @@ async fn a_folder_whose_name_ends_with_a_space_or_comment_is_used_but_not_create
     }
     assert_eq!(folder.path().read_dir().unwrap().count(), 1);
     assert!(stdout(&leat(&["inspect", "--store", &path("old #1 ")], &[])).contains("known-basin"));
-    for name in ["my data", "c#", "old #1 /inner"] {
+    std::fs::create_dir(path("own?sse=AES256")).unwrap();
+    for name in ["my data", "c#", "why?", "own?sse=AES256", "old #1 /inner"] {
         assert!(
             leat(&["setup", "--store", &path(name)], &[])
                 .status

@@ -7,13 +7,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::store::{Error, Operation, Source, is_out_of_space};
+use crate::store::{Error, Operation, Source, is_out_of_space, local::owner};
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} `{}`: {reason}", path.display(), reason = reason(source))]
+#[error("cannot {action} `{}`: {reason}", path.display())]
 struct FileError {
     action: &'static str,
     path: PathBuf,
+    reason: String,
     #[source]
     source: io::Error,
 }
@@ -23,6 +24,7 @@ impl FileError {
         Box::new(Self {
             action,
             path: path.to_owned(),
+            reason: reason(path, &source),
             source,
         })
     }
@@ -104,12 +106,10 @@ fn is_permanent(kind: io::ErrorKind) -> bool {
     )
 }
 
-fn reason(source: &io::Error) -> String {
+fn reason(path: &Path, source: &io::Error) -> String {
     use io::ErrorKind as Kind;
     match source.kind() {
-        Kind::PermissionDenied => {
-            "permission denied (is it owned by the user this process runs as?)".to_owned()
-        }
+        Kind::PermissionDenied => owner::explain_denial(path).unwrap_or_else(|| source.to_string()),
         Kind::NotADirectory => "a part of this path is a file, not a folder".to_owned(),
         Kind::AlreadyExists => "it is a file, not a folder".to_owned(),
         Kind::IsADirectory => "it is a folder, not a file".to_owned(),

@@ -34,6 +34,7 @@ mod error;
 pub(super) mod file;
 mod glance;
 mod lock;
+mod owner;
 mod reserve;
 mod root;
 mod sequence;

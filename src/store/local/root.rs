@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -17,7 +17,7 @@ use crate::store::local::glance::Glances;
 use crate::store::local::reserve::{Purpose, Reserve};
 use crate::store::local::sequence::{NumberedKey, Sequence};
 use crate::store::local::{
-    batch::Batch, error::Failure, lock, temporary::TemporaryFiles, walk::Lister,
+    batch::Batch, error::Failure, lock, owner, temporary::TemporaryFiles, walk::Lister,
 };
 
 /// Attempts to write an object while other processes remove its folder because it is empty.
@@ -37,6 +37,8 @@ pub(super) struct Root {
     glances: Glances,
     /// The store folder, from the first operation that found it.
     opened: OnceLock<(File, FileId)>,
+    /// Runs before the first write.
+    owner_check: Once,
     /// Versions that this process is writing, or whose folder it has failed to sync.
     unsynced: Mutex<HashSet<Version>>,
 }
@@ -64,6 +66,7 @@ impl Root {
             reserve: Reserve::new(folder),
             glances: Glances::default(),
             opened: OnceLock::new(),
+            owner_check: Once::new(),
             unsynced: Mutex::default(),
         }
     }
@@ -129,6 +132,8 @@ impl Root {
         bytes: &[u8],
         write: impl Fn() -> Result<ETag, Failure>,
     ) -> Result<ETag, Failure> {
+        self.owner_check
+            .call_once(|| owner::warn_if_foreign(&self.folder));
         // A crash can leave a temporary file with records, which is still too young to be removed at a quick restart. So
         // deletions and sweeps look for such files again.
         if matches!(purpose, Purpose::Reclaim) {

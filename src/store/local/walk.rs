@@ -1,29 +1,34 @@
 //! Lists the keys in a folder in byte order.
 //!
 //! A file system returns names in any order, so each folder is read whole and sorted. Paging through a large folder
-//! would repeat that, so the last one is cached until its change time differs. The walk takes no lock, and skips files
-//! that are removed meanwhile.
+//! would repeat that, so the last few are cached until their change times differ, and a binary search finds the start
+//! of a page. The walk takes no lock, and skips files that are removed meanwhile.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
-use std::{io, ops::Range, path::Path};
+use std::{io, path::Path, time::Duration};
 
 use parking_lot::Mutex;
 
 use crate::store::local::file::{content_bytes, means_absent, modified_ms};
 use crate::store::local::{OWN_FOLDER, error::Failure};
 use crate::store::{ListQuery, Listed};
-use crate::types::time::Clock;
+use crate::types::time::{Clock, Deadline};
 
-/// Numbers of entries for which a folder is remembered. Smaller ones are read quickly, and larger ones need much memory.
-const REMEMBERED_ENTRIES: Range<usize> = 500..100_000;
+/// Number of entries from which a folder is remembered. Smaller ones are read quickly.
+const REMEMBERED_ENTRIES_MIN: usize = 500;
+/// Number of remembered folders. With only one, concurrent listings would evict each other's folder on every page.
+const REMEMBERED_FOLDERS_MAX: usize = 4;
+/// Time without use after which the next listing frees the memory of a remembered folder.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
 /// Age of the last change at which a folder is remembered. File systems do not distinguish changes within milliseconds.
 const UNCHANGED_SECS_MIN: i64 = 2;
 
-/// Lists keys, and remembers the last large folder, so that its next page does not read all of it again.
+/// Lists keys, and remembers the last large folders, so that their next pages do not read all of them again.
 #[derive(Debug, Default)]
 pub(crate) struct Lister {
-    last: Mutex<Option<Folder>>,
+    /// The most recently used folder is the first.
+    remembered: Mutex<Vec<Folder>>,
 }
 
 /// Entries of a folder at some time.
@@ -33,11 +38,15 @@ struct Folder {
     /// Time of the last change, in seconds and nanoseconds.
     changed_at: (i64, i64),
     entries: Arc<Vec<String>>,
+    expiry: Deadline,
 }
 
 impl Lister {
     /// Returns one page of keys.
     pub(crate) fn page(&self, root: &Path, query: &ListQuery) -> Result<Vec<Listed>, Failure> {
+        self.remembered
+            .lock()
+            .retain(|folder| !folder.expiry.has_passed());
         let mut listed = Vec::new();
         let begin = query.folder();
         if begin.split('/').next() == Some(OWN_FOLDER) {
@@ -62,8 +71,9 @@ impl Lister {
             Err(absent) if means_absent(&absent) => return Ok(()),
             Err(failed) => return Err(failed),
         };
-        for entry in entries.iter().filter(|entry| may_contain(entry, query)) {
-            if listed.len() >= query.limit {
+        let first = entries.partition_point(|entry| is_before_page(entry, query));
+        for entry in entries.iter().skip(first) {
+            if listed.len() >= query.limit || !entry.starts_with(&query.prefix) {
                 break;
             }
             if entry.ends_with('/') {
@@ -79,23 +89,38 @@ impl Lister {
     fn entries(&self, root: &Path, begin: &str) -> io::Result<Arc<Vec<String>>> {
         let metadata = std::fs::metadata(root.join(begin))?;
         let changed_at = (metadata.ctime(), metadata.ctime_nsec());
-        if let Some(known) = &*self.last.lock()
-            && (known.begin.as_str(), known.changed_at) == (begin, changed_at)
-        {
-            return Ok(Arc::clone(&known.entries));
+        if let Some(entries) = self.recall(begin, changed_at) {
+            return Ok(entries);
         }
         let now_secs = i64::try_from(Clock::system().local_ms() / 1_000).unwrap_or(0);
         let entries = Arc::new(read(root, begin)?);
-        if REMEMBERED_ENTRIES.contains(&entries.len())
-            && changed_at.0 + UNCHANGED_SECS_MIN <= now_secs
+        if entries.len() >= REMEMBERED_ENTRIES_MIN && changed_at.0 + UNCHANGED_SECS_MIN <= now_secs
         {
-            *self.last.lock() = Some(Folder {
+            let folder = Folder {
                 begin: begin.to_owned(),
                 changed_at,
                 entries: Arc::clone(&entries),
-            });
+                expiry: Deadline::after(UNUSED_MAX),
+            };
+            let mut remembered = self.remembered.lock();
+            remembered.insert(0, folder);
+            remembered.truncate(REMEMBERED_FOLDERS_MAX);
         }
         Ok(entries)
+    }
+
+    /// Returns the remembered entries of a folder, or forgets them if the folder has changed.
+    fn recall(&self, begin: &str, changed_at: (i64, i64)) -> Option<Arc<Vec<String>>> {
+        let mut remembered = self.remembered.lock();
+        let index = remembered.iter().position(|folder| folder.begin == begin)?;
+        let mut folder = remembered.remove(index);
+        if folder.changed_at != changed_at {
+            return None;
+        }
+        folder.expiry = Deadline::after(UNUSED_MAX);
+        let entries = Arc::clone(&folder.entries);
+        remembered.insert(0, folder);
+        Some(entries)
     }
 }
 
@@ -144,15 +169,71 @@ fn read(root: &Path, begin: &str) -> io::Result<Vec<String>> {
     Ok(entries)
 }
 
-/// Whether an entry is a key that matches the query, or a folder that may contain one.
-fn may_contain(entry: &str, query: &ListQuery) -> bool {
-    if !entry.ends_with('/') {
-        return query.matches(entry);
+/// Whether a key, or all keys in a folder, come before the first key that the query can match.
+fn is_before_page(entry: &str, query: &ListQuery) -> bool {
+    let is_passed = query.start_after.as_deref().is_some_and(|after| {
+        let contains_start = entry.ends_with('/') && after.starts_with(entry);
+        entry <= after && !contains_start
+    });
+    is_passed || entry < query.prefix.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_page_has_the_keys_that_match_its_query() {
+        let root = tempfile::tempdir().unwrap();
+        let keys = ["a!", "a/b/c", "a/b0", "a/c", "a0", "ab/c", "b"];
+        for key in keys {
+            let path = root.path().join(key);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "").unwrap();
+        }
+        let bounds = || {
+            keys.into_iter()
+                .chain(["", "a", "a/", "a/b", "a/b/", "a00", "c"])
+        };
+        for prefix in bounds() {
+            for start_after in bounds().map(Some).chain([None]) {
+                let query = ListQuery {
+                    prefix: prefix.to_owned(),
+                    start_after: start_after.map(str::to_owned),
+                    limit: 3,
+                };
+                let page = Lister::default().page(root.path(), &query).unwrap();
+                let expected = keys.into_iter().filter(|key| query.matches(key)).take(3);
+                assert!(
+                    page.iter().map(|listed| listed.key.as_str()).eq(expected),
+                    "{query:?}: {page:?}"
+                );
+            }
+        }
     }
-    let in_prefix = entry.starts_with(&query.prefix) || query.prefix.starts_with(entry);
-    let is_past = query
-        .start_after
-        .as_ref()
-        .is_some_and(|after| entry <= after.as_str() && !after.starts_with(entry));
-    in_prefix && !is_past
+
+    #[test]
+    fn large_folders_that_are_listed_in_turns_are_read_once() {
+        let root = tempfile::tempdir().unwrap();
+        let folders = [("huge/", 100_001), ("large/", REMEMBERED_ENTRIES_MIN)];
+        for (begin, count) in folders {
+            let path = |number: usize| root.path().join(format!("{begin}{number}"));
+            fs::create_dir(root.path().join(begin)).unwrap();
+            for number in 0..count {
+                // Links are created faster than files, but their number for one file is limited.
+                match number % 1_000 {
+                    0 => fs::write(path(number), "").unwrap(),
+                    _ => fs::hard_link(path(number - 1), path(number)).unwrap(),
+                }
+            }
+        }
+        std::thread::sleep(Duration::from_secs(UNCHANGED_SECS_MIN.unsigned_abs()));
+        let lister = Lister::default();
+        let list = || folders.map(|(begin, _)| lister.entries(root.path(), begin).unwrap());
+        for (first, second) in list().iter().zip(&list()) {
+            assert!(Arc::ptr_eq(first, second));
+        }
+    }
 }
