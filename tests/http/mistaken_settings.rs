@@ -53,6 +53,19 @@ async fn a_mistaken_setting_is_refused_with_the_right_form() {
         ),
         (json!({"retention_policy": {"infinite": true}}), retention),
         (json!({"retention_policy": {"infinite": []}}), "no fields"),
+        (
+            json!({"stream_config": {"retention_policy": forever}}),
+            retention,
+        ),
+        (json!({"streamConfig": {"ttl": 1}}), retention),
+        (
+            json!({"spec": {"options": {"retentionPolicy": forever}}}),
+            retention,
+        ),
+        (
+            json!({"options": {"delete_on_empty": {"min_age_secs": 1}}}),
+            min_age,
+        ),
         (json!({"min_age_secs": 1}), min_age),
         (json!({"delete_on_empty": {"min_age_hours": 1}}), min_age),
         (json!({"delete_on_empty": {"min_age_seconds": 1}}), min_age),
@@ -76,6 +89,8 @@ async fn other_unknown_fields_and_those_beside_the_proper_one_are_ignored() {
     let client = Client::with_stream("s").await;
     for config in [
         json!({"tiering": {"age": 1}}),
+        json!({"tiering": {"config": {"ttl": 1}, "retention_policy": null}}),
+        json!({"tiering": {"retention_policy": "cold"}, "retention_policy": {"age": 60}}),
         json!({"linger_ms": 1}),
         json!({"retention_class": null}),
         json!({"retention_class": "cold", "retention_policy": {"age": 60}}),

@@ -3,6 +3,8 @@
 //! Unknown fields are ignored, because newer clients may send them. But ignoring `retention_days` gives a stream the
 //! default retention, which deletes its records. So such a name is refused, unless the request also sets the proper
 //! field. The two can be on different levels, so this check reads the whole request once more after `object.rs`.
+//!
+//! In an unknown object, a name such as `age` can have a meaning of its own. So only the settings' exact names count there.
 
 use std::fmt;
 
@@ -14,17 +16,18 @@ use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::object::{RETENTION_FORMS, Strict, parse};
 use crate::types::{spelling::is_one_of, text::without_bom};
 
-/// Fields whose objects are searched, too.
-const SECTIONS: [&str; 4] = [
+/// Fields whose objects are a part of a configuration. `stream_config` is the name in SDKs and in the header.
+const SECTIONS: [&str; 5] = [
     "config",
+    "stream_config",
     "default_stream_config",
     "delete_on_empty",
     "timestamping",
 ];
 /// Units that may follow the name of a duration, as in `ttl_seconds`.
 const UNITS: [&str; 6] = ["ms", "secs", "seconds", "minutes", "hours", "days"];
-/// Levels of sections in the deepest request, which creates a basin.
-const DEPTH_MAX: usize = 3;
+/// Levels of objects that are searched. Each is parsed once more. The deepest request, which creates a basin, has three.
+const DEPTH_MAX: usize = 6;
 
 /// A request that contains the configuration of streams.
 pub(crate) trait Configuration: DeserializeOwned {
@@ -45,6 +48,7 @@ pub(crate) fn parse_configuration<T: Configuration>(json: &[u8]) -> Result<T> {
     };
     let request = Section {
         path: "",
+        is_known: true,
         settings: &mut settings,
     };
     Deserializer::from_slice(without_bom(json).unwrap_or(json))
@@ -61,6 +65,17 @@ struct Settings {
 }
 
 impl Settings {
+    /// The setting that has exactly this name, in any style of spelling.
+    fn named(&mut self, name: &str) -> Option<&mut Setting> {
+        if is_one_of(name, &["retention_policy"]) {
+            Some(&mut self.retention)
+        } else if is_one_of(name, &["min_age_secs"]) {
+            Some(&mut self.min_age)
+        } else {
+            None
+        }
+    }
+
     /// The setting that a field in this section is named like.
     fn named_like(&mut self, section: &str, name: &str) -> Option<&mut Setting> {
         let name = name.to_ascii_lowercase();
@@ -122,6 +137,8 @@ impl Setting {
 struct Section<'a> {
     /// The fields that lead to the object, each followed by a dot.
     path: &'a str,
+    /// Whether all these fields are [`SECTIONS`].
+    is_known: bool,
     settings: &'a mut Settings,
 }
 
@@ -133,7 +150,11 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<(), A::Error> {
-        let Self { path, settings } = self;
+        let Self {
+            path,
+            is_known,
+            settings,
+        } = self;
         let may_descend = path.matches('.').count() < DEPTH_MAX;
         while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
             let value = value.get();
@@ -141,11 +162,17 @@ impl<'de> Visitor<'de> for Section<'_> {
             if value == "null" {
                 continue;
             }
-            if let Some(setting) = settings.named_like(path, &name) {
+            if is_known && let Some(setting) = settings.named_like(path, &name) {
                 setting.add_field(format!("{path}{name}"));
-            } else if may_descend && SECTIONS.contains(&name.as_str()) && value.starts_with('{') {
+            } else if let Some(setting) = settings.named(&name) {
+                setting
+                    .mistaken_path
+                    .get_or_insert_with(|| format!("{path}{name}"));
+            } else if may_descend && value.starts_with('{') {
                 let section = Section {
-                    path: &format!("{path}{name}."),
+                    // A long name is shortened, because each object below it copies the path.
+                    path: &format!("{path}{}.", echo(&name)),
+                    is_known: is_known && is_one_of(&name, &SECTIONS),
                     settings,
                 };
                 Deserializer::from_str(value)
