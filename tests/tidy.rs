@@ -122,6 +122,34 @@ fn tracked_files_contain_no_machine_paths_and_no_registry_hosts() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
+/// Otherwise the published crate, or its tests, would not compile.
+#[test]
+fn the_crate_has_every_file_that_its_source_embeds() {
+    let real = |path: &Path| root().join(path).canonicalize().expect("the file exists");
+    let manifest = include_str!("../Cargo.toml");
+    let list = manifest
+        .lines()
+        .find(|line| line.starts_with("include = "))
+        .expect("a list of files");
+    let names = list.split('"').filter_map(|name| name.strip_prefix('/'));
+    let included: Vec<_> = names.map(|name| real(Path::new(name))).collect();
+    for source in walk(Path::new("src")) {
+        let text = fs::read_to_string(root().join(&source)).unwrap_or_default();
+        let calls = ["include_str!(", "include_bytes!("]
+            .into_iter()
+            .flat_map(|call| text.split(call).skip(1));
+        for name in calls.filter_map(|call| call.trim_start().strip_prefix('"')?.split('"').next())
+        {
+            let file = real(&source.with_file_name(name));
+            assert!(
+                included.iter().any(|path| file.starts_with(path)),
+                "`include` in Cargo.toml lacks {}",
+                file.display()
+            );
+        }
+    }
+}
+
 /// Otherwise a stack without subscriptions would pay for them.
 #[test]
 fn the_resources_for_subscriptions_depend_on_their_condition() {
