@@ -18,9 +18,11 @@ info:
       as `data`, `type`, `expected_version`, `If-Match` or `ES-ExpectedVersion`.
     - A configuration without `retention_policy` refuses `ttl`, `max_age`, `age`, `infinite` and other names that begin with `retention`.
       One without `delete_on_empty.min_age_secs` refuses `min_age`. These names also count with a unit, as in `ttl_seconds`. A field that is `null` counts as absent.
+      Within an unknown object, only `retention_policy` and `min_age_secs` themselves are refused.
     - A write of a stream, a snapshot or a basin refuses a condition that it would not check, such as `Stream-Record-Match`.
       A read of a Durable Stream refuses `record`, `tail_records`, `max_records` and `record_view`.
     - The routes for events refuse all unknown fields and parameters.
+    - Access tokens, links, the settings of feeds and subscriptions, and the acknowledgement of a wake refuse all unknown fields.
     - A request that can destroy data refuses every unknown query parameter. These are each `DELETE`, an erasure, an append with a trim,
       `PUT` and `PATCH` of a stream, `PUT` of a feed or snapshot, and `PATCH` of a subscription. A `DELETE` also refuses any body other
       than `{}` or `null`.
@@ -486,12 +488,15 @@ paths:
         - name: erase
           in: query
           description: Also erase the copies of its records, even if the stream was deleted earlier
-          schema: { type: boolean, default: false }
+          schema: { type: boolean }
       responses:
         '200': { $ref: '#/components/responses/Erased' }
         '202':
           description: Clients do not see it any more. Only with `erase` there is a body, and the erasure is not complete yet
           content:
+            # Stands for the empty body. Some generators parse every response as its first type.
+            text/plain:
+              schema: { type: [string, 'null'], enum: [null] }
             application/json:
               schema: { $ref: '#/components/schemas/Erased' }
         '400': { $ref: '#/components/responses/Malformed' }
@@ -524,9 +529,7 @@ paths:
 
         Without `seq_num`, `timestamp` and `tail_offset`, a read starts at the tail.
       tags: [Records]
-      security: &reads
-        - token: []
-        - link: []
+      security: [{ token: [] }, { link: [] }]
       parameters: &read_parameters
         - name: seq_num
           in: query
@@ -543,7 +546,7 @@ paths:
         - name: clamp
           in: query
           description: Start at the tail if the start lies beyond it. Otherwise, such a read is answered with 416
-          schema: { type: boolean, default: false }
+          schema: { type: boolean }
         - name: count
           in: query
           description: Largest number of records. A single response has at most 1,000
@@ -559,7 +562,7 @@ paths:
         - name: wait
           in: query
           description: Wait at the tail for this many seconds for new records. A single response waits for 60 s at most
-          schema: { type: integer, minimum: 0, maximum: 4294967295 }
+          schema: { type: integer, format: int64, minimum: 0, maximum: 4294967295 }
         - $ref: '#/components/parameters/MaxAge'
         - $ref: '#/components/parameters/FeedPrefix'
         - $ref: '#/components/parameters/FeedTypes'
@@ -630,19 +633,16 @@ paths:
           content:
             application/json:
               schema:
-                oneOf:
-                  - type: object
-                    required: [fencing_token_mismatch]
-                    properties:
-                      fencing_token_mismatch:
-                        type: string
-                        description: Fencing token of the stream
-                  - type: object
-                    required: [seq_num_mismatch]
-                    properties:
-                      seq_num_mismatch:
-                        description: Sequence number of the next record
-                        $ref: '#/components/schemas/Number'
+                type: object
+                minProperties: 1
+                maxProperties: 1
+                properties:
+                  fencing_token_mismatch:
+                    type: string
+                    description: Fencing token of the stream
+                  seq_num_mismatch:
+                    description: Sequence number of the next record
+                    $ref: '#/components/schemas/Number'
         '422': { $ref: '#/components/responses/Invalid' }
         '501': { $ref: '#/components/responses/NotSupported' }
         default: { $ref: '#/components/responses/Error' }
@@ -656,7 +656,7 @@ paths:
       operationId: checkTail
       summary: Get the next sequence number and the last timestamp
       tags: [Records]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters:
         - $ref: '#/components/parameters/FeedPrefix'
       responses:
@@ -696,26 +696,26 @@ paths:
         - If a token covers only some streams, each item of its query for a feed should name one of them in `stream`. Otherwise the feed
           is scanned.
       tags: [Events]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: &event_read_parameters
         - name: tag
           in: query
           description: Events must have all of these tags
-          schema: { type: [array, string], items: { type: string } }
+          schema: { type: array, items: { type: string } }
         - name: type
           in: query
           description: Events must have one of these types
-          schema: { type: [array, string], items: { type: string } }
+          schema: { type: array, items: { type: string } }
         - name: stream
           in: query
           description: In a feed, events must come from this stream
           schema: { type: string }
         - name: query
           in: query
-          description: A query with several items, instead of `tag`, `type` and `stream`
-          content:
-            application/json:
-              schema: { $ref: '#/components/schemas/EventQuery' }
+          description: An `EventQuery` in JSON, which can have several items, instead of `tag`, `type` and `stream`
+          schema:
+            type: string
+            contentSchema: { $ref: '#/components/schemas/EventQuery' }
         - name: after
           in: query
           description: Only events after this position
@@ -751,15 +751,15 @@ paths:
         - name: backwards
           in: query
           description: Newest first. `1` is true as well
-          schema: { type: [boolean, integer], default: false }
+          schema: { type: boolean }
         - name: limit
           in: query
-          description: Most events in one page. More than 10,000 count as 10,000, and for server-sent events more than 1,000 as 1,000
-          schema: { type: integer, minimum: 1, default: 1000 }
+          description: Most events in one page, 1,000 by default. More than 10,000 count as 10,000, and for server-sent events more than 1,000 as 1,000
+          schema: { type: integer, format: int64, minimum: 1 }
         - name: wait
           in: query
           description: Wait for this many seconds for a match. A single response waits for 60 s at most
-          schema: { type: integer, minimum: 0, maximum: 4294967295 }
+          schema: { type: integer, format: int64, minimum: 0, maximum: 4294967295 }
         - name: last-event-id
           in: header
           description: For server-sent events, replaces `after`, `history` and `since`. A position alone replaces only `after`
@@ -858,7 +858,7 @@ paths:
         With `reads` in its place, the answer has the first page of each read. Their fields mean what the parameters mean. The URL
         then takes only `basin`, `link`, `max_age_ms` and the filter of a feed. Releases before 0.1.7 refuse `reads` with 400.
       tags: [Events]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: *event_read_parameters
       requestBody:
         required: true
@@ -870,7 +870,7 @@ paths:
               properties:
                 query: { $ref: '#/components/schemas/EventQuery' }
                 reads:
-                  type: array
+                  type: [array, 'null']
                   minItems: 1
                   maxItems: 8
                   items:
@@ -879,9 +879,9 @@ paths:
                     additionalProperties: false
                     properties:
                       query: { $ref: '#/components/schemas/EventQuery' }
-                      after: { type: [integer, 'null'], minimum: 0 }
-                      before: { type: [integer, 'null'], minimum: 0 }
-                      limit: { type: [integer, 'null'], minimum: 1, description: 'A page has at most 1,000 events' }
+                      after: { type: [integer, 'null'], format: int64, minimum: 0 }
+                      before: { type: [integer, 'null'], format: int64, minimum: 0 }
+                      limit: { type: [integer, 'null'], format: int64, minimum: 1, description: 'A page has at most 1,000 events' }
                       history: { type: [string, 'null'] }
                       state: { type: [string, 'null'] }
                       since: { type: [string, 'null'] }
@@ -891,19 +891,7 @@ paths:
           description: A page of events, or one for each of the `reads`
           content:
             application/json:
-              schema:
-                oneOf:
-                  - $ref: '#/components/schemas/EventPage'
-                  - type: object
-                    required: [pages]
-                    properties:
-                      pages:
-                        type: array
-                        description: '`null` stands for a read that has failed, or has no room beside the others. Send it alone'
-                        items:
-                          oneOf:
-                            - $ref: '#/components/schemas/EventPage'
-                            - type: 'null'
+              schema: { $ref: '#/components/schemas/QueriedEvents' }
             text/event-stream:
               schema: { type: string }
         '400': { $ref: '#/components/responses/Malformed' }
@@ -1143,7 +1131,7 @@ paths:
         required: true
         content:
           application/json:
-            schema: { $ref: '#/components/schemas/NewSubscription' }
+            schema: { $ref: '#/components/schemas/SubscriptionSettings' }
       responses:
         '201':
           description: Created
@@ -1232,7 +1220,7 @@ paths:
       summary: List the parked events of a subscription
       tags: [Subscriptions]
       parameters:
-        - { name: start_after, in: query, description: Position after which the page begins, schema: { type: integer, minimum: 0 } }
+        - { name: start_after, in: query, description: Position after which the page begins, schema: { type: integer, format: int64, minimum: 0 } }
         - $ref: '#/components/parameters/Limit'
       responses:
         '200':
@@ -1258,7 +1246,7 @@ paths:
       tags: [Subscriptions]
       parameters:
         - { name: cursor, in: query, description: The `cursor` of the previous page, schema: { type: string } }
-        - { name: limit, in: query, description: Largest number of timers. 0 and numbers above 100 stand for 100, schema: { type: integer, minimum: 0, default: 100 } }
+        - { name: limit, in: query, description: Largest number of timers (100 by default). 0 and numbers above 100 stand for 100, schema: { type: integer, format: int64, minimum: 0 } }
       responses:
         '200':
           description: At most 100 timers and 1 MiB of records, by due time and then by position
@@ -1678,8 +1666,7 @@ paths:
                   type: [integer, 'null']
                   minimum: 1
                   maximum: 2592000
-                  default: 3600
-                  description: Lifetime in seconds. The link ends earlier if its token does, and `expires_at` says so
+                  description: Lifetime in seconds, an hour by default. The link ends earlier if its token does, and `expires_at` says so
             example:
               basin: orders-eu
               stream: order-42
@@ -1936,7 +1923,7 @@ paths:
       operationId: readDurableStreamRecords
       summary: Read the messages of a Durable Stream as records
       tags: [Details]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: *read_parameters
       responses:
         '200':
@@ -1998,8 +1985,8 @@ paths:
           schema: { type: string, maxLength: 512 }
         - name: limit
           in: query
-          description: Largest number of streams
-          schema: { type: integer, minimum: 1, maximum: 1000, default: 1000 }
+          description: Largest number of streams, 1,000 by default
+          schema: { type: integer, minimum: 1, maximum: 1000 }
       responses:
         '200':
           description: One page, in the order of the names
@@ -2011,7 +1998,7 @@ paths:
                 properties:
                   bucket_id: { $ref: '#/components/schemas/BucketName' }
                   prefix: { type: string }
-                  stream_count: { type: integer, description: Number of streams on this page }
+                  stream_count: { type: integer, format: int64, description: Number of streams on this page }
                   streams:
                     type: array
                     maxItems: 1000
@@ -2053,6 +2040,8 @@ paths:
       requestBody: &messages
         description: Messages of up to 4 MiB together
         content:
+          application/json:
+            schema: { $ref: '#/components/schemas/Content' }
           '*/*':
             schema: { $ref: '#/components/schemas/Content' }
       responses: &create_responses
@@ -2133,13 +2122,13 @@ paths:
         requires a token, such responses are `private` and vary by token. Responses from 1 KiB on are compressed if the client accepts
         it, except server-sent events. A streamed response is compressed only with gzip.
       tags: [Durable Streams]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: &read_durable_parameters
         - name: offset
           in: query
           description: |
-            `-1` for the beginning, `now` for the end, or the value of `stream-next-offset`. Required if `live` is given
-          schema: { type: string, default: '-1' }
+            `-1` for the beginning (the default), `now` for the end, or the value of `stream-next-offset`. Required if `live` is given
+          schema: { type: string }
         - name: live
           in: query
           description: Wait at the end of the stream for 20 s, or follow it with server-sent events
@@ -2151,7 +2140,7 @@ paths:
         - name: max-bytes
           in: query
           description: Largest size of the messages in a response, unless a single one is larger. By default, as large as possible, but at most about 100,000 JSON messages
-          schema: { type: integer, minimum: 0 }
+          schema: { type: integer, format: int64, minimum: 0 }
         - $ref: '#/components/parameters/IfNoneMatch'
         - $ref: '#/components/parameters/Incarnation'
         - $ref: '#/components/parameters/LastEventId'
@@ -2171,6 +2160,8 @@ paths:
             etag: { $ref: '#/components/headers/ETag' }
             leat-incarnation: { $ref: '#/components/headers/Incarnation' }
           content:
+            application/octet-stream:
+              schema: { type: string, format: binary }
             text/event-stream:
               schema: { type: string }
             '*/*':
@@ -2190,7 +2181,7 @@ paths:
       operationId: describeDurableStream
       summary: Describe a stream
       tags: [Durable Streams]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: &describe_parameters
         - $ref: '#/components/parameters/IfNoneMatch'
         - $ref: '#/components/parameters/Incarnation'
@@ -2238,7 +2229,7 @@ paths:
       operationId: getLatestSnapshot
       summary: Redirect to the current snapshot
       tags: [Snapshots]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters:
         - $ref: '#/components/parameters/Incarnation'
       responses:
@@ -2270,6 +2261,8 @@ paths:
         description: A document of up to 4 MiB
         required: true
         content:
+          application/json:
+            schema: { $ref: '#/components/schemas/Content' }
           '*/*':
             schema: { $ref: '#/components/schemas/Content' }
       responses:
@@ -2289,7 +2282,7 @@ paths:
       operationId: getSnapshot
       summary: Get a snapshot
       tags: [Snapshots]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters:
         - $ref: '#/components/parameters/Incarnation'
       responses:
@@ -2301,6 +2294,8 @@ paths:
             stream-up-to-date: { $ref: '#/components/headers/UpToDate' }
             leat-incarnation: { $ref: '#/components/headers/Incarnation' }
           content:
+            application/octet-stream:
+              schema: { type: string, format: binary }
             '*/*':
               schema: { $ref: '#/components/schemas/Content' }
         '400': { $ref: '#/components/responses/DurableMalformed' }
@@ -2330,7 +2325,7 @@ paths:
       summary: Get the current snapshot and the messages after it
       description: The first part is the snapshot, or empty. Each other part is a message. They have up to 1 MiB together.
       tags: [Snapshots]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters:
         - $ref: '#/components/parameters/FeedPrefix'
         - $ref: '#/components/parameters/FeedTypes'
@@ -2345,6 +2340,8 @@ paths:
             leat-incarnation: { $ref: '#/components/headers/Incarnation' }
             stream-closed: { $ref: '#/components/headers/Closed' }
           content:
+            application/octet-stream:
+              schema: { type: string, format: binary }
             multipart/mixed:
               schema: { $ref: '#/components/schemas/Content' }
         '400': { $ref: '#/components/responses/DurableMalformed' }
@@ -2381,14 +2378,14 @@ paths:
       operationId: readAtPath
       summary: Read a stream at any path, or follow it
       tags: [Durable Streams]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: *read_durable_parameters
       responses: *read_durable_responses
     head:
       operationId: describeAtPath
       summary: Describe a stream at any path
       tags: [Durable Streams]
-      security: *reads
+      security: [{ token: [] }, { link: [] }]
       parameters: *describe_parameters
       responses: *describe_responses
     delete:
@@ -2415,7 +2412,7 @@ paths:
           headers:
             retry-after:
               description: Seconds to wait before the next attempt
-              schema: { type: integer }
+              schema: { type: integer, format: int64 }
           content:
             text/plain:
               schema: { type: string }
@@ -2489,6 +2486,8 @@ paths:
         '200':
           description: The file
           content:
+            application/octet-stream:
+              schema: { type: string, format: binary }
             '*/*':
               schema: { $ref: '#/components/schemas/Content' }
         '304':
@@ -2524,8 +2523,8 @@ components:
       in: query
       description: |
         The read may miss what other processes have appended within this time, and then saves a request to the bucket.
-        Reads of Durable Streams miss nothing
-      schema: { type: integer, minimum: 0, default: 0 }
+        Without it, and in Durable Streams, reads miss nothing
+      schema: { type: integer, format: int64, minimum: 0 }
     FeedPrefix:
       name: prefix
       in: query
@@ -2599,8 +2598,8 @@ components:
     Limit:
       name: limit
       in: query
-      description: Largest number of entries. 0 and numbers above 1,000 stand for 1,000
-      schema: { type: integer, minimum: 0, default: 1000 }
+      description: Largest number of entries, 1,000 by default. 0 and numbers above 1,000 stand for 1,000
+      schema: { type: integer, format: int64, minimum: 0 }
     RequestToken:
       name: s2-request-token
       in: header
@@ -2614,27 +2613,27 @@ components:
     StreamConfigHeader:
       name: s2-stream-config
       in: header
-      description: Configuration of the stream, if this request creates it
-      content:
-        application/json:
-          schema: { $ref: '#/components/schemas/StreamConfig' }
+      description: A `StreamConfig` in JSON, which the stream gets if this request creates it
+      schema:
+        type: string
+        contentSchema: { $ref: '#/components/schemas/StreamConfig' }
     Format:
       name: s2-format
       in: header
-      description: Encoding of bodies and headers of records in JSON
-      schema: { type: string, enum: [raw, base64], default: raw }
+      description: Encoding of bodies and headers of records in JSON, `raw` by default
+      schema: { type: string, enum: [raw, base64] }
     Start:
       name: start
       in: query
       required: true
       description: Begin of the period, in seconds since 1970
-      schema: { type: integer, minimum: 0, maximum: 4294967295 }
+      schema: { type: integer, format: int64, minimum: 0, maximum: 4294967295 }
     End:
       name: end
       in: query
       required: true
       description: End of the period, in seconds since 1970
-      schema: { type: integer, minimum: 0, maximum: 4294967295 }
+      schema: { type: integer, format: int64, minimum: 0, maximum: 4294967295 }
     Interval:
       name: interval
       in: query
@@ -2646,12 +2645,12 @@ components:
       name: stream-ttl
       in: header
       description: The stream expires this many seconds after its last use
-      schema: { type: integer, minimum: 0, maximum: 9007199254740991 }
+      schema: { type: integer, format: int64, minimum: 0, maximum: 9007199254740991 }
     ExpiresAt:
       name: stream-expires-at
       in: header
-      description: The stream expires at this time. Excludes `stream-ttl`
-      schema: { type: string, format: date-time }
+      description: The stream expires at this time, in RFC 3339. Excludes `stream-ttl`
+      schema: { type: string }
     Closed:
       name: stream-closed
       in: header
@@ -2666,12 +2665,12 @@ components:
       name: producer-epoch
       in: header
       description: A higher epoch excludes older instances of the producer
-      schema: { type: integer, minimum: 0, maximum: 9007199254740991 }
+      schema: { type: integer, format: int64, minimum: 0, maximum: 9007199254740991 }
     ProducerSeq:
       name: producer-seq
       in: header
       description: Number of the append within the epoch, from 0
-      schema: { type: integer, minimum: 0, maximum: 9007199254740991 }
+      schema: { type: integer, format: int64, minimum: 0, maximum: 9007199254740991 }
     WriterSeq:
       name: stream-seq
       in: header
@@ -2706,7 +2705,7 @@ components:
       name: stream-fork-sub-offset
       in: header
       description: Number of messages of JSON, or bytes of one message, to copy after the offset
-      schema: { type: integer, minimum: 0, maximum: 9007199254740991 }
+      schema: { type: integer, format: int64, minimum: 0, maximum: 9007199254740991 }
     LastEventId:
       name: last-event-id
       in: header
@@ -2731,16 +2730,16 @@ components:
       schema: { type: string }
     Ttl:
       description: Lifetime after the last use, in seconds
-      schema: { type: integer, minimum: 0 }
+      schema: { type: integer, format: int64, minimum: 0 }
     ExpiresAt:
       description: Time at which the stream expires
       schema: { type: string, format: date-time }
     ProducerEpoch:
       description: Epoch of the last append that is stored for the producer
-      schema: { type: integer, minimum: 0 }
+      schema: { type: integer, format: int64, minimum: 0 }
     ProducerSeq:
       description: Number of the last append that is stored for the producer
-      schema: { type: integer, minimum: 0 }
+      schema: { type: integer, format: int64, minimum: 0 }
     Incarnation:
       description: Changes when the stream is deleted and created again
       schema: { type: string }
@@ -2793,7 +2792,7 @@ components:
             required: [bucket_id, streams]
             properties:
               bucket_id: { $ref: '#/components/schemas/BucketName' }
-              streams: { type: integer, minimum: 0, description: Number of streams }
+              streams: { type: integer, format: int64, minimum: 0, description: Number of streams }
     Deleted:
       description: Clients do not see it any more
     Erased:
@@ -2812,33 +2811,31 @@ components:
           schema: { $ref: '#/components/schemas/TailResponse' }
     Malformed:
       description: A header, a name, a query parameter or the body is malformed
-      content: &error
-        application/json:
-          schema: { $ref: '#/components/schemas/Error' }
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     NotFound:
       description: It does not exist
       headers:
         stream-closed: { $ref: '#/components/headers/Closed' }
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     Conflict:
       description: The name is in use, the basin is being deleted, or a concurrent change was committed first
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     Invalid:
       description: A value is outside its limits, or values contradict each other
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     NotSupported:
       description: This connection does not support append sessions
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     DurableMalformed:
       description: The request is malformed, or the offset lies beyond the end of the stream
       headers:
         stream-closed: { $ref: '#/components/headers/Closed' }
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     SubscriptionError:
       description: An error. The protocol's field `error` repeats it, with the code in capitals
       headers:
-        retry-after: { schema: { type: integer } }
-        retry-after-ms: { schema: { type: integer } }
+        retry-after: { schema: { type: integer, format: int64 } }
+        retry-after-ms: { schema: { type: integer, format: int64 } }
       content:
         application/json:
           schema:
@@ -2853,46 +2850,46 @@ components:
                   code: { type: string }
                   message: { type: string }
                   current_holder: { type: string }
-                  generation: { type: integer }
+                  generation: { type: integer, format: int64 }
     StaleEpoch:
       description: A newer epoch of this producer exists, or the token does not permit the request
       headers:
         producer-epoch: { $ref: '#/components/headers/ProducerEpoch' }
         stream-closed: { $ref: '#/components/headers/Closed' }
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     DurableConflict:
       description: The state of the stream does not permit the request
       headers:
         producer-expected-seq:
           description: Number that the producer must send next
-          schema: { type: integer, minimum: 0 }
+          schema: { type: integer, format: int64, minimum: 0 }
         producer-received-seq:
           description: Number that the producer has sent
-          schema: { type: integer, minimum: 0 }
+          schema: { type: integer, format: int64, minimum: 0 }
         stream-next-offset: { $ref: '#/components/headers/NextOffset' }
         stream-closed: { $ref: '#/components/headers/Closed' }
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     Gone:
       description: A snapshot replaced the messages, or the stream is deleted but still has forks
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     OtherState:
       description: '`if-match`, `if-none-match` or `incarnation` does not hold'
       headers:
         stream-closed: { $ref: '#/components/headers/Closed' }
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     TooLarge:
       description: The body is larger than 4 MiB
-      content: *error
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
     Error:
       description: An error that any request can cause, with status 401, 403, 408, 421, 429, 499, 500, 501 or 503
       headers:
         retry-after:
           description: Seconds to wait before the next attempt
-          schema: { type: integer }
+          schema: { type: integer, format: int64 }
         retry-after-ms:
           description: Milliseconds to wait before the next attempt
-          schema: { type: integer }
-      content: *error
+          schema: { type: integer, format: int64 }
+      content: { application/json: { schema: { $ref: '#/components/schemas/Error' } } }
 
   schemas:
     Error:
@@ -2970,8 +2967,9 @@ components:
         name: { $ref: '#/components/schemas/StreamName' }
         created_at: { type: string, format: date-time }
         deleted_at:
-          type: 'null'
-          description: Deleted streams are not listed
+          type: [string, 'null']
+          format: date-time
+          description: Always null, because deleted streams are not listed
         cipher: { $ref: '#/components/schemas/OptionalCipher' }
     OptionalCipher:
       type: [string, 'null']
@@ -2992,9 +2990,9 @@ components:
       type: object
       description: A field that is left out keeps its value, or gets the default. Only the retention can change
       properties:
-        name: &feed_name { type: [string, 'null'], default: $all, description: Name by which the feed is read }
-        bodies: &feed_bodies { type: [boolean, 'null'], default: true, description: Whether events contain copies of the records }
-        history: &feed_history { type: [boolean, 'null'], default: false, description: Whether existing records become events }
+        name: &feed_name { type: [string, 'null'], description: 'Name by which the feed is read, `$all` by default' }
+        bodies: &feed_bodies { type: [boolean, 'null'], description: Whether events contain copies of the records. True by default }
+        history: &feed_history { type: [boolean, 'null'], description: Whether existing records become events. False by default }
         retention_policy: { $ref: '#/components/schemas/RetentionPolicy' }
     Feed:
       type: object
@@ -3032,17 +3030,16 @@ components:
       type: [string, 'null']
       enum: [standard, express, null]
     RetentionPolicy:
-      description: How long records are stored after their arrival
-      oneOf:
-        - type: object
-          required: [age]
-          properties:
-            age: { type: integer, format: int64, minimum: 1, description: Seconds }
-        - type: object
-          required: [infinite]
-          properties:
-            infinite: { type: object }
-        - type: 'null'
+      type: [object, 'null']
+      description: How long records are stored after their arrival. It has either `age` or `infinite`
+      minProperties: 1
+      maxProperties: 1
+      properties:
+        age: { type: integer, format: int64, minimum: 1, description: Seconds }
+        infinite: { $ref: '#/components/schemas/InfiniteRetention' }
+    InfiniteRetention:
+      type: object
+      description: An empty object
     TimestampingMode:
       type: [string, 'null']
       enum: [client-prefer, client-require, arrival, null]
@@ -3120,7 +3117,7 @@ components:
                 format: int64
                 minimum: 0
               headers: { $ref: '#/components/schemas/Headers' }
-              body: { type: string, default: '' }
+              body: { type: string, description: Empty by default }
         match_seq_num:
           type: [integer, 'null']
           format: int64
@@ -3204,10 +3201,10 @@ components:
               data: { description: Any JSON value. It is stored as it was sent }
               data_base64: { type: [string, 'null'], description: Any bytes instead of `data` }
               due_at:
-                type: [integer, string, 'null']
+                # A value with several types has no `type` in this file, because generators make broken classes for it.
                 description: |
-                  The time of a timer, before the year 2200: milliseconds since 1970, or RFC 3339 with a zone. A number that looks like
-                  seconds is refused. It counts as two tags. Releases before 0.1.7 refuse the field.
+                  The time of a timer, before the year 2200: an integer of milliseconds since 1970, or a string in RFC 3339 with a zone.
+                  A number that looks like seconds is refused. It counts as two tags. Releases before 0.1.7 refuse the field.
 
                   A retry with the same `id` keeps the stored time. Another time gets a `warning`, unless the stored timer still waits
                   and a later "now" explains the difference.
@@ -3233,20 +3230,20 @@ components:
       type: object
       required: [records, copies, searched, is_complete]
       properties:
-        records: { type: integer, description: Erased records of the stream }
-        copies: { type: integer, description: Erased copies in feeds and among parked events }
-        searched: { type: integer, description: Positions that were searched so far }
+        records: { type: integer, format: int64, description: Erased records of the stream }
+        copies: { type: integer, format: int64, description: Erased copies in feeds and among parked events }
+        searched: { type: integer, format: int64, description: Positions that were searched so far }
         is_complete: { type: boolean }
         types:
           type: object
           description: >-
             Only in a dry run by a client that may also read the stream. For each of the first 100 types among the `records`, the
             number of those that have it
-          additionalProperties: { type: integer }
+          additionalProperties: { type: integer, format: int64 }
         other_tags:
           type: object
           description: Like `types`, for the first 100 tags that the query does not name
-          additionalProperties: { type: integer }
+          additionalProperties: { type: integer, format: int64 }
         has_more_types: { type: boolean, description: True if `types` leaves some out }
         has_more_tags: { type: boolean, description: True if `other_tags` leaves some out }
     EventsAppended:
@@ -3262,10 +3259,10 @@ components:
       properties:
         code: { type: string }
         message: { type: string }
-        position: { type: integer, description: With `condition_failed` and `id_in_use` }
-        after: { type: integer, description: With `beyond_end` }
-        events: { type: integer, description: Number of positions of the stream. With `beyond_end` }
-        oldest: { type: integer, description: With `events_gone` }
+        position: { type: integer, format: int64, description: With `condition_failed` and `id_in_use` }
+        after: { type: integer, format: int64, description: With `beyond_end` }
+        events: { type: integer, format: int64, description: Number of positions of the stream. With `beyond_end` }
+        oldest: { type: integer, format: int64, description: With `events_gone` }
     Event:
       type: object
       required: [position, timestamp, type, tags]
@@ -3276,7 +3273,7 @@ components:
         type: { type: [string, 'null'] }
         tags: { type: array, items: { type: string } }
         id: { type: string }
-        due_at: { type: integer, description: 'The time of a timer in milliseconds, rounded up to a second. An erasure keeps it' }
+        due_at: { type: integer, format: int64, description: 'The time of a timer in milliseconds, rounded up to a second. An erasure keeps it' }
         data: { description: A body that is JSON without white space around it }
         data_base64: { type: string, description: Any other body that is not empty }
         metadata: { type: object, additionalProperties: { type: string } }
@@ -3298,7 +3295,7 @@ components:
           description: The `after` of the next page, or its `before` in a backward read
           $ref: '#/components/schemas/OptionalPosition'
         has_more: { type: boolean }
-        oldest: { type: integer, description: 'First position that the stream keeps, or 0 if none of its events was trimmed or has expired. Above 0 also in a feed that a restore or repair has left incomplete, as `warning` then says' }
+        oldest: { type: integer, format: int64, description: 'First position that the stream keeps, or 0 if none of its events was trimmed or has expired. Above 0 also in a feed that a restore or repair has left incomplete, as `warning` then says' }
         history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
         edition: { type: string, description: 'Changes with erasures, repairs, trims and expiry. Only streams with an index have one' }
         mark: { type: string, description: Stands for all erasures so far. Each page with an `edition` has one }
@@ -3307,26 +3304,54 @@ components:
           description: >-
             With `since`, sorted and disjoint ranges that contain all positions which were erased between `since` and `mark`. They may be
             too wide, and are not limited to the query or to `after`. A server-sent event has those since the event before it
-          items: { type: array, description: The first and the last position, minItems: 2, maxItems: 2, items: { type: integer } }
-        state:
-          type: object
-          description: The fold of all matches up to `position`, if the read has asked for a state and there is a valid one
-          required: [position, data]
-          properties:
-            position: { $ref: '#/components/schemas/Number' }
-            data: { description: The saved JSON }
+          items: { type: array, description: The first and the last position, minItems: 2, maxItems: 2, items: { type: integer, format: int64 } }
+        state: { $ref: '#/components/schemas/SavedState' }
         warning: { type: string, description: Present if the stream deletes events by age }
+    QueriedEvents:
+      type: object
+      description: For a `query`, it has the fields of an `EventPage`. For `reads`, it has only `pages`
+      minProperties: 1
+      dependentRequired:
+        events: [head, next, has_more, oldest, history]
+      properties:
+        events: { type: array, items: { $ref: '#/components/schemas/Event' } }
+        head: { $ref: '#/components/schemas/OptionalPosition' }
+        next: { $ref: '#/components/schemas/OptionalPosition' }
+        has_more: { type: boolean }
+        oldest: { $ref: '#/components/schemas/Number' }
+        history: { type: [string, 'null'] }
+        edition: { type: string }
+        mark: { type: string }
+        erased: { type: array, items: { type: array, minItems: 2, maxItems: 2, items: { type: integer, format: int64 } } }
+        state: { $ref: '#/components/schemas/SavedState' }
+        warning: { type: string }
+        pages:
+          type: array
+          description: '`null` stands for a read that has failed, or has no room beside the others. Send it alone'
+          items:
+            anyOf:
+              - $ref: '#/components/schemas/EventPage'
+              - type: 'null'
+    SavedState:
+      type: object
+      description: The fold of all matches up to `position`, if the read has asked for a state and there is a valid one
+      required: [position, data]
+      properties:
+        position: { $ref: '#/components/schemas/Number' }
+        data: { description: The saved JSON }
     IndexStatus:
       type: object
       required: [indexed_to, tail, is_complete, last_bare_reference]
       properties:
-        indexed_to: { type: integer, description: The index has all events before this position }
-        tail: { type: integer, description: Position of the next event }
+        indexed_to: { type: integer, format: int64, description: The index has all events before this position }
+        tail: { type: integer, format: int64, description: Position of the next event }
         is_complete: { type: boolean }
         last_bare_reference:
           description: In a feed, the last `reference` without type, tags and id
           $ref: '#/components/schemas/OptionalPosition'
-    NewSubscription:
+    # An alias for the types that programs have generated. In Go, this is the name of the constructor of `Subscription`.
+    NewSubscription: { $ref: '#/components/schemas/SubscriptionSettings' }
+    SubscriptionSettings:
       type: object
       description: It needs either `url` or `queue`
       properties:
@@ -3343,14 +3368,15 @@ components:
         prefix: { type: string, description: Begin of the names of the streams }
         types: { type: array, items: { type: string }, description: Types of events; all by default }
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
-        position: { type: integer, minimum: 0, description: First position; the end of the feed or stream by default }
-        format: { type: string, enum: [records, events], default: records, description: 'With `events`, the receiver gets each event as a read of events gives it' }
-        when: { type: string, enum: [arrival, due], default: arrival, description: 'With `due`, each event is sent at its `due_at`, in the format `events`. That needs a `stream` with infinite retention' }
+        position: { type: integer, format: int64, minimum: 0, description: First position; the end of the feed or stream by default }
+        format: { type: string, enum: [records, events], description: '`records` by default. With `events`, the receiver gets each event as a read of events gives it' }
+        when: { type: string, enum: [arrival, due], description: '`arrival` by default. With `due`, each event is sent at its `due_at`, in the format `events`. That needs a `stream` with infinite retention' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
-        batch_events: { type: integer, minimum: 1, maximum: 1000, default: 1000 }
-        timeout_ms: { type: integer, minimum: 1000, maximum: 30000, default: 30000 }
+        batch_events: { type: integer, minimum: 1, maximum: 1000, description: 'Most events in one batch, 1,000 by default' }
+        timeout_ms: { type: integer, minimum: 1000, maximum: 30000, description: 30 seconds by default }
     Delay:
       type: [integer, 'null']
+      format: int64
       minimum: 0
       maximum: 316224000000
       description: Time from the arrival of an event until it is sent. It needs a `stream`, and must be shorter than its retention
@@ -3364,7 +3390,7 @@ components:
         properties:
           types: { type: [array, 'null'], items: { type: string } }
           tags: { type: [array, 'null'], items: { type: string } }
-          stream: { type: 'null' }
+          stream: { type: [string, 'null'], description: Must be null }
     SubscriptionQuery:
       type: [array, 'null']
       maxItems: 256
@@ -3384,7 +3410,7 @@ components:
         streams: { type: array, items: { type: string } }
         webhook: { type: object, required: [url], properties: { url: { type: string } } }
         wake_stream: { type: string }
-        lease_ttl_ms: { type: integer, minimum: 1000, maximum: 600000, default: 30000 }
+        lease_ttl_ms: { type: integer, minimum: 1000, maximum: 600000, description: 30 seconds by default }
         description: { type: string, maxLength: 1024 }
     SubscriptionChange:
       type: object
@@ -3405,17 +3431,14 @@ components:
         delay_ms: { $ref: '#/components/schemas/Delay' }
         history: { type: [string, 'null'], description: 'The `history` in which `position`, `skip` or `park` was read. In another one, the request gets 409 `other_history`' }
         when: { type: string, enum: [arrival, due], description: Only the present value is accepted }
-        clock: { type: [integer, string], description: 'Time within the last year from which on timers are sent, also again. Milliseconds since 1970, or RFC 3339' }
-        skip: { type: integer, minimum: 0, description: Drops the next event if it has this position }
-        park: { type: integer, minimum: 0, description: Parks the next event if it has this position }
+        clock: { description: 'Time within the last year from which on timers are sent, also again. An integer of milliseconds since 1970, or a string in RFC 3339' }
+        skip: { type: integer, format: int64, minimum: 0, description: Drops the next event if it has this position }
+        park: { type: integer, format: int64, minimum: 0, description: Parks the next event if it has this position }
         resend: { $ref: '#/components/schemas/ChosenEvents' }
         discard: { $ref: '#/components/schemas/ChosenEvents' }
 
     ChosenEvents:
-      description: All parked events, or those with these positions
-      oneOf:
-        - { type: string, enum: [all] }
-        - { type: array, items: { type: integer, minimum: 0 } }
+      description: The string `all` for all parked events, or an array of their positions
 
     ParkedEvents:
       type: object
@@ -3452,18 +3475,18 @@ components:
         type: { type: string, enum: [events, webhook, pull-wake] }
         created_at: { type: string, format: date-time }
         status: { type: string, enum: [active, paused, failed] }
-        position: { type: integer, description: Next position in the feed or stream }
+        position: { type: integer, format: int64, description: Next position in the feed or stream }
         history: { type: [string, 'null'], description: The history to which `position` belongs }
-        tail: { type: integer, description: End of the feed or stream }
-        lag_ms: { type: integer, description: 'Age of the oldest event that waits, counted from its due time or the end of its delay if it has one' }
-        failures: { type: integer, description: Failed attempts since the last success }
+        tail: { type: integer, format: int64, description: End of the feed or stream }
+        lag_ms: { type: integer, format: int64, description: 'Age of the oldest event that waits, counted from its due time or the end of its delay if it has one' }
+        failures: { type: integer, format: int64, description: Failed attempts since the last success }
         next_attempt_at: { type: [string, 'null'], description: 'Time of the next retry, or at which the next event is due' }
         when: { type: string, enum: [arrival, due] }
         clock: { type: [string, 'null'], description: The timers below `position` that were due before this time are done }
         next_due_at: { type: [string, 'null'], description: 'When the next timer or delayed event is due, unless one is due already' }
         next_search_at: { type: [string, 'null'], description: 'When Leat continues its search for the next timer, if it does not know that one' }
         last_error: { type: [object, 'null'], properties: { at: { type: string }, message: { type: string } } }
-        expired_events: { type: integer, description: Events that expired before the subscription reached them }
+        expired_events: { type: integer, format: int64, description: Events that expired before the subscription reached them }
         warnings:
           type: array
           items: { type: string }
@@ -3474,18 +3497,18 @@ components:
           type: [object, 'null']
           description: The batch of the last attempt, if that has failed
           properties:
-            first: { type: integer, description: Position of its first event }
-            last: { type: integer, description: Position of its last event }
-            events: { type: integer }
-            status: { type: [integer, 'null'], description: Status of the answer }
+            first: { type: integer, format: int64, description: Position of its first event }
+            last: { type: integer, format: int64, description: Position of its last event }
+            events: { type: integer, format: int64 }
+            status: { type: [integer, 'null'], format: int64, description: Status of the answer }
             answer: { type: string, description: 'First 256 bytes of the answer, until the next erasure in the basin' }
-        failing_position: { type: [integer, 'null'], description: The event that the receiver has refused on its own }
-        parked_events: { type: integer }
+        failing_position: { type: [integer, 'null'], format: int64, description: The event that the receiver has refused on its own }
+        parked_events: { type: integer, format: int64 }
         stream: { type: [string, 'null'] }
         queue: { type: [string, 'null'] }
         group_by_tag: { type: [string, 'null'] }
-        batch_bytes: { type: [integer, 'null'] }
-        park_after: { type: [integer, 'null'] }
+        batch_bytes: { type: [integer, 'null'], format: int64 }
+        park_after: { type: [integer, 'null'], format: int64 }
         format: { type: string, enum: [records, events] }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         pause_on_gone: { type: boolean }
@@ -3606,17 +3629,13 @@ components:
               - get-default-location
               - set-default-location
     Names:
+      type: [object, 'null']
       description: One name, or all names with a prefix. Null stands for none
-      oneOf:
-        - type: object
-          required: [exact]
-          properties:
-            exact: { type: string }
-        - type: object
-          required: [prefix]
-          properties:
-            prefix: { type: string }
-        - type: 'null'
+      minProperties: 1
+      maxProperties: 1
+      properties:
+        exact: { type: string }
+        prefix: { type: string }
     Permissions:
       type: [object, 'null']
       properties:
@@ -3654,42 +3673,37 @@ components:
       type: string
       enum: [bytes, operations, usd]
     Metric:
-      oneOf:
-        - type: object
-          required: [accumulation]
+      type: object
+      description: It has one of these fields
+      minProperties: 1
+      maxProperties: 1
+      properties:
+        accumulation:
+          type: object
+          description: Sums over intervals, by their start
+          required: [name, unit, interval, values]
           properties:
-            accumulation:
-              type: object
-              description: Sums over intervals, by their start
-              required: [name, unit, interval, values]
-              properties:
-                name: { type: string }
-                unit: { $ref: '#/components/schemas/MetricUnit' }
-                interval: { type: string, enum: [minute, hour, day] }
-                values: { $ref: '#/components/schemas/Points' }
-        - type: object
-          required: [gauge]
+            name: { type: string }
+            unit: { $ref: '#/components/schemas/MetricUnit' }
+            interval: { type: string, enum: [minute, hour, day] }
+            values: { $ref: '#/components/schemas/Points' }
+        gauge:
+          type: object
+          description: Values at certain times
+          required: [name, unit, values]
           properties:
-            gauge:
-              type: object
-              description: Values at certain times
-              required: [name, unit, values]
-              properties:
-                name: { type: string }
-                unit: { $ref: '#/components/schemas/MetricUnit' }
-                values: { $ref: '#/components/schemas/Points' }
-        - type: object
-          required: [label]
+            name: { type: string }
+            unit: { $ref: '#/components/schemas/MetricUnit' }
+            values: { $ref: '#/components/schemas/Points' }
+        label:
+          type: object
+          description: Names of the basins and buckets that were in use
+          required: [name, values]
           properties:
-            label:
-              type: object
-              description: Names of the basins and buckets that were in use
-              required: [name, values]
-              properties:
-                name: { type: string }
-                values:
-                  type: array
-                  items: { type: string }
+            name: { type: string }
+            values:
+              type: array
+              items: { type: string }
 
     StreamDetails:
       type: object

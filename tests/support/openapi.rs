@@ -145,16 +145,15 @@ fn check_parameters(
             .find(|known| known["in"] == place && known["name"] == name.as_str())
         {
             Some(parameter) => {
-                let schema = parameter
-                    .get("schema")
-                    .unwrap_or(&parameter["content"]["application/json"]["schema"]);
-                let is_text = resolve(schema)["type"] == "string";
-                let value = if is_text {
-                    None
-                } else {
-                    serde_json::from_str(&text).ok()
+                let schema = &parameter["schema"];
+                let schema = schema.get("contentSchema").unwrap_or(schema);
+                let value = match resolve(schema)["type"].as_str() {
+                    Some("string") => Value::from(text.trim()),
+                    // Each item of a list is a parameter of its own.
+                    Some("array") => Value::from([text]),
+                    Some("boolean") if text == "0" || text == "1" => Value::from(text == "1"),
+                    _ => serde_json::from_str(&text).unwrap_or_else(|_| Value::from(text.trim())),
                 };
-                let value = value.unwrap_or_else(|| Value::from(text.trim()));
                 check_value(schema, &value, &name, Unknown::Accept, problems);
             }
             None if place == "header"
@@ -286,7 +285,20 @@ fn check_value(
             "maxItems" => value
                 .as_array()
                 .is_none_or(|items| items.len() as f64 <= number(rule)),
-            "oneOf" | "anyOf" => {
+            "minProperties" => value
+                .as_object()
+                .is_none_or(|fields| fields.len() as f64 >= number(rule)),
+            "maxProperties" => value
+                .as_object()
+                .is_none_or(|fields| fields.len() as f64 <= number(rule)),
+            "dependentRequired" => rule
+                .as_object()
+                .expect("fields")
+                .iter()
+                .filter(|(name, _)| value.get(name).is_some())
+                .flat_map(|(_, needed)| needed.as_array().expect("names"))
+                .all(|name| value.get(name.as_str().expect("a name")).is_some()),
+            "anyOf" => {
                 let fits = |schema| {
                     let mut problems = Vec::new();
                     check_value(schema, value, at, unknown, &mut problems);
