@@ -1,7 +1,7 @@
 """Writes the package for AWS: a folder that `sam deploy` deploys without Rust.
 
 `infra/package build` compiles the binary and then runs this script. The folder may exist already, and may have a
-samconfig.toml in which SAM has saved a stack and a region. That file stays, so that an upgrade reaches the same stack.
+samconfig.toml with its owner's stacks and parameters. That file stays, so that an upgrade reaches the same stack.
 """
 
 import argparse
@@ -25,13 +25,17 @@ PACKAGED_FUNCTION = """\
 """
 # The samconfig.toml of the checkout may have the stack and the parameters of its owner, which no package should get.
 DEFAULT_SETTINGS = """\
-# Defaults of SAM. Flags change them, such as --stack-name, and --save-params stores those flags here.
+# The stack and its parameters. A second stack needs an environment of its own, which inherits nothing from `default`:
+# see "A second stack" in Leat's docs/deploy-aws.md.
 version = 0.1
 
-[default.deploy.parameters]
+[default.global.parameters]
 stack_name = "leat"
+
+[default.deploy.parameters]
 capabilities = "CAPABILITY_IAM"
 resolve_s3 = true
+# parameter_overrides = ["AlarmEmail=you@example.com"]
 # Otherwise, SAM would prefer the copy of the template that an earlier `sam build` has left in .aws-sam.
 template = "template.yaml"
 

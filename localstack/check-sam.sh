@@ -11,4 +11,7 @@ cargo lambda build --release
 cmp .aws-sam/build/Api/bootstrap "$target/lambda/leat/bootstrap"
 # Otherwise, the first request to `cargo lambda watch` would time out during this build.
 cargo build --locked
-LEAT_SAM=$(command -v sam) PYTHONPATH=localstack "$tools/ministack/bin/python" -B tests/conformance/python/sam.py "$target"
+LEAT_SAM=$(command -v sam)
+export LEAT_SAM PYTHONPATH=localstack
+"$tools/ministack/bin/python" -B tests/conformance/python/sam.py "$target"
+"$tools/ministack/bin/python" -B tests/conformance/python/sam_environments.py .aws-sam/build/Api/bootstrap

@@ -5,7 +5,6 @@ Usage: sam.py TARGET_FOLDER
 localstack/check-sam.sh runs the builds first. The templates get the `EDITS` that the emulator needs, but keep CodeUri.
 """
 
-import json
 import os
 import re
 import secrets
@@ -20,8 +19,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from calls import failure_of, send
-from sam_project import ROOT, Project, write_script
-from stack import EDITS, REGION, Stack, emulator, free_port, load, objects_with, wait_for, wait_until_listening
+from sam_project import ROOT, Project, adapt_to_emulator, write_script
+from stack import REGION, Stack, emulator, free_port, load, objects_with, wait_for, wait_until_listening
 from steps import STEPS, finish, reported, step
 
 TARGET = Path(sys.argv[1])
@@ -34,13 +33,6 @@ def project(name: str) -> Project:
     created = Project("leat", scratch / name, aws)
     created.profile.write_text(f"[default]\nregion = {REGION}\n")
     return created
-
-
-def adapt_to_emulator(path: Path) -> None:
-    template = load(path)
-    for edit in EDITS.values():
-        edit(template, {})
-    path.write_text(json.dumps(template))
 
 
 def assert_passes_smoke_test(stack: Stack) -> None:

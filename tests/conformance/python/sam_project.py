@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from stack import TEMPLATE, Emulator, Failure
+from stack import EDITS, TEMPLATE, Emulator, Failure, load
 
 ROOT = TEMPLATE.parent
 # The functions of the emulator run on this machine.
@@ -21,6 +21,13 @@ def write_script(path: Path, command: str) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"#!/bin/sh\n{command}\n")
     path.chmod(0o755)
+
+
+def adapt_to_emulator(path: Path) -> None:
+    template = load(path)
+    for edit in EDITS.values():
+        edit(template, {})
+    path.write_text(json.dumps(template))
 
 
 class Project:
@@ -48,7 +55,7 @@ class Project:
             "__SAM_CLI_APP_DIR": str(scratch),
         }
 
-    def run(self, command: str) -> None:
+    def run(self, command: str) -> str:
         ran = subprocess.run(
             command,
             check=False,
@@ -61,6 +68,7 @@ class Project:
         )
         if ran.returncode != 0:
             raise Failure(f"`{command}` has failed:\n{ran.stdout}{ran.stderr}")
+        return ran.stdout
 
     def assemble_package(self, folder: Path, version: str = "1") -> None:
         """Writes Leat's package for AWS. Its bootstrap only starts the binary, which may be too large for MiniStack."""
