@@ -169,12 +169,19 @@ impl Middleware {
             }
         };
         let is_read = auth::is_read(request);
+        let renewal = GatewayLimits::of(request.extensions())
+            .and(grant.as_ref())
+            .map(auth::Grant::renewal);
         let response = pin!(self.run_handler(request, access, route));
-        match grant {
+        let mut response = match grant {
             None => response.await,
             Some(grant) if is_read => Box::pin(grant.watch_read(response)).await,
             Some(grant) => grant.finish(response.await),
+        };
+        if let Some(renewal) = renewal {
+            response.extensions_mut().insert(renewal);
         }
+        response
     }
 
     /// Runs the handler while the request body counts against the memory budget. Counts and compresses the response.

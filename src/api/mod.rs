@@ -42,7 +42,7 @@ use axum::{Extension, Router};
 
 use crate::api::http::access::Access;
 pub use crate::api::http::auth::Auth;
-pub(crate) use crate::api::http::auth::is_read;
+pub(crate) use crate::api::http::auth::{Renewal, is_read};
 pub use crate::api::http::browser::{Allowed, BrowserAccess};
 pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};

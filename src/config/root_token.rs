@@ -8,13 +8,16 @@ use std::{path::PathBuf, time::Duration};
 use async_trait::async_trait;
 
 use crate::api::{Auth, RootToken, TokenSource, TokenText, Tokens};
+use crate::engine::hedged;
 use crate::store::read_secret;
 use crate::types::{error::ErrorWithCause, time::Clock};
 
 /// Time within which a change of the file takes effect.
 const FILE_AGE_MAX: Duration = Duration::from_secs(1);
-/// Time within which a change of the secret takes effect. Reading it costs money, and in a function it delays a request.
+/// Time within which a change of the secret takes effect. Reading it costs money.
 const SECRET_AGE_MAX: Duration = Duration::from_secs(60);
+/// Time without a response after which the secret is requested a second time.
+const SECRET_HEDGE_AFTER: Duration = Duration::from_millis(250);
 
 /// Who can send requests.
 #[derive(Debug)]
@@ -96,7 +99,8 @@ struct Secret {
 impl TokenSource for Secret {
     async fn read(&self) -> Result<Tokens, ErrorWithCause> {
         let origin = format!("the secret `{}`", self.id);
-        let text = read_secret(&self.id).await.map_err(|error| {
+        let read = hedged(SECRET_HEDGE_AFTER, || read_secret(&self.id));
+        let text = read.await.map_err(|error| {
             let permission = "secretsmanager:GetSecretValue";
             let message = format!(
                 "cannot read the root token from {origin}, which needs the permission {permission}"

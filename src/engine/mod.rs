@@ -49,6 +49,7 @@ pub use append::{Session, Submitted};
 pub use error::{Error, Result};
 pub(crate) use journal::JournalChanges;
 pub use journal::{JournalOptions, JournalSummary};
+pub(crate) use objects::hedge::hedged;
 pub use options::Options;
 pub(crate) use query::{Effort, Limit, SegmentFault};
 pub(crate) use read::held::{HeldRange, HeldRecord};
@@ -70,6 +71,7 @@ pub use versions::{Attempt, ManifestVersion, Updated};
 use crate::engine::append::Scheduler;
 use crate::engine::journal::Journals;
 use crate::engine::objects::cache::ObjectCache;
+use crate::engine::objects::hedge::HedgedStore;
 use crate::engine::places::Places;
 use crate::engine::query::Indexer;
 use crate::engine::stream::registry::Registry;
@@ -247,6 +249,14 @@ impl Engine {
     #[must_use]
     pub fn store_of(&self, container: Incarnation) -> Arc<dyn Store> {
         self.shared_of(container).store.clone()
+    }
+
+    /// Like [`Engine::store_of`], but hedges the reads of clients. Use it for listings and small objects.
+    pub(crate) fn hedged_store_of(&self, container: Incarnation) -> Arc<dyn Store> {
+        Arc::new(HedgedStore {
+            inner: self.store_of(container),
+            latency: self.shared.latency.clone(),
+        })
     }
 
     /// Counts what this process does.

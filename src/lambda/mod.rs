@@ -5,9 +5,9 @@
 //!
 //! - AWS ends an invocation at its deadline. So each request gets earlier deadlines, at which waits end and a handler
 //!   without a response gets an error.
-//! - AWS freezes the process after the response. So the response ends only when background work has finished and
-//!   appends have been announced to the delivery function, or when the time is up. A process that takes concurrent
-//!   invocations keeps running, so it waits only for the announcement.
+//! - AWS freezes the process when it asks for the next event. So a response waits only for what it promises, and the
+//!   function finishes all other work before it asks, or until the time is up. A process that takes concurrent
+//!   invocations keeps running, so it does not wait for background tasks.
 //! - A response is either buffered, as JSON of limited size, or streamed, and gateways cannot report an error in a
 //!   streamed body. So only live reads are streamed while they are produced. If such a body fails, the process exits,
 //!   which cuts the transfer instead of letting it look complete.
@@ -36,6 +36,7 @@ use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use axum::body::{Body, BodyDataStream};
 use axum::{Router, response::Response};
 use bytes::Bytes;
+use futures::future::{OptionFuture, join};
 use futures::{FutureExt, StreamExt, stream};
 use http::{HeaderMap, Request, response::Parts};
 use http_body_util::BodyExt;
@@ -43,14 +44,16 @@ use lambda_runtime::{Diagnostic, MetadataPrelude};
 use tokio::sync::Notify;
 use tower::ServiceExt;
 
-use crate::api::{self, DecodedPath, GatewayLimits, MalformedRequest, Streamed, sleep_until};
+use crate::api::{
+    self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, Streamed, sleep_until,
+};
 use crate::config::Responses;
 use crate::lambda::answer::{Answer, TooLong};
 pub(crate) use crate::lambda::delivery::{Queue, run_deliveries};
 pub use crate::lambda::embedded_metrics::EmbeddedMetrics;
 use crate::lambda::empty_body::EmptyBody;
 use crate::lambda::event::{Gateway, GatewayRequest};
-use crate::lambda::runtime::{Chunks, Output, diagnostic};
+use crate::lambda::runtime::{Chunks, Handled, Output, diagnostic};
 pub(crate) use crate::lambda::scheduled::run_backups;
 pub use crate::lambda::scheduled::run_sweeps;
 pub(crate) use crate::lambda::web::WebFunction;
@@ -163,8 +166,33 @@ struct Function {
     broken: Arc<Notify>,
 }
 
+/// What the work after a response must know of its request.
+struct Invocation {
+    deadlines: Deadlines,
+    renewal: Option<Renewal>,
+}
+
 impl Function {
-    async fn handle(self, event: Bytes, deadline_ms: u64) -> Result<Output, Diagnostic> {
+    /// Handles an event. A panic fails only this invocation.
+    async fn handle(self, event: Bytes, deadline_ms: u64) -> Handled {
+        let mut invocation = Invocation {
+            deadlines: Deadlines::until(deadline_ms, self.clock.local_ms(), WHOLE_TIME_MAX),
+            renewal: None,
+        };
+        let respond = Box::pin(self.clone().respond(event, deadline_ms, &mut invocation));
+        let outcome = AssertUnwindSafe(respond).catch_unwind().await;
+        Handled {
+            outcome: outcome.unwrap_or_else(|_| Err(diagnostic("Panic", "see the log".to_owned()))),
+            afterwards: self.tidy_up(invocation).boxed(),
+        }
+    }
+
+    async fn respond(
+        self,
+        event: Bytes,
+        deadline_ms: u64,
+        invocation: &mut Invocation,
+    ) -> Result<Output, Diagnostic> {
         let GatewayRequest {
             gateway,
             headers,
@@ -172,11 +200,11 @@ impl Function {
         } = GatewayRequest::parse(&event)
             .map_err(|error| diagnostic("NotHttp", error.to_string()))?;
         drop(event);
-        self.service.metering().writer().write_usage_if_due();
         let can_stream = matches!(gateway, Gateway::FunctionUrl | Gateway::RestApi);
         let streams = can_stream && self.options.responses == Responses::Stream;
         let time_max = if streams { TIME_MAX } else { WHOLE_TIME_MAX };
         let deadlines = Deadlines::until(deadline_ms, self.clock.local_ms(), time_max);
+        invocation.deadlines = deadlines;
         let limits = GatewayLimits {
             wait_deadline: deadlines.wait,
             response_deadline: deadlines.response,
@@ -197,7 +225,8 @@ impl Function {
             Ok(response) => response,
             Err(never) => match never {},
         };
-        let (parts, body) = response.into_parts();
+        let (mut parts, body) = response.into_parts();
+        invocation.renewal = parts.extensions.remove();
         if streams && parts.extensions.get::<Streamed>().is_some() {
             return Ok(streamed(parts, self.live(body, deadlines), empty).await);
         }
@@ -218,10 +247,8 @@ impl Function {
         self.options.concurrency_max > 1
     }
 
-    /// Does what must happen before the response ends: waits for background work, announces appends, and writes metrics
-    /// and traces.
+    /// Does what must happen before the response ends: announces appends, and writes metrics and traces.
     async fn finish(&self, deadlines: Deadlines) {
-        self.wait_until_idle(deadlines).await;
         let announce = self.service.subscriptions().announce_appends();
         if tokio::time::timeout(deadlines.background.remaining(), announce)
             .await
@@ -237,18 +264,26 @@ impl Function {
         }
     }
 
-    /// Waits for background work, because AWS freezes the process after the response.
-    async fn wait_until_idle(&self, deadlines: Deadlines) {
-        if self.keeps_running() {
-            return;
-        }
+    /// Does the work that a response does not promise. A freeze or a kill may interrupt it at any point.
+    async fn tidy_up(self, Invocation { deadlines, renewal }: Invocation) {
+        // The write begins only now, because it would take the warm connection from the request.
+        self.service.metering().writer().try_write_usage_if_due();
+        let renew = OptionFuture::from(renewal.map(Renewal::run));
+        let background = async {
+            if !self.keeps_running() {
+                self.service.wait_until_idle().await;
+                // Background tasks can commit appends, and keep the spans of their request open.
+                self.finish(deadlines).await;
+            }
+        };
         tokio::select! {
-            () = self.service.wait_until_idle() => {}
+            biased;
             () = sleep_until(deadlines.background) => tracing::warn!("background work did not finish before the deadline of the function"),
+            _ = join(renew, background) => {}
         }
     }
 
-    /// Returns the body of a live read, and waits for background work at its end.
+    /// Returns the body of a live read, and finishes the response at its end.
     ///
     /// A body that fails never ends, so that the client does not take it for a complete one.
     fn live(self, body: Body, deadlines: Deadlines) -> Chunks {
@@ -257,7 +292,11 @@ impl Function {
             let mut body: BodyDataStream = body?;
             match AssertUnwindSafe(body.next()).catch_unwind().await {
                 Ok(Some(Ok(chunk))) => {
-                    function.service.metering().writer().write_usage_if_due();
+                    function
+                        .service
+                        .metering()
+                        .writer()
+                        .try_write_usage_if_due();
                     function
                         .options
                         .metrics
@@ -265,7 +304,7 @@ impl Function {
                     Some((chunk, (function, Some(body))))
                 }
                 Ok(None) => {
-                    // Drop the body first: it owns the task that polls the stream, for which `finish` would wait.
+                    // Drop the body first: it owns the task that polls the stream, and spans for the traces.
                     drop(body);
                     function.finish(deadlines).await;
                     None

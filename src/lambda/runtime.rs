@@ -3,12 +3,12 @@
 //! `lambda_runtime` asks for the invocations. It does not send the responses, because its connections have no setting for
 //! `TCP_NODELAY`: each part of a streamed response would wait up to 40 ms for the acknowledgement of the one before.
 //!
-//! A panic in a handler fails only its invocation. If the runtime API cannot be reached, the process ends.
+//! If the runtime API cannot be reached, the process ends.
 
-use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
+use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, stream, stream::BoxStream};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream, stream::BoxStream};
 use http::{Method, Request, header, request::Builder};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -36,6 +36,13 @@ pub(super) enum Output {
     Streamed(MetadataPrelude, Chunks),
 }
 
+/// The outcome of an invocation, and the work that follows it.
+pub(super) struct Handled {
+    pub(super) outcome: Result<Output, Diagnostic>,
+    /// Runs after the outcome was sent, and before the request for the next event, at which AWS freezes the process.
+    pub(super) afterwards: BoxFuture<'static, ()>,
+}
+
 /// The error of one invocation.
 pub(super) fn diagnostic(error_type: &str, error_message: String) -> Diagnostic {
     Diagnostic {
@@ -48,7 +55,7 @@ pub(super) fn diagnostic(error_type: &str, error_message: String) -> Diagnostic 
 pub(super) async fn run<H, F>(handle: H) -> Result<(), BoxError>
 where
     H: Fn(Bytes, u64) -> F + Clone + Send + 'static,
-    F: Future<Output = Result<Output, Diagnostic>> + Send + 'static,
+    F: Future<Output = Handled> + Send + 'static,
 {
     let client = Arc::new(PooledClient::builder().with_connector(connector()).build());
     let respond = service_fn(
@@ -60,14 +67,17 @@ where
             let client = client.clone();
             let handled = Box::pin(handle(body, context.deadline));
             async move {
-                let outcome = AssertUnwindSafe(handled).catch_unwind().await;
-                let outcome =
-                    outcome.unwrap_or_else(|_| Err(diagnostic("Panic", "see the log".to_owned())));
+                let Handled {
+                    outcome,
+                    afterwards,
+                } = handled.await;
                 let mut request = encode(&context.request_id, outcome)?;
                 if let Some(id) = parts.headers.get(INVOCATION_ID) {
                     request.headers_mut().insert(INVOCATION_ID, id.clone());
                 }
-                send(&client, request).await
+                send(&client, request).await?;
+                afterwards.await;
+                Ok::<(), BoxError>(())
             }
             .boxed()
         },

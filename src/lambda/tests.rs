@@ -173,14 +173,11 @@ fn follow(gateway: Gateway, query: &str) -> Value {
 /// The response in the form of a buffered one, and the time until its end.
 async fn invoke_until(function: &Function, event: &Value, deadline_ms: u64) -> (Value, Duration) {
     let began = monotonic();
-    let response = match Box::pin(
-        function
-            .clone()
-            .handle(event.to_string().into(), deadline_ms),
-    )
-    .await
-    .unwrap()
-    {
+    let handle = function
+        .clone()
+        .handle(event.to_string().into(), deadline_ms);
+    let handled = Box::pin(handle).await;
+    let response = match handled.outcome.unwrap() {
         Output::Buffered(answer) => json!(answer),
         Output::Streamed(prelude, chunks) => {
             let mut response = json!(prelude);
@@ -190,7 +187,9 @@ async fn invoke_until(function: &Function, event: &Value, deadline_ms: u64) -> (
             response
         }
     };
-    (response, monotonic() - began)
+    let took = monotonic() - began;
+    handled.afterwards.await;
+    (response, took)
 }
 
 async fn invoke(function: &Function, event: &Value) -> (Value, Duration) {
@@ -271,9 +270,9 @@ async fn a_streamed_live_read_at_the_tail_begins_at_once() {
         follow(Gateway::FunctionUrl, "tail_offset=0"),
     ] {
         let began = monotonic();
-        let output = Box::pin(function.clone().handle(event.to_string().into(), 0)).await;
+        let handled = Box::pin(function.clone().handle(event.to_string().into(), 0)).await;
         assert!(
-            matches!(output, Ok(Output::Streamed(prelude, _)) if prelude.status_code == 200),
+            matches!(handled.outcome, Ok(Output::Streamed(prelude, _)) if prelude.status_code == 200),
             "{event}"
         );
         assert_eq!(monotonic(), began, "{event}");
@@ -356,18 +355,38 @@ async fn events_of_a_durable_stream_last_over_a_second_and_end_before_the_deadli
     }
 }
 
+/// Issues the token `t`, and returns a request with it.
+async fn request_with_token(issuer: &Function) -> Value {
+    let token =
+        json!({ "id": "t", "scope": { "basins": { "prefix": "" }, "ops": ["list-basins"] } });
+    let issued: Value =
+        serde_json::from_str(&write(issuer, "POST", "/v1/access-tokens", token).await).unwrap();
+    let mut event = get(Gateway::FunctionUrl, "/v1/basins");
+    event["headers"]["authorization"] =
+        format!("Bearer {}", issued["access_token"].as_str().unwrap()).into();
+    event
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_is_renewed_after_a_response_from_half_of_its_age_on() {
+    let store = crate::store::memory();
+    let function = function_on(store.clone());
+    let other = function_on(store);
+    let event = request_with_token(&other).await;
+    assert_eq!(invoke(&function, &event).await.0["statusCode"], 200);
+    write(&other, "DELETE", "/v1/access-tokens/t", json!({})).await;
+    for (step_ms, status) in [(29_000, 200), (1_000, 200), (0, 401)] {
+        function.clock.step_ms(step_ms);
+        assert_eq!(invoke(&function, &event).await.0["statusCode"], status);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_token_that_was_revoked_during_a_freeze_is_refused() {
     let store = crate::store::memory();
     let frozen = function_on(store.clone());
     let other = function_on(store);
-    let token =
-        json!({ "id": "t", "scope": { "basins": { "prefix": "" }, "ops": ["list-basins"] } });
-    let issued: Value =
-        serde_json::from_str(&write(&other, "POST", "/v1/access-tokens", token).await).unwrap();
-    let mut event = get(Gateway::FunctionUrl, "/v1/basins");
-    event["headers"]["authorization"] =
-        format!("Bearer {}", issued["access_token"].as_str().unwrap()).into();
+    let event = request_with_token(&other).await;
     assert_eq!(invoke(&frozen, &event).await.0["statusCode"], 200);
     write(&other, "DELETE", "/v1/access-tokens/t", json!({})).await;
     frozen.clock.step_ms(60_000);
@@ -394,7 +413,7 @@ async fn readiness_is_checked_again_after_a_freeze() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn usage_is_written_beside_a_later_request() {
+async fn usage_is_written_after_a_later_request() {
     let store = crate::store::memory();
     let function = with_streams(function_on(store.clone())).await;
     let now_secs = function.clock.now_ms() / 1_000;

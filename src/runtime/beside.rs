@@ -1,6 +1,6 @@
 //! Runs optional work while a step waits.
 //!
-//! This is for prefetching without a spawned task, so that nothing runs after a function's response. The optional work
+//! This is for prefetching without a spawned task, so that nothing outlives a function's invocation. The optional work
 //! can be cancelled at any point, or never start, so no result may depend on it.
 
 /// Runs a step, and loads what it may need later. `optional` begins only if the step has to wait, and is dropped when the step ends.

@@ -4,7 +4,7 @@
 //! waiting for, and all later requests wait behind it. Its timeouts cannot help, because they also need a poll. So work
 //! that is put aside unfinished must run in a task.
 //!
-//! These tasks are aborted when their caller drops its future, so they do not outlive the response of a function. They
+//! These tasks are aborted when their caller drops its future, so they do not outlive the invocation of a function. They
 //! inherit the caller's tracing span and [`Priority`]. See "Futures that nobody polls" in `docs/design/requests.md`.
 
 use futures::future::poll_immediate;

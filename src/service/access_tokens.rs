@@ -8,6 +8,7 @@
 //! *claims* the object by compare-and-swap, and only the winner deletes it. A new token waits until a claimed object is gone.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -49,6 +50,8 @@ const LISTS_FACTOR_MAX: u64 = 12;
 struct CacheEntry {
     since: Stopwatch,
     found: Option<TokenObject>,
+    /// Whether an early renewal has begun. One that fails is not retried, because each would keep a function busy.
+    has_tried_renewal: Arc<AtomicBool>,
 }
 
 #[derive(Clone, Debug)]
@@ -268,13 +271,29 @@ impl AccessTokens {
                 let since = Stopwatch::start(self.context.engine.clock());
                 let found = outdated.and_then(|known| known.found);
                 let found = self.reload_token(id, found).await?;
-                let known = CacheEntry { since, found };
+                let known = CacheEntry {
+                    since,
+                    found,
+                    has_tried_renewal: Arc::default(),
+                };
                 self.cache.insert(id.clone(), known.clone());
                 known
             }
         };
         let found = known.found.map(|found| found.token);
         Ok(found.filter(|found| !found.token.has_expired(self.context.now_ms())))
+    }
+
+    /// Looks a cached token up again if half of `age_max` has passed, so that the next request need not wait for that.
+    pub(crate) async fn renew_early(&self, id: &TokenId, age_max: Duration) {
+        if let Some(known) = self.cache.get(id)
+            && !age_max.is_zero()
+            && known.since.elapsed() >= age_max / 2
+            && !known.has_tried_renewal.swap(true, Ordering::Relaxed)
+            && let Err(error) = self.access_token(id, age_max / 2).await
+        {
+            tracing::debug!(%error, "an access token was not renewed early");
+        }
     }
 
     async fn reload_token(

@@ -3,7 +3,9 @@
 //! The parts take the store, the clock and their deadlines from one [`Context`], so that they share the engine's caches.
 //!
 //! Work that outlives its request must be spawned on `tasks`. A shutdown waits for those tasks, and so does a function
-//! before it responds, each for a limited time. An untracked task could be cut off, or frozen halfway with its function.
+//! in each invocation, both for a limited time. An untracked task could be cut off, or frozen halfway with its function.
+
+use std::sync::Arc;
 
 use tokio_util::task::TaskTracker;
 
@@ -19,6 +21,8 @@ use crate::types::time::Deadline;
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(super) engine: Engine,
+    /// The store for tokens, containers and other small objects. It hedges the reads of clients.
+    pub(super) store: Arc<dyn Store>,
     /// Storage class of streams whose configuration names none.
     pub(super) default_storage_class: StorageClass,
     /// Whether streams of class `express` are accepted.
@@ -58,7 +62,7 @@ impl Context {
     }
 
     pub(crate) fn store(&self) -> &dyn Store {
-        &**self.engine.store()
+        &*self.store
     }
 
     pub(crate) fn now_ms(&self) -> u64 {

@@ -68,6 +68,7 @@ use crate::service::transfer::Transfer;
 use crate::service::usage::{Prices, Usage};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
+use crate::storage::format::identity::INTERNAL;
 use crate::store::Store;
 use crate::types::access::Operation;
 use crate::types::config::StorageClass;
@@ -154,6 +155,7 @@ impl Service {
         let engine = Engine::new(store, clock, engine);
         let tasks = TaskTracker::new();
         let context = Arc::new(Context {
+            store: engine.hedged_store_of(INTERNAL),
             engine,
             default_storage_class,
             accepts_express,

@@ -80,6 +80,7 @@ mod repair;
 mod request_counts;
 mod restores;
 mod restores_after_loss;
+mod round_trips;
 mod scale;
 mod sessions;
 mod short_streams;

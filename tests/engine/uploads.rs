@@ -315,3 +315,18 @@ async fn a_tail_whose_early_upload_hangs_is_uploaded_again() {
         acked
     );
 }
+
+#[apply(simulated_test!)]
+async fn only_one_of_several_processes_uploads_an_inline_tail() {
+    let cluster = Cluster::timed();
+    cluster.process_with_basin().await;
+    let fleet: Vec<_> = (0..8).map(|_| cluster.process()).collect();
+    for (seq_num, process) in (0..160).zip(fleet.iter().cycle()) {
+        let input = AppendInput::new(vec![record(&[0; 1_024])], Some(seq_num), None);
+        let appended = process.append_input("s", input.expect("valid")).await;
+        appended.expect("appended");
+        process.service.wait_until_idle().await;
+    }
+    let uploads = |process: &Process| process.faults.count(Operation::Put, "data/");
+    assert_eq!(fleet.iter().map(uploads).sum::<usize>(), 10);
+}

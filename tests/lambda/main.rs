@@ -12,6 +12,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod after_response;
 mod backup;
 mod calls;
 mod commands;

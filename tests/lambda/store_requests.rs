@@ -1,4 +1,4 @@
-//! Requests of a function to its bucket: their number, and none after the response.
+//! Requests of a function to its bucket: their number, and none between invocations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::support::{relay::Relay, server::ServerOptions};
 const SHORT: Duration = Duration::from_secs(3);
 
 /// A function on a bucket, with proxies in between.
-struct Function {
-    runtime: Runtime,
-    environment: Environment,
-    proxy: FaultProxy,
+pub struct Function {
+    pub runtime: Runtime,
+    pub environment: Environment,
+    pub proxy: FaultProxy,
     relay: Relay,
     server: Arc<S3>,
     store: String,
@@ -38,7 +38,13 @@ fn start(runtime: &Runtime, store: &str, variables: &[(String, String)]) -> Envi
 }
 
 impl Function {
-    async fn new(prefix: &str, more: &[(&str, &str)]) -> Self {
+    pub async fn new(prefix: &str, more: &[(&str, &str)]) -> Self {
+        let function = Self::without_basin(prefix, more).await;
+        create_basin(&function.runtime).await;
+        function
+    }
+
+    pub async fn without_basin(prefix: &str, more: &[(&str, &str)]) -> Self {
         let server = S3::shared().await;
         let proxy = FaultProxy::before(&server.address).await;
         let relay = Relay::before(&proxy.address);
@@ -50,7 +56,6 @@ impl Function {
         let runtime = Runtime::start().await;
         let store = server.store(prefix);
         let environment = start(&runtime, &store, &variables);
-        create_basin(&runtime).await;
         Self {
             runtime,
             environment,
@@ -80,7 +85,7 @@ impl Function {
             .expect("the requests end");
     }
 
-    async fn call(&self, gateway: Gateway, call: &Call) -> crate::function::Reply {
+    pub async fn call(&self, gateway: Gateway, call: &Call) -> crate::function::Reply {
         send(&self.runtime, gateway, call).await
     }
 }
@@ -108,7 +113,7 @@ async fn a_cold_start_makes_one_store_request_and_the_first_read_two() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_store_request_is_made_after_the_response() {
+async fn no_store_request_is_made_after_asking_for_the_next_event() {
     for responses in ["stream", "buffer"] {
         let function = Function::new(
             &format!("quiet-{responses}"),
@@ -136,6 +141,7 @@ async fn no_store_request_is_made_after_the_response() {
         calls.push(Call::new("DELETE", &format!("/v1/basins/{BASIN}")));
         for call in calls {
             let reply = function.call(Gateway::Url, &call).await;
+            function.runtime.wait_until_idle().await;
             let answered = function.proxy.log().len();
             let what = format!("{} {}", call.method, call.path);
             assert!(reply.head.status < 300, "{what}: {}", reply.text());

@@ -10,6 +10,10 @@ use crate::runtime_api::Runtime;
 async fn appends(function: &Function) -> f64 {
     let runtime = Runtime::start().await;
     let _environment = Environment::start(&runtime, &function.store(), &[]);
+    appends_seen_by(&runtime).await
+}
+
+pub async fn appends_seen_by(runtime: &Runtime) -> f64 {
     let now_secs = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap()
@@ -19,7 +23,7 @@ async fn appends(function: &Function) -> f64 {
         now_secs - 3_600
     );
     let request = Call::new("GET", &format!("/v1/metrics/{BASIN}?{query}"));
-    let response = send(&runtime, Gateway::Url, &request).await.is(200).json();
+    let response = send(runtime, Gateway::Url, &request).await.is(200).json();
     let points = response["values"][0]["accumulation"]["values"]
         .as_array()
         .cloned()

@@ -75,7 +75,9 @@ impl CatchUp<'_> {
         let epoch = reader.collection_epoch();
         // The tail can be at another offset for the next request, and an ETag does not name a filter.
         let is_cacheable = self.from != ReadFrom::Tail && !reader.is_filtered();
-        let first = Page::read(&mut reader, fitting_bytes(self.gateway, self.bytes_max)).await?;
+        let bytes_max = fitting_bytes(self.gateway, self.bytes_max);
+        reader.limit_read_ahead(bytes_max);
+        let first = Page::read(&mut reader, bytes_max).await?;
         let properties = reader.known_properties()?;
         let is_complete = reader.is_at_tail()
             || self.from == ReadFrom::Tail

@@ -198,6 +198,7 @@ async fn long_poll(
                 () = api.end_of_wait(gateway) => false,
                 has_changed = reader.wait_for_messages(until.remaining()) => has_changed?,
             };
+        reader.limit_read_ahead(params.bytes_max.min(DURABLE_PAGE_BYTES_MAX));
         let page = Page::read(&mut reader, fitting_bytes(gateway, params.bytes_max)).await?;
         // Events that do not match a filter do not end the wait.
         if !(may_wait && reader.is_filtered() && page.is_empty() && reader.is_at_tail()) {

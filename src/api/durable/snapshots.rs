@@ -204,9 +204,9 @@ async fn parts(
     let left = body_bytes_max.map_or(u64::MAX, |max| {
         (max as u64 / 4 * 3).saturating_sub(first.len() as u64)
     });
-    let messages = reader
-        .read_messages(BOOTSTRAP_BYTES_MAX.min(left).max(1))
-        .await?;
+    let bytes_max = BOOTSTRAP_BYTES_MAX.min(left).max(1);
+    reader.limit_read_ahead(bytes_max);
+    let messages = reader.read_messages(bytes_max).await?;
     let message_type = reader.known_properties()?.content_type;
     let all = std::iter::once(&first).chain(messages.iter().map(|message| &message.body));
     let mut parts = Multipart {

@@ -113,7 +113,36 @@ pub(crate) struct Grant<'a> {
     ends_at_ms: Option<u64>,
 }
 
+/// An extension of a function's response, with which it renews the cached credential of the request afterwards.
+#[derive(Clone)]
+pub(crate) enum Renewal {
+    Root(RootToken),
+    Issued(Arc<Authentication>, TokenId),
+}
+
+impl Renewal {
+    /// Loads the credential again if half of its maximum age has passed.
+    pub(crate) async fn run(self) {
+        match self {
+            Self::Root(root) => root.renew_early().await,
+            Self::Issued(authentication, id) => {
+                let age_max = authentication.token_age_max;
+                authentication.service.renew_token_early(&id, age_max).await;
+            }
+        }
+    }
+}
+
 impl Grant<'_> {
+    pub(crate) fn renewal(&self) -> Renewal {
+        match &self.credential {
+            Credential::Root(_) => Renewal::Root(self.root.clone()),
+            Credential::Issued(issued) => {
+                Renewal::Issued(self.authentication.clone(), issued.token.id.clone())
+            }
+        }
+    }
+
     /// Refuses a read whose credential becomes invalid while it waits for records.
     pub(crate) async fn watch_read(self, response: impl Future<Output = Response>) -> Response {
         let invalid = self.authentication.wait_until_invalid(

@@ -80,6 +80,11 @@ impl ProtectedService {
         self.all.subscriptions().workers().report_wake(report).await
     }
 
+    /// Looks a cached token up again if half of `age_max` has passed.
+    pub(super) async fn renew_token_early(&self, id: &TokenId, age_max: Duration) {
+        self.all.tokens().renew_early(id, age_max).await;
+    }
+
     /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
     pub(super) async fn access_token(
         &self,

@@ -116,6 +116,7 @@ impl RootToken {
         let known = RwLock::new(CachedTokens {
             tokens: source.read().await?,
             age,
+            has_tried_renewal: false,
         });
         let cache = Cache {
             source: Box::new(source),
@@ -147,6 +148,19 @@ impl RootToken {
         self.known()
     }
 
+    /// Reads the source if half of the tokens' maximum age has passed, so that the next request need not wait for that.
+    /// For functions. A failure does not extend the time for which the known tokens are trusted.
+    pub(crate) async fn renew_early(&self) {
+        if let Kind::Reloaded(cache) = &self.0
+            && cache.age() >= cache.source.age_max() / 2
+            && let Ok(mut last_error) = cache.last_error.try_lock()
+            && cache.claim_renewal()
+            && let Err(error) = cache.read_source(&mut last_error).await
+        {
+            tracing::debug!(error, "the root token was not renewed early");
+        }
+    }
+
     /// Reads the source often enough that no request waits for it. For servers.
     pub(crate) async fn maintain(self) {
         while let Kind::Reloaded(cache) = &self.0 {
@@ -174,6 +188,8 @@ struct CachedTokens {
     tokens: Tokens,
     /// Time since the last read began, or failed.
     age: Stopwatch,
+    /// Whether an early renewal has begun. One that fails is not retried, because each would keep a function busy.
+    has_tried_renewal: bool,
 }
 
 impl Cache {
@@ -188,17 +204,8 @@ impl Cache {
         if self.age() < age_max {
             return;
         }
-        let age = Stopwatch::start(&self.clock);
-        let error = match tokio::time::timeout(RELOAD_TIMEOUT, self.source.read()).await {
-            Ok(Ok(tokens)) => {
-                if last_error.take().is_some() || tokens != self.known.read().tokens {
-                    tracing::info!(valid = tokens.iter().count(), "reloaded the root token");
-                }
-                *self.known.write() = CachedTokens { tokens, age };
-                return;
-            }
-            Ok(Err(error)) => describe(&error),
-            Err(_elapsed) => format!("no answer within {RELOAD_TIMEOUT:?}"),
+        let Err(error) = self.read_source(&mut last_error).await else {
+            return;
         };
         self.known.write().age = Stopwatch::start(&self.clock);
         if last_error.as_ref() != Some(&error) {
@@ -208,6 +215,29 @@ impl Cache {
             );
         }
         *last_error = Some(error);
+    }
+
+    /// Replaces the known tokens by those of the source, or returns why that has failed.
+    async fn read_source(&self, last_error: &mut Option<String>) -> Result<(), String> {
+        let age = Stopwatch::start(&self.clock);
+        let tokens = tokio::time::timeout(RELOAD_TIMEOUT, self.source.read())
+            .await
+            .map_err(|_elapsed| format!("no answer within {RELOAD_TIMEOUT:?}"))?
+            .map_err(|error| describe(&error))?;
+        if last_error.take().is_some() || tokens != self.known.read().tokens {
+            tracing::info!(valid = tokens.iter().count(), "reloaded the root token");
+        }
+        *self.known.write() = CachedTokens {
+            tokens,
+            age,
+            has_tried_renewal: false,
+        };
+        Ok(())
+    }
+
+    /// Returns whether the caller is the first to renew the known tokens early.
+    fn claim_renewal(&self) -> bool {
+        !std::mem::replace(&mut self.known.write().has_tried_renewal, true)
     }
 }
 
@@ -288,6 +318,19 @@ mod tests {
             assert!(waited.elapsed() <= RELOAD_TIMEOUT);
             assert_eq!(reads.load(Ordering::SeqCst), reads_so_far);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_early_renewal_is_tried_once_and_its_failure_extends_nothing() {
+        let (root, clock, reads) = load(&[OLD, OLD, "", NEW]).await;
+        for (step_ms, reads_so_far) in [(29_000, 1), (1_000, 2), (30_000, 3), (1_000, 3)] {
+            clock.step_ms(step_ms);
+            root.renew_early().await;
+            assert!(accepts(&root, OLD).await);
+            assert_eq!(reads.load(Ordering::SeqCst), reads_so_far);
+        }
+        clock.step_ms(29_000);
+        assert!(!accepts(&root, OLD).await);
     }
 
     #[tokio::test(start_paused = true)]

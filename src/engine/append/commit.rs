@@ -218,14 +218,16 @@ impl Committer<'_> {
                 || self.versions.moves_with_append(known))
     }
 
-    /// Whether another process is probably uploading the inline tail already. Among writers that take turns, only the one
-    /// whose commit makes the tail worth a chunk uploads it, and swaps the chunk in with its next turn.
+    /// Whether another process is probably uploading the inline tail already. Among several writers, only the one
+    /// whose commit makes the tail worth a chunk uploads it, and swaps the chunk in with its next commit.
     fn leaves_roll_to_others(&self, base: &Manifest, next: &Manifest) -> bool {
         let is_due =
             |version: &Manifest| is_worth_a_chunk(&self.versions.shared, version.tail.bytes());
         let makes_roll_due =
             || is_due(next) && (!is_due(base) || next.tail_base() > base.tail_base());
-        self.memory.contention.has_turn() && !makes_roll_due()
+        let has_others =
+            self.memory.contention.has_turn() || !self.memory.roller.is_sole_writer(base);
+        has_others && !makes_roll_due()
     }
 
     /// Remembers whether the known version was outdated.

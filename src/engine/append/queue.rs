@@ -286,7 +286,7 @@ pub(crate) struct WriterMemory {
 impl WriterMemory {
     /// Remembers a commit of this process.
     pub(super) fn committed(&mut self, base: &Manifest, next: &Manifest) {
-        self.roller.committed();
+        self.roller.committed(base, next);
         self.hints.committed();
         self.contention.committed(&base.inbox, &next.inbox);
     }

@@ -35,6 +35,9 @@ const COMMITS_DURING_UPLOAD: usize = 16;
 /// Commits for which an inline tail keeps room on a folder, where an upload takes as long as two or three entries.
 const COMMITS_DURING_QUICK_UPLOAD: usize = 6;
 
+/// Commits in a row after which a process takes itself for the sole writer of a stream.
+const SOLE_WRITER_COMMITS: u32 = 2;
+
 /// Whether an inline tail of this size is uploaded as a chunk.
 pub(super) fn is_worth_a_chunk(shared: &Shared, tail_bytes: usize) -> bool {
     shared.options.manifest_limits.is_worth_a_chunk(tail_bytes)
@@ -54,6 +57,10 @@ pub(crate) struct Roller {
     is_page_ahead: bool,
     /// The rolls that the commit under way has swapped in. If the commit loses its race, the next attempt reuses them.
     applied: Vec<Roll>,
+    /// The tail of the stream after the last commit of this process.
+    committed_to: u64,
+    /// Commits of this process up to that one, without records of another process between them.
+    commits_in_a_row: u32,
 }
 
 /// An upload, finished or not.
@@ -263,10 +270,25 @@ impl Roller {
 
     /// Forgets the rolls of a commit that has succeeded. The pages that they have replaced are left to the sweeper, because
     /// readers of the previous version may still need them.
-    pub(crate) fn committed(&mut self) {
+    pub(crate) fn committed(&mut self, base: &Manifest, next: &Manifest) {
+        self.commits_in_a_row = self.own_commits_up_to(base).saturating_add(1);
+        self.committed_to = next.log.next_seq_num;
         self.applied.clear();
         self.is_tail_ahead = false;
         self.is_page_ahead = false;
+    }
+
+    /// Whether this process has made all the latest appends to this version.
+    pub(super) fn is_sole_writer(&self, version: &Manifest) -> bool {
+        self.own_commits_up_to(version) >= SOLE_WRITER_COMMITS
+    }
+
+    fn own_commits_up_to(&self, version: &Manifest) -> u32 {
+        if version.log.next_seq_num == self.committed_to {
+            self.commits_in_a_row
+        } else {
+            0
+        }
     }
 
     /// Forgets the rolls of a commit whose outcome is indefinite. Their objects must stay, because the manifest may name them.

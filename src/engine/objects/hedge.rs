@@ -4,12 +4,18 @@
 //! The slower request is dropped, so only requests without effects may be hedged. A read that is slow because the
 //! store throttles or fails is not hedged, since that would only add to the load.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::{Either, select};
 
+use crate::runtime::priority::Priority;
 use crate::runtime::timeout::within;
-use crate::store::{Trouble, watched};
+use crate::storage::cas::commit::PutLatency;
+use crate::store::{
+    ETag, Fetched, ListQuery, Listed, Object, Result, Store, Trouble, delegate, watched,
+};
 
 /// Sends a read again if there is no answer after this time, and yields the first answer.
 pub(crate) async fn hedged<F: Future>(after: Duration, read: impl Fn() -> F) -> F::Output {
@@ -24,13 +30,47 @@ pub(crate) async fn hedged<F: Future>(after: Duration, read: impl Fn() -> F) -> 
     }
 }
 
+/// A store for small objects, which hedges the GETs and LISTs for which a client waits.
+#[derive(Debug)]
+pub(crate) struct HedgedStore {
+    pub(in crate::engine) inner: Arc<dyn Store>,
+    pub(in crate::engine) latency: Arc<PutLatency>,
+}
+
+impl HedgedStore {
+    async fn read<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
+        if Priority::of_task().serves_client() {
+            hedged(self.latency.hedge_after(), read).await
+        } else {
+            read().await
+        }
+    }
+}
+
+#[async_trait]
+impl Store for HedgedStore {
+    delegate!(get_range, put, create, replace, copy, delete => self.inner);
+
+    async fn get(&self, key: &str) -> Result<Option<Object>> {
+        self.read(|| self.inner.get(key)).await
+    }
+
+    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
+        self.read(|| self.inner.get_if_changed(key, etag)).await
+    }
+
+    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
+        self.read(|| self.inner.list(query.clone())).await
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
     use super::*;
+    use crate::store::Retrying;
     use crate::store::{Fault, SimulatedBucket};
-    use crate::store::{Retrying, Store};
 
     #[tokio::test(start_paused = true)]
     async fn only_a_read_without_any_response_is_hedged() {

@@ -218,38 +218,6 @@ impl<'v> Records<'v> {
         Ok(filler.batch)
     }
 
-    /// Loads the chunks of the `batches` that follow the one at `from` into memory, unless that one is in memory itself.
-    /// Errors are ignored: the read that needs a chunk will request it again.
-    pub(crate) async fn load_ahead(&self, version: &ManifestVersion, from: u64, batches: u64) {
-        let manifest = &version.doc;
-        let bounds = Bounds {
-            seq_num: from.max(manifest.log.trimmed_to(self.shared.clock.now_ms())),
-            ..Bounds::default()
-        };
-        let Ok(current) = self.locate(manifest, &bounds, 1).await else {
-            return;
-        };
-        if current
-            .iter()
-            .all(|chunk_ref| self.shared.objects.footer(chunk_ref.id).is_some())
-        {
-            return;
-        }
-        let Ok(refs) = self.locate(manifest, &bounds, 1 + batches).await else {
-            return;
-        };
-        let ahead: Vec<_> = refs
-            .iter()
-            .skip(current.len())
-            .filter_map(|chunk_ref| ChunkReader::of(self.shared, manifest, chunk_ref))
-            .collect();
-        let fetches: Vec<_> = ahead.iter().map(|chunk| chunk.footer()).collect();
-        futures::stream::iter(fetches)
-            .buffer_unordered(FETCHES_AT_ONCE)
-            .for_each(|_| async {})
-            .await;
-    }
-
     /// Loads a side object of this manifest: the snapshot or the producer page of a Durable Stream.
     pub(crate) async fn load_side_object(&self, manifest: &Manifest, object: Ref) -> Result<Bytes> {
         let fetched = self.fetch(manifest, object, Bounds::default()).await;

@@ -47,20 +47,12 @@ impl StreamIndex<'_> {
     /// Gives the stream an event index, unless it has one or is encrypted. The commit takes the stream out of any
     /// journal, and keeps older versions of Leat from changing it (I-37).
     pub(crate) async fn start(self) -> Result<()> {
-        // Tests with small manifests need small segments, too.
-        let is_small = self.0.shared().options.manifest_limits.inline_bytes_max < INLINE_BYTES_MAX;
         let start = |now: &Manifest| {
             if now.header.event_index().is_some() || now.cipher.is_some() {
                 return None;
             }
             let mut next = now.next();
-            let records = now.log.next_seq_num;
-            let index = if is_small {
-                EventIndex::tiny(records)
-            } else {
-                EventIndex::new(records)
-            };
-            next.header.set_event_index(Some(index));
+            self.add_to(&mut next);
             Some(next)
         };
         // Start from the cached version. Many appends can find at once that there is no index, and each reload would
@@ -69,6 +61,19 @@ impl StreamIndex<'_> {
             self.note_events(&indexed).await;
         }
         Ok(())
+    }
+
+    /// Gives a version a new event index. Call [`Self::note_events`] after its commit.
+    pub(crate) fn add_to(self, version: &mut Manifest) {
+        // Tests with small manifests need small segments, too.
+        let is_small = self.0.shared().options.manifest_limits.inline_bytes_max < INLINE_BYTES_MAX;
+        let records = version.log.next_seq_num;
+        let index = if is_small {
+            EventIndex::tiny(records)
+        } else {
+            EventIndex::new(records)
+        };
+        version.header.set_event_index(Some(index));
     }
 
     /// Writes an empty object as evidence that the stream has events. Without it, a short stream that has lost its

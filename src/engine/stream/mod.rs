@@ -27,6 +27,7 @@ use crate::engine::append::{
     self, ChunkCopier, FirstBatch, Queue, ReorderBuffer, Session, Submitted, Writable,
 };
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
+use crate::engine::read::ahead::Unread;
 use crate::engine::read::held::{HeldRange, HeldRecord, first_arrived_after, read_held};
 use crate::engine::read::records::{Batch, Records};
 use crate::engine::read::retry::ReadRetries;
@@ -406,9 +407,17 @@ impl Stream {
 
     /// Loads the chunks of the `batches` that follow the one at `from` into memory.
     pub async fn load_ahead(&self, version: &ManifestVersion, from: u64, batches: u64) {
-        Records::of(&self.versions)
-            .load_ahead(version, from, batches)
-            .await;
+        let rest = Unread {
+            versions: &self.versions,
+            manifest: &version.doc,
+            from,
+            limits: ReadLimits::default(),
+        };
+        if batches > 0 {
+            let window = Amount::BATCH.scaled(batches.saturating_add(1), 1);
+            // The read that needs an object reports its error.
+            let _ = rest.load(window.bytes).await;
+        }
     }
 
     /// Asks the sweeper to visit an incarnation, not before `at_ms`. Returns the key of the due marker.

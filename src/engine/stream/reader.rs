@@ -4,10 +4,12 @@
 //! cancelled read loses no record. The reader sees only the version that it knows until it waits for a newer one. It
 //! stays with one incarnation, and fails if the stream is deleted, even if the name is used again.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::error::{Error, Result};
+use crate::engine::read::ahead::{ReadAhead, Unread};
 use crate::engine::read::extent::end_within;
 use crate::engine::read::records::Batch;
 use crate::engine::read::retry::ReadRetries;
@@ -32,6 +34,7 @@ pub struct Reader {
     follow: Option<Follow>,
     /// Memory for batches.
     memory: Share,
+    ahead: Arc<ReadAhead>,
 }
 
 impl Reader {
@@ -45,7 +48,25 @@ impl Reader {
             next_seq_num,
             follow: None,
             memory,
+            ahead: Arc::new(ReadAhead::up_to(u64::MAX)),
         }
+    }
+
+    /// A second cursor at the same position, which shares the memory and the read-ahead of this reader.
+    pub(crate) fn branch(&self) -> Self {
+        Self {
+            stream: self.stream.clone(),
+            version: self.version.clone(),
+            next_seq_num: self.next_seq_num,
+            follow: None,
+            memory: self.memory.clone(),
+            ahead: self.ahead.clone(),
+        }
+    }
+
+    /// Limits the read-ahead, for a caller that will read at most this many metered bytes.
+    pub(crate) fn limit_read_ahead(&mut self, metered_bytes_max: u64) {
+        self.ahead = Arc::new(ReadAhead::up_to(metered_bytes_max));
     }
 
     /// Uses the memory of this consumer for batches, for example of a connection, and not that of the stream.
@@ -117,12 +138,20 @@ impl Reader {
     }
 
     /// Reads the next batch without moving on, so that the future may be dropped at any time. The batch stops before
-    /// `metered_bytes_max` unless its first record alone is larger.
+    /// `metered_bytes_max` unless its first record alone is larger. From the second batch on, the reader reads ahead.
     pub async fn read(&self, limits: ReadLimits, metered_bytes_max: u64) -> Result<Batch> {
-        let read = self
-            .stream
-            .read_batch(&self.version, self.next_seq_num, limits, metered_bytes_max)
-            .await;
+        let Self {
+            stream, version, ..
+        } = self;
+        let from = self.next_seq_num;
+        let rest = Unread {
+            versions: &stream.versions,
+            manifest: &version.doc,
+            from,
+            limits,
+        };
+        let read = pin!(stream.read_batch(version, from, limits, metered_bytes_max));
+        let read = self.ahead.read(read, rest, &self.memory).await;
         if let Ok(batch) = &read {
             self.stream.shared().meter.count_read(&batch.records);
         }
@@ -146,7 +175,7 @@ impl Reader {
         }
     }
 
-    /// Loads the chunks of later batches into memory, if there is enough.
+    /// Loads the chunks of later batches into memory, if there is enough. [`Reader::read`] does that by itself.
     pub async fn load_ahead(&self, batches: u64) {
         let bytes = usize::try_from(batches * BATCH_METERED_BYTES_MAX).unwrap_or(usize::MAX);
         let Some(_held) = self.memory.try_take(bytes) else {

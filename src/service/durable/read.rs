@@ -139,6 +139,14 @@ impl StreamReader {
         self
     }
 
+    /// Limits the read-ahead, for a response with at most this many metered bytes.
+    pub(crate) fn limit_read_ahead(&mut self, bytes_max: u64) {
+        // A filter reads more than it returns.
+        if !self.is_filtered() {
+            self.reader.limit_read_ahead(bytes_max);
+        }
+    }
+
     /// Takes the memory of the most recently returned messages. Otherwise the next read releases that memory.
     pub fn take_held(&mut self) -> Option<Held> {
         self.held.take()

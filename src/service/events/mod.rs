@@ -179,7 +179,7 @@ impl Events {
         let create = Box::pin(async {
             if stream.known_live().is_err() {
                 self.check_never_stored(basin, name).await?;
-                self.0.provision(&basin.name, name, config, None).await?;
+                self.0.provision_for_events(basin, &stream, config).await?;
             }
             Ok(())
         });

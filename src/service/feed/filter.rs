@@ -122,7 +122,7 @@ impl Selection {
         bytes_max: u64,
     ) -> engine::Result<FilteredBatch> {
         let start = from.next_seq_num();
-        let mut reader = Reader::new(from.stream().clone(), from.version().clone(), start);
+        let mut reader = from.branch();
         let mut found = ScanProgress {
             scanned: FilteredBatch::default(),
             left: limits,

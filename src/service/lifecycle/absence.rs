@@ -29,7 +29,7 @@ async fn look(lifecycle: &Lifecycle, stream: &Identity, current: Option<&Manifes
     if live.is_some_and(|live| lifecycle.without_lost_predecessor.contains_key(&live)) {
         return Ok(());
     }
-    let store = lifecycle.context.engine.store_of(stream.container);
+    let store = lifecycle.context.engine.hedged_store_of(stream.container);
     let name = &stream.name;
     let entries = catalog_entries(&*store, stream).await?;
     if let Some(lost) = LostStream::find_among(&*store, stream, &entries, current).await? {

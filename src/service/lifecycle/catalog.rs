@@ -25,7 +25,7 @@ pub(crate) async fn list_catalog(
         start_after,
         limit,
     } = request;
-    let store = context.engine.store_of(container);
+    let store = context.engine.hedged_store_of(container);
     let start_after = (!start_after.as_str().is_empty())
         .then(|| key::catalog_after(container, start_after.as_str()));
     let mut items: Vec<CatalogEntry> = Vec::new();

@@ -134,25 +134,36 @@ impl<'a> PendingStream<'a> {
                 planned.config.delete_on_empty_min_age_secs = 0;
             }
             let at_ms = match next_visit_ms(&planned, now_ms) {
-                at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
-                at_ms => at_ms,
+                at_ms if at_ms <= now_ms + FIRST_VISIT_MS_MAX => at_ms,
+                // There may be a stream of events for each entity, and a shared marker costs less than a visit to each.
+                at_ms if manifest.header.event_index().is_some() => {
+                    self.mark_catalog().await?;
+                    at_ms
+                }
+                _ => now_ms + EXTRA_VISIT_MS,
             };
             return stream
                 .schedule_visit(manifest.header.incarnation, key::due_not_before(at_ms))
                 .await;
         }
-        let marker = CatalogMarker::of(stream.identity.container, now_ms);
+        self.mark_catalog().await?;
+        Ok(key::NEVER_DUE.to_owned())
+    }
+
+    /// Makes sure that the sweeper checks the new catalog entries of the stream's basin.
+    async fn mark_catalog(&self) -> store::Result<()> {
+        let marker = CatalogMarker::of(self.stream.identity.container, self.manifest.created_at_ms);
         // No lock, although concurrent creations may then all write the marker. In an outage, their timeouts would add
         // up.
         if self.lifecycle.catalog_markers.get(&marker).is_none() {
-            let store = self.lifecycle.context.engine.store_of(marker.basin);
+            let store = self.lifecycle.context.engine.hedged_store_of(marker.basin);
             let key = marker.key();
             if store.get(&key).await?.is_none() {
                 store.put(&key, Bytes::new()).await?;
             }
             self.lifecycle.catalog_markers.insert(marker, ());
         }
-        Ok(key::NEVER_DUE.to_owned())
+        Ok(())
     }
 
     /// Tries to add the catalog entry, and removes that of the tombstone. Returns whether the store has confirmed the entry.

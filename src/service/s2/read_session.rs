@@ -1,16 +1,13 @@
 //! Read sessions: batches of a stream, then heartbeats while it is followed.
 //!
 //! A [`ReadSession`] adds the S2 API's limits and idle timeout, decryption, and the filter of a feed to the engine's
-//! reader. Each batch takes its memory from the budget first, and read-ahead grows as the client keeps reading.
+//! reader. Each batch takes its memory from the budget first.
 //!
 //! Callers race a session against deadlines, so its futures must be cancel-safe: the position advances only after the
 //! last `await` of a batch. An error ends the session, and a client resumes with a new one at its next sequence number.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-use futures::future::{Either, select};
 
 use crate::engine::{self, Batch, Reader};
 use crate::runtime::cpu;
@@ -20,11 +17,9 @@ use crate::service::feed::{FeedReading, FilteredBatch, Notice};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
 use crate::types::id::{Incarnation, random_below};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
-use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, StreamPosition, have_many_headers};
+use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, StreamPosition};
 use crate::types::time::Deadline;
 
-/// Batches that may be loaded ahead.
-const BATCHES_AHEAD_MAX: u64 = 8;
 /// Bounds of the time between heartbeats.
 const HEARTBEAT_MS: std::ops::Range<u64> = 5_000..15_000;
 
@@ -54,8 +49,6 @@ pub struct ReadSession {
     limits: ReadLimits,
     /// Size of a batch, unless its first record alone is larger.
     batch_bytes_max: u64,
-    /// Batches to load ahead. They double with every batch, because a client that has read so far is likely to go on.
-    batches_ahead: u64,
     /// Time without records after which the session ends; `None` is never.
     idle_timeout: Option<Duration>,
     /// End of the idle timeout, while the session waits for records.
@@ -86,7 +79,6 @@ impl ReadSession {
             progress: ReadBatch::default(),
             limits: request.limits,
             batch_bytes_max: BATCH_METERED_BYTES_MAX,
-            batches_ahead: 0,
             idle_timeout,
             idle_until: None,
             heartbeat_at: next_heartbeat(),
@@ -229,15 +221,10 @@ impl ReadSession {
             .await;
         self.held = Some(held.map_err(|error| self.stream_error(error))?);
         let tail = self.reader.manifest().tail_position();
-        let read = self.read_and_load_ahead().await;
+        let read = self.read().await;
         let FilteredBatch { batch, notice } = read.map_err(|error| self.stream_error(error))?;
         let mut batch = self.decrypt(batch).await?;
         self.reader.advance_to(batch.next_seq_num);
-        if have_many_headers(&batch.records) {
-            self.batches_ahead = 0;
-        } else if self.limits.is_unbounded() {
-            self.batches_ahead = (self.batches_ahead * 2).clamp(1, BATCHES_AHEAD_MAX);
-        }
         self.limits = self.limits.after(&batch.records);
         self.is_done = batch.is_last;
         self.notice = notice;
@@ -257,22 +244,6 @@ impl ReadSession {
             records: batch.records,
             tail,
         })))
-    }
-
-    /// Reads the next batch, and loads later ones meanwhile.
-    async fn read_and_load_ahead(&self) -> engine::Result<FilteredBatch> {
-        let read = pin!(self.read());
-        let ahead = pin!(self.reader.load_ahead(self.batches_ahead));
-        match select(read, ahead).await {
-            Either::Left((scanned, ahead)) => {
-                let scanned = scanned?;
-                if !have_many_headers(&scanned.batch.records) {
-                    ahead.await;
-                }
-                Ok(scanned)
-            }
-            Either::Right(((), read)) => read.await,
-        }
     }
 
     async fn read(&self) -> engine::Result<FilteredBatch> {

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::engine::{ManifestVersion, Stream, Updated};
+use crate::engine::{ManifestVersion, Stream, StreamIndex, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
@@ -226,6 +226,33 @@ impl Streams {
                 return Err(Error::TransactionConflict(name.to_string()));
             }
         }
+    }
+
+    /// Creates a stream with its event index, for a caller that has just loaded the unencrypted basin and missed the
+    /// stream. If that attempt loses a race, this is [`Self::provision`], so the stream may still lack an index.
+    pub(in crate::service) async fn provision_for_events(
+        &self,
+        basin: &BasinRecord,
+        stream: &Stream,
+        config: StreamConfigLayer,
+    ) -> Result<()> {
+        self.context.check_class(config.storage_class)?;
+        let known = stream.known();
+        if known.as_ref().is_some_and(|it| it.doc.header.is_live()) {
+            return Ok(());
+        }
+        let new = NewStream::in_basin(basin, stream, known.as_deref());
+        let fill = |first: &mut Manifest| {
+            self.defaults(basin).create(config).write_to(first);
+            StreamIndex(stream).add_to(first);
+        };
+        let created = self.feeds.try_create::<BasinRecord>(&basin.name, new, fill);
+        if let Some(first) = Box::pin(created).await? {
+            StreamIndex(stream).note_events(&first).await;
+            return Ok(());
+        }
+        let provision = self.provision(&basin.name, &stream.identity.name, config, None);
+        provision.await.map(drop)
     }
 
     /// The chunks that must be trimmed if a stream gets this configuration.

@@ -52,14 +52,23 @@ pub(crate) async fn append_usage(
     record: &UsageRecord,
     expected: Option<RecordAt>,
 ) -> engine::Result<()> {
-    let stream = context.engine.stream(&to.identity());
     let timestamp = expected.map(|at| at.secs * 1_000);
     let record = Record {
         timestamp,
         headers: Vec::new(),
         body: record.encode(),
     };
-    let input = Arc::new(AppendInput::internal(record, expected.map(|at| at.seq_num)));
+    let input = AppendInput::internal(record, expected.map(|at| at.seq_num));
+    append_input(context, to, input).await
+}
+
+async fn append_input(
+    context: &Context,
+    to: UsageStream,
+    input: AppendInput,
+) -> engine::Result<()> {
+    let stream = context.engine.stream(&to.identity());
+    let input = Arc::new(input);
     match stream.append(input.clone(), None).await {
         Err(engine::Error::NoStream) => {
             create_usage_stream(context, &stream, to).await?;
@@ -67,6 +76,26 @@ pub(crate) async fn append_usage(
         }
         outcome => outcome.map(drop),
     }
+}
+
+/// Appends a record to `minutes` on the current version, and does not retry if another process comes first. That is
+/// [`engine::Error::Rejected`].
+pub(crate) async fn try_append_minute(
+    context: &Context,
+    record: &UsageRecord,
+) -> engine::Result<()> {
+    let current = read_usage(context, UsageStream::Minutes).await?;
+    let tail = current.as_ref().map_or(0, UsageReader::end);
+    let record = Record {
+        body: record.encode(),
+        ..Record::default()
+    };
+    append_input(
+        context,
+        UsageStream::Minutes,
+        AppendInput::internal(record, Some(tail)),
+    )
+    .await
 }
 
 /// Creates a usage stream, unless another process does.

@@ -1,6 +1,6 @@
 //! Appends what this process has counted to the stream `minutes`.
 //!
-//! A server writes at intervals, and a function beside a request. After a definite failure, the counts are kept for the
+//! A server writes at intervals, and a function in an invocation. After a definite failure, the counts are kept for the
 //! next write. After an indefinite one they are dropped, because a retry could count them twice.
 
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use tokio::sync::RwLock;
 use crate::engine;
 use crate::service::context::Context;
 use crate::service::lifecycle::container::Containers;
-use crate::service::usage::streams::append_usage;
+use crate::service::usage::streams::{append_usage, try_append_minute};
 use crate::storage::format::usage::{CONTAINERS_MAX, Usage, UsageRecord, UsageStream};
 use crate::types::error::describe;
 use crate::types::id::random_below;
+use crate::types::record::Rejection;
 
 /// Greatest age of the counts in a record. Older ones are moved up to this age, so a query knows how far beyond its
 /// period it must read. A process that has counted only store requests waits this long before it writes.
@@ -23,6 +24,13 @@ pub(crate) const LATE_SECS_MAX: u64 = 60 * 60;
 /// After a write, a process pauses for at least this many times its duration. Thousands of functions thus back off when
 /// they contend for the stream.
 const WRITING_PART: u64 = 60;
+
+/// What a write does if another process appends its usage first.
+#[derive(Clone, Copy, Debug)]
+enum OnConflict {
+    Retry,
+    KeepCounts,
+}
 
 /// Writes the usage of this process when that is due.
 #[derive(Debug)]
@@ -74,6 +82,16 @@ impl UsageWriter {
     /// Writes the usage of this process beside the current request, if that is due. For functions, in which nothing runs
     /// between requests.
     pub(crate) fn write_usage_if_due(self: &Arc<Self>) {
+        self.spawn_if_due(OnConflict::Retry);
+    }
+
+    /// Like [`Self::write_usage_if_due`], but leaves the counts to the next write after a conflict. The API function
+    /// takes no request while it writes, and its environments often write at the same time.
+    pub(crate) fn try_write_usage_if_due(self: &Arc<Self>) {
+        self.spawn_if_due(OnConflict::KeepCounts);
+    }
+
+    fn spawn_if_due(self: &Arc<Self>, on_conflict: OnConflict) {
         let is_due = self.context.now_ms() >= self.next_ms.load(Ordering::Relaxed);
         if is_due
             && self
@@ -85,7 +103,7 @@ impl UsageWriter {
             let writer = self.clone();
             self.context
                 .tasks
-                .spawn(async move { writer.write_usage().await });
+                .spawn(async move { writer.write(on_conflict).await });
         }
     }
 
@@ -95,6 +113,10 @@ impl UsageWriter {
 
     /// Writes the usage of this process, if there is any. If that fails, it is written later.
     pub(crate) async fn write_usage(&self) {
+        self.write(OnConflict::Retry).await;
+    }
+
+    async fn write(&self, on_conflict: OnConflict) {
         let _writing = self.writing.write().await;
         let meter = self.context.engine.meter();
         let began_ms = self.context.now_ms();
@@ -111,8 +133,17 @@ impl UsageWriter {
             usage,
             ..UsageRecord::default()
         };
-        match append_usage(&self.context, UsageStream::Minutes, &record, None).await {
+        let appended = match on_conflict {
+            OnConflict::Retry => {
+                append_usage(&self.context, UsageStream::Minutes, &record, None).await
+            }
+            OnConflict::KeepCounts => Box::pin(try_append_minute(&self.context, &record)).await,
+        };
+        match appended {
             Ok(()) => {}
+            Err(engine::Error::Rejected(Rejection::SeqNumMismatch { .. })) => {
+                meter.put_back(record.usage)
+            }
             Err(error @ engine::Error::Indefinite { .. }) => {
                 tracing::warn!(error = %describe(&error), "some usage of this process may be missing in metrics");
             }

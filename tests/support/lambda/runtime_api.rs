@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 /// Maximum size of an event and of a buffered response.
@@ -52,6 +52,8 @@ struct Shared {
     waiting: Mutex<HashMap<String, mpsc::UnboundedSender<Piece>>>,
     /// Number of responses to invocations that were given up.
     gone: Mutex<usize>,
+    /// Whether a function has asked for an event since it got the last one.
+    is_idle: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
@@ -129,6 +131,20 @@ impl Runtime {
         }
     }
 
+    /// Whether the only function has finished all invocations, so that AWS would freeze it.
+    pub fn is_idle(&self) -> bool {
+        let todo = lock(&self.shared.todo);
+        todo.is_empty() && *self.shared.is_idle.borrow()
+    }
+
+    pub async fn wait_until_idle(&self) {
+        let mut changes = self.shared.is_idle.subscribe();
+        while !self.is_idle() {
+            let changed = tokio::time::timeout(GRACE, changes.changed()).await;
+            changed.expect("the function asks for an event").unwrap();
+        }
+    }
+
     /// Number of responses that came too late.
     pub fn gone(&self) -> usize {
         *lock(&self.shared.gone)
@@ -138,7 +154,11 @@ impl Runtime {
 async fn next(State(shared): State<Arc<Shared>>) -> Response {
     loop {
         let arrived = shared.arrived.notified();
-        let event = lock(&shared.todo).pop_front();
+        let event = {
+            let mut todo = lock(&shared.todo);
+            shared.is_idle.send_replace(todo.is_empty());
+            todo.pop_front()
+        };
         let Some(Event {
             id,
             json,
