@@ -21,7 +21,7 @@ use crate::engine::versions::Versions;
 use crate::runtime::memory::Share;
 use crate::runtime::timeout::within;
 use crate::storage::format::{amount::Amount, index::Ref, manifest::Manifest};
-use crate::store::{Trouble, watched};
+use crate::store::{OUTAGE_WAIT, Trouble, watched};
 use crate::types::record::{ReadLimits, SequencedRecord, have_many_headers};
 
 /// The size of a window, as a multiple of the bytes that the reader has consumed since its last wait.
@@ -120,8 +120,8 @@ impl Unread<'_> {
             (Either::Left((Ok(batch), load)), Trouble::None)
                 if !have_many_headers(&batch.records) =>
             {
-                // A request that hangs must not hold back the records before its chunk.
-                within(self.versions.shared.latency.hedge_after() * 4, load).await;
+                // A chunk that never arrives must not fail the records before it.
+                within(OUTAGE_WAIT, load).await;
                 Ok(batch)
             }
             (Either::Left((outcome, _)), _) => outcome,

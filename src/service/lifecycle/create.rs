@@ -134,25 +134,14 @@ impl<'a> PendingStream<'a> {
                 planned.config.delete_on_empty_min_age_secs = 0;
             }
             let at_ms = match next_visit_ms(&planned, now_ms) {
-                at_ms if at_ms <= now_ms + FIRST_VISIT_MS_MAX => at_ms,
-                // There may be a stream of events for each entity, and a shared marker costs less than a visit to each.
-                at_ms if manifest.header.event_index().is_some() => {
-                    self.mark_catalog().await?;
-                    at_ms
-                }
-                _ => now_ms + EXTRA_VISIT_MS,
+                at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
+                at_ms => at_ms,
             };
             return stream
                 .schedule_visit(manifest.header.incarnation, key::due_not_before(at_ms))
                 .await;
         }
-        self.mark_catalog().await?;
-        Ok(key::NEVER_DUE.to_owned())
-    }
-
-    /// Makes sure that the sweeper checks the new catalog entries of the stream's basin.
-    async fn mark_catalog(&self) -> store::Result<()> {
-        let marker = CatalogMarker::of(self.stream.identity.container, self.manifest.created_at_ms);
+        let marker = CatalogMarker::of(stream.identity.container, now_ms);
         // No lock, although concurrent creations may then all write the marker. In an outage, their timeouts would add
         // up.
         if self.lifecycle.catalog_markers.get(&marker).is_none() {
@@ -163,7 +152,7 @@ impl<'a> PendingStream<'a> {
             }
             self.lifecycle.catalog_markers.insert(marker, ());
         }
-        Ok(())
+        Ok(key::NEVER_DUE.to_owned())
     }
 
     /// Tries to add the catalog entry, and removes that of the tombstone. Returns whether the store has confirmed the entry.

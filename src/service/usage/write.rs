@@ -142,7 +142,7 @@ impl UsageWriter {
         match appended {
             Ok(()) => {}
             Err(engine::Error::Rejected(Rejection::SeqNumMismatch { .. })) => {
-                meter.put_back(record.usage)
+                meter.put_back(record.usage);
             }
             Err(error @ engine::Error::Indefinite { .. }) => {
                 tracing::warn!(error = %describe(&error), "some usage of this process may be missing in metrics");
