@@ -88,6 +88,7 @@ class Cloud(S3):
         }
         self.messages: list[asyncio.Task[None]] = []
         self.delays: dict[int, float] = {}
+        self.responded_at: dict[Invocations, float] = {}
 
     async def listen(self, connection: Connection) -> str:
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -138,6 +139,9 @@ class Cloud(S3):
             if "/extension/" in line:
                 status = "404 Not Found"
             elif action == "next":
+                # The work after a response is billed, too.
+                if responded_at := self.responded_at.pop(waiting, None):
+                    self.requests["ms"] += int((time.monotonic() - responded_at) * 1000)
                 self.idle[role].put_nowait(waiting)
                 name = str(uuid.uuid4())
                 event, answers[name] = await waiting.get()
@@ -147,6 +151,7 @@ class Cloud(S3):
                 }
                 out = json.dumps(event).encode()
             elif action == "response":
+                self.responded_at[waiting] = time.monotonic()
                 answers.pop(subject).set_result(body)
             else:
                 answers.pop(subject).set_exception(LoadError(body.decode()))
@@ -186,13 +191,13 @@ class Cloud(S3):
             self.delays.setdefault(event["position"], time.monotonic() - float(event["body"]))
         return Response(body=json.dumps({"Successful": [{"Id": entry["Id"]} for entry in sent["Entries"]]}).encode())
 
-    async def call(self, method: str, path: str, body: object) -> None:
+    async def call(self, method: str, path: str, body: object, token: str = TOKEN) -> str:
         context = {
             "domainName": "bench.lambda-url.us-east-1.on.aws",
             "timeEpoch": 0,
             "http": {"method": method, "path": path},
         }
-        headers = HEADERS | {"authorization": f"Bearer {TOKEN}"}
+        headers = HEADERS | {"authorization": f"Bearer {token}"}
         event = {
             "version": "2.0",
             "rawPath": path,
@@ -203,6 +208,7 @@ class Cloud(S3):
         answer = await self.invoke("lambda", event)
         if answer["statusCode"] >= 300:
             raise LoadError(f"{method} {path}: {answer['body']}")
+        return str(answer["body"])
 
     async def settle(self) -> None:
         """Waits until no message is left, and the last append is not recent any more."""
