@@ -215,6 +215,7 @@ async fn long_poll(
     let page = loop {
         let may_wait =
             !reader.is_at_tail() || wait_for_messages(api, gateway, &mut reader, until).await?;
+        reader.limit_read_ahead(params.bytes_max.min(DURABLE_PAGE_BYTES_MAX));
         let page = Page::read(&mut reader, fitting_bytes(gateway, params.bytes_max)).await?;
         // Events that do not match a filter do not end the wait.
         if !(may_wait && reader.is_filtered() && page.is_empty() && reader.is_at_tail()) {

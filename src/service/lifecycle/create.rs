@@ -145,7 +145,7 @@ impl<'a> PendingStream<'a> {
         // No lock, although concurrent creations may then all write the marker. In an outage, their timeouts would add
         // up.
         if self.lifecycle.catalog_markers.get(&marker).is_none() {
-            let store = self.lifecycle.context.engine.store_of(marker.basin);
+            let store = self.lifecycle.context.engine.hedged_store_of(marker.basin);
             let key = marker.key();
             if store.get(&key).await?.is_none() {
                 store.put(&key, Bytes::new()).await?;
