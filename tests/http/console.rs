@@ -158,7 +158,17 @@ async fn buckets_are_listed_by_prefix_in_pages() {
         list(&format!("&limit=2&start_after={c}")).await,
         (vec![d], false)
     );
-    assert_eq!(list("_x").await, (vec![], false));
+    for end in [
+        "_x",
+        "%20a",
+        "*",
+        "%C3%BC",
+        "//",
+        "/../",
+        "&start_after=%C3%BC%20*",
+    ] {
+        assert_eq!(list(end).await, (vec![], false), "{end}");
+    }
 }
 
 #[tokio::test]

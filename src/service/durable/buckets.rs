@@ -81,6 +81,11 @@ impl Buckets<'_> {
             start_after,
             limit,
         } = request;
+        // No bucket has other characters, and the store refuses most of them in a key.
+        let is_in_names = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
+        if !prefix.as_str().bytes().all(is_in_names) {
+            return Ok(Page::of_first(Vec::new(), limit));
+        }
         let mut pages = Pages::new(ListQuery {
             prefix: format!("{}{prefix}", key::BUCKETS),
             start_after: (!start_after.as_str().is_empty())
