@@ -524,6 +524,7 @@ paths:
           stream is followed. An event `batch` contains records, `ping` the tail, `error` the reason why the connection
           ends. The last event of a complete read is `[DONE]`. A `ping` comes every 5 to 15 idle seconds. With `clamp=true` and
           without `count`, `bytes`, `until` and `wait`, the errors `server_draining` and `unavailable` are in a comment instead of `data`.
+          Each `batch` has an id for `last-event-id`. So has a first `ping` or `error`, if the start depends on the tail.
 
         A request with `content-type: s2s/proto` gets the frames of a read session.
 

@@ -107,6 +107,16 @@ impl Share {
         self.0.budget.bytes_max()
     }
 
+    /// Takes memory for optional work, but only if half of the budget stays free for requests that need it.
+    pub(crate) fn try_take_spare(&self, bytes: usize) -> Option<Held> {
+        let pool = &self.0.budget.0;
+        let held = *pool.held.lock();
+        if held.saturating_add(bytes) > pool.bytes_max / 2 {
+            return None;
+        }
+        self.try_take(bytes)
+    }
+
     /// Takes memory if the consumer may have it now.
     pub fn try_take(&self, bytes: usize) -> Option<Held> {
         let pool = &self.0.budget.0;

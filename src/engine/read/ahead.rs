@@ -10,6 +10,7 @@
 //! ignored, because the batch that needs an object requests it again.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use futures::future::{Either, join_all, poll_immediate, select};
 
@@ -21,12 +22,14 @@ use crate::engine::versions::Versions;
 use crate::runtime::memory::Share;
 use crate::runtime::timeout::within;
 use crate::storage::format::{amount::Amount, index::Ref, manifest::Manifest};
-use crate::store::{OUTAGE_WAIT, Trouble, watched};
+use crate::store::{Trouble, watched};
 use crate::types::record::{ReadLimits, SequencedRecord, have_many_headers};
 
 /// The size of a window, as a multiple of the bytes that the reader has consumed since its last wait.
 const GROWTH: u64 = 4;
 const WINDOW_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// How long a batch that is ready waits for its window.
+const WINDOW_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A window takes at most one of this many parts of the cache, and of the memory budget.
 const MEMORY_PARTS: u64 = 8;
 /// Size of the ranges in which a large chunk is fetched. Several connections transfer it faster than one.
@@ -112,7 +115,8 @@ impl Unread<'_> {
     ) -> Result<Batch> {
         // The last chunk of the window and the one after it can each add a batch.
         let bytes_max = window_bytes + 2 * Amount::BATCH.bytes;
-        let Some(_held) = memory.try_take(usize::try_from(bytes_max).unwrap_or(usize::MAX)) else {
+        let Some(_held) = memory.try_take_spare(usize::try_from(bytes_max).unwrap_or(usize::MAX))
+        else {
             return read.await;
         };
         match watched(select(read, Box::pin(self.load(window_bytes)))).await {
@@ -121,7 +125,7 @@ impl Unread<'_> {
                 if !have_many_headers(&batch.records) =>
             {
                 // A chunk that never arrives must not fail the records before it.
-                within(OUTAGE_WAIT, load).await;
+                within(WINDOW_WAIT_MAX, load).await;
                 Ok(batch)
             }
             (Either::Left((outcome, _)), _) => outcome,

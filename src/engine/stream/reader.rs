@@ -62,6 +62,7 @@ impl Reader {
             stream: self.stream.clone(),
             version: self.version.clone(),
             next_seq_num: self.next_seq_num,
+            history: self.history,
             follow: None,
             memory: self.memory.clone(),
             ahead: self.ahead.clone(),

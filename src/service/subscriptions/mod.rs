@@ -155,6 +155,9 @@ struct ProcessState {
     announcements: Announcements,
     scans: Semaphore,
     loads: Semaphore,
+    /// Lets one attempt at a time retry an event whose lease has expired. Otherwise a reaction that ends the process would
+    /// also get the events of other subscriptions parked.
+    crash_retries: Semaphore,
     /// Serialises the erasures that `overlooked_answers.rs` begins.
     answer_removal: tokio::sync::Mutex<()>,
     /// Memory for batches. All subscriptions use one share of the budget, so together they take at most half of it.
@@ -178,6 +181,7 @@ impl ProcessState {
             announcements: Announcements::new(context.engine.followed_appends()),
             scans: Semaphore::new(SCANS_AT_ONCE),
             loads: Semaphore::new(LOADS_AT_ONCE),
+            crash_retries: Semaphore::new(1),
             answer_removal: tokio::sync::Mutex::new(()),
             memory: context.engine.options().memory.share(),
             reserve: Reserve::default(),

@@ -39,6 +39,8 @@ use crate::types::{error::describe, time::Deadline};
 
 /// Time after which a sender starts no further attempt without asking its scheduler.
 const RUN_MAX: Duration = Duration::from_secs(1);
+/// Pause of a sender that must wait until another one has retried an event after a crash.
+const CRASH_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before the retry of an outcome. It does not grow, so that the outcome is stored before another sender takes over.
 const OUTCOME_PAUSE: Duration = Duration::from_secs(1);
 
@@ -210,6 +212,12 @@ impl Sender {
                 return Ok(next);
             }
         }
+
+        let is_crash_retry = handler.is_some() && doc.progress.batches.has_unreported_failure();
+        let turn = is_crash_retry.then(|| subscriptions.shared.crash_retries.try_acquire());
+        let Ok(_turn) = turn.transpose() else {
+            return Ok(Next::Retry(CRASH_RETRY_PAUSE));
+        };
 
         let due = Box::pin(DueEvents::find(&self.source, &mut doc)).await?;
         let lease = AttemptLease::start(&subscriptions.context, &mut doc, self.last_commit_ms);

@@ -24,6 +24,8 @@ pub(crate) const LATE_SECS_MAX: u64 = 60 * 60;
 /// After a write, a process pauses for at least this many times its duration. Thousands of functions thus back off when
 /// they contend for the stream.
 const WRITING_PART: u64 = 60;
+/// Longest pause after a slow write. A write that spans the freeze of a function can seem to take hours.
+const PAUSE_MS_MAX: u64 = 10 * 60 * 1_000;
 
 /// What a write does if another process appends its usage first.
 #[derive(Clone, Copy, Debug)]
@@ -154,8 +156,10 @@ impl UsageWriter {
         }
         let now_ms = self.context.now_ms();
         let pause_ms = now_ms.saturating_sub(began_ms).saturating_mul(WRITING_PART);
-        self.next_ms
-            .fetch_max(now_ms.saturating_add(pause_ms), Ordering::Relaxed);
+        self.next_ms.fetch_max(
+            now_ms.saturating_add(pause_ms.min(PAUSE_MS_MAX)),
+            Ordering::Relaxed,
+        );
     }
 
     /// Adds the names of the basins and buckets that this process knows.

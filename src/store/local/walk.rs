@@ -17,6 +17,8 @@ use crate::types::time::{Clock, Deadline};
 
 /// Number of entries from which a folder is remembered. Smaller ones are read quickly.
 const REMEMBERED_ENTRIES_MIN: usize = 500;
+/// Number of entries above which a folder is forgotten after its last page, because no memory budget counts it.
+const KEPT_ENTRIES_MAX: usize = 100_000;
 /// Number of remembered folders. With only one, concurrent listings would evict each other's folder on every page.
 const REMEMBERED_FOLDERS_MAX: usize = 4;
 /// Time without use after which the next listing frees the memory of a remembered folder.
@@ -74,13 +76,18 @@ impl Lister {
         let first = entries.partition_point(|entry| is_before_page(entry, query));
         for entry in entries.iter().skip(first) {
             if listed.len() >= query.limit || !entry.starts_with(&query.prefix) {
-                break;
+                return Ok(());
             }
             if entry.ends_with('/') {
                 self.walk(root, entry, query, listed)?;
             } else {
                 listed.extend(file(root, entry)?);
             }
+        }
+        if entries.len() > KEPT_ENTRIES_MAX {
+            self.remembered
+                .lock()
+                .retain(|folder| folder.begin != begin);
         }
         Ok(())
     }
@@ -235,5 +242,12 @@ mod tests {
         for (first, second) in list().iter().zip(&list()) {
             assert!(Arc::ptr_eq(first, second));
         }
+        let last_page = ListQuery {
+            prefix: "huge/".to_owned(),
+            start_after: Some("huge/99998".to_owned()),
+            limit: 10,
+        };
+        assert_eq!(lister.page(root.path(), &last_page).unwrap().len(), 1);
+        assert_eq!(lister.remembered.lock().len(), 1);
     }
 }

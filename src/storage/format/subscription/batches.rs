@@ -203,6 +203,13 @@ impl Batches {
         self.taken = 0;
     }
 
+    /// Whether the last attempt has never reported back, so that another such attempt counts against its event.
+    pub(crate) fn has_unreported_failure(&self) -> bool {
+        self.failed
+            .as_ref()
+            .is_some_and(|failed| failed.is_unreported)
+    }
+
     /// Forgets the text with which the receiver has answered the failed batch.
     pub(crate) fn forget_answer(&mut self) {
         if let Some(failed) = &mut self.failed {

@@ -1,5 +1,6 @@
 //! Leases that expire, and outcomes that the store does not take at once.
 
+use leat::reactions::Handler;
 use leat::store::Operation;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -38,6 +39,38 @@ async fn an_event_that_crashes_each_instance_is_parked_and_stays_parked_after_a_
         let status = world.status().await;
         assert_eq!((status.failures, status.parked_events), (0, 1));
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_crashing_event_gets_no_event_of_another_subscription_parked() {
+    let world = World::new(Timing::Arrival).await;
+    let shop = world.subscribed(OLD).await.shop;
+    shop.subscribe("slow", world.subscription(OLD))
+        .await
+        .expect("stored");
+    world.append(&shop, [paid(0)]).await;
+    for _ in 0..4 {
+        let instance = world.subscribed(OLD).await;
+        let faults = instance.faults.clone();
+        let handler = Handler::new(&instance.shop)
+            .on("mails", move |_, _| {
+                let faults = faults.clone();
+                async move {
+                    sleep(SECOND).await;
+                    faults.die_after(0, Fault::Hang);
+                    Ok(())
+                }
+            })
+            .on("slow", |_, _| async {
+                sleep(2 * SECOND).await;
+                Ok(())
+            });
+        handler.start().await.expect("started");
+        sleep(15 * SECOND).await;
+    }
+    assert_eq!(world.status().await.parked_events, 1);
+    let slow = shop.subscription_status("slow").await.expect("loaded");
+    assert_eq!((slow.failures, slow.parked_events), (0, 0));
 }
 
 #[apply(simulated_test!)]
