@@ -78,7 +78,7 @@ fn problem_for_generators(node: &Value) -> Option<&'static str> {
     let fits_32_bits = node["maximum"]
         .as_i64()
         .is_some_and(|maximum| i32::try_from(maximum).is_ok());
-    let is_parameter = node["in"].is_string();
+    let is_parameter = node["in"].is_string() && node["type"] != "apiKey";
     let schema_default = node.get("type").and(node.get("default"));
     let rules = [
         (
