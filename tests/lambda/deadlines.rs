@@ -45,6 +45,8 @@ async fn hold_requests(gateway: Gateway, prefix: &str) {
     for (limit, status, code) in [(TIMEOUT, 503, "unavailable"), (SHORT, 500, "storage")] {
         let held = runtime.invoke(&read("s", "seq_num=0").event(gateway), limit);
         reply(held, gateway).await.refused(status, code, "");
+        // The append still keeps the function busy, and AWS starts no invocation there meanwhile.
+        runtime.wait_until_idle().await;
     }
     // Server-sent events end before the deadline, so that the client reconnects.
     let held = runtime.invoke(&follow("s", "seq_num=0").event(gateway), LONGER);
@@ -54,6 +56,7 @@ async fn hold_requests(gateway: Gateway, prefix: &str) {
         "{events}"
     );
     proxy.release();
+    runtime.wait_until_idle().await;
     // A read shows the outcome, and appends work again.
     let before = send(&runtime, gateway, &read("s", "seq_num=0"))
         .await

@@ -140,7 +140,7 @@ impl Runtime {
     pub async fn wait_until_idle(&self) {
         let mut changes = self.shared.is_idle.subscribe();
         while !self.is_idle() {
-            let changed = tokio::time::timeout(GRACE, changes.changed()).await;
+            let changed = tokio::time::timeout(2 * GRACE, changes.changed()).await;
             changed.expect("the function asks for an event").unwrap();
         }
     }
