@@ -127,15 +127,14 @@ async fn a_reader_of_a_durable_stream_reads_ahead() {
 async fn read_ahead_leaves_half_of_the_memory_budget_to_others() {
     let cluster = stream_of(30, 200, 200).await;
     let idle = distant(&cluster);
+    replay(&mut session(&idle, None).await, 2_000).await;
     let busy = distant(&cluster);
     let budget = busy.service.memory();
     let _of_others = budget
         .share()
         .try_take(budget.bytes_max() / 2)
         .expect("free");
-    for process in [&idle, &busy] {
-        replay(&mut session(process, None).await, 2_000).await;
-    }
+    replay(&mut session(&busy, None).await, 2_000).await;
     assert!(busy.faults.range_bytes() < idle.faults.range_bytes());
 }
 

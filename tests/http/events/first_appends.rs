@@ -10,6 +10,9 @@ use tokio::time::sleep;
 use super::{add, get, page, post, servers};
 use crate::faulty::{Fault, Faulty};
 
+/// A listing that took longer would be hedged.
+const SLOW_LISTING: Duration = Duration::from_millis(200);
+
 fn slow_down(store: &Faulty) {
     let delay = Fault::Delay(Duration::from_millis(40));
     for operation in [
@@ -24,7 +27,7 @@ fn slow_down(store: &Faulty) {
 }
 
 #[apply(simulated_test!)]
-async fn the_first_100_appends_create_their_stream_once_with_two_listings() {
+async fn the_first_100_appends_create_their_stream_once_with_one_listing() {
     let (store, [client, _]) = servers().await;
     slow_down(&store);
     let append = async |number: u64| {
@@ -37,7 +40,7 @@ async fn the_first_100_appends_create_their_stream_once_with_two_listings() {
             .is(200);
     };
     join_all((0..100).map(append)).await;
-    assert_eq!(store.count(Operation::List, ""), 2);
+    assert_eq!(store.count(Operation::List, ""), 1);
     assert_eq!(store.count(Operation::Create, "catalog/"), 1);
     assert_eq!(store.count(Operation::Create, "manifest/"), 1);
     assert_eq!(page(&client, "").await["head"], 99);
@@ -57,7 +60,7 @@ async fn the_first_100_appends_to_a_plain_stream_prepare_it_once() {
 #[apply(simulated_test!)]
 async fn reads_that_wait_for_a_look_share_the_next_one() {
     let (store, [client, _]) = servers().await;
-    let delay = Fault::Delay(Duration::from_secs(1));
+    let delay = Fault::Delay(SLOW_LISTING);
     store.inject(Operation::List, "", usize::MAX, delay);
     join_all((0..100).map(|_| page(&client, ""))).await;
     assert_eq!(store.count(Operation::List, ""), 2);
@@ -66,7 +69,7 @@ async fn reads_that_wait_for_a_look_share_the_next_one() {
 #[apply(simulated_test!)]
 async fn no_call_relies_on_a_look_that_began_before_it() {
     let (store, [client, other]) = servers().await;
-    let late = Fault::AnswerLate(Duration::from_secs(1));
+    let late = Fault::AnswerLate(SLOW_LISTING);
     store.inject(Operation::List, "catalog/", 1, late);
     let later = async {
         sleep(Duration::from_millis(100)).await;

@@ -14,6 +14,8 @@ use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
 
 pub(super) const SERVERS: usize = 3;
 const MEMORY_HELD: &str = "leat_memory_held_bytes";
+/// A stream with one large record.
+const LARGE: &str = "large";
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses of the running servers, oldest first.
@@ -163,9 +165,25 @@ impl Cluster {
         .await;
     }
 
+    /// A server keeps the last large event that it has sent to a follower. Makes that a known one on each server, and
+    /// returns their total size.
+    async fn replace_kept_events(&self) -> u64 {
+        let mut bytes = 0;
+        for server in &self.servers {
+            let read = server.read_call(LARGE, "seq_num=0&count=1").open().await;
+            bytes += read.unwrap().bytes().await.unwrap().len() as u64;
+        }
+        bytes
+    }
+
     /// Asserts that all memory budgets become free, and ends the servers, so that nothing more can be stored.
     pub(super) async fn stop(&mut self) {
-        let is_free = async || self.metric(MEMORY_HELD, "").await == 0;
+        self.observer.stream(LARGE).await;
+        self.observer
+            .append_bodies(LARGE, &[&"x".repeat(10_000)])
+            .await;
+        let is_free =
+            async || self.replace_kept_events().await == self.metric(MEMORY_HELD, "").await;
         eventually("the memory budgets are free", is_free).await;
         self.servers.clear();
         let is_idle = async || self.proxies.iter().all(|proxy| proxy.open() == 0);
