@@ -75,12 +75,12 @@ BACKLOGS = {
 }
 QUEUE_MS = 15
 # The same counts for functions with little traffic, and then the reads of the secret: benches/peer/quiet.py.
-RARE_APPEND = (2, 0, 0, 1, 1)
-QUIET_ORDER = (14.7, 16.7, 0, 9, 9)
-QUIET_ORDER_WITH_REACTION = (21.3, 50, 16, 14, 9)
-QUIET_ORDER_WITH_DEADLINE = (22.7, 73, 20, 15, 9)
-QUIET_ORDER_WITH_PAGE = (23.6, 139.3, 21, 75.3, 9)
-SWEEP_WITH_SUBSCRIPTION = (5, 4, 0, 1, 0)
+RARE_APPEND = (2, 1, 0, 1, 1)
+QUIET_ORDER = (14, 17, 0, 9, 9)
+QUIET_ORDER_WITH_REACTION = (20.7, 49.7, 16, 14, 9)
+QUIET_ORDER_WITH_DEADLINE = (22.3, 77, 20, 15, 9)
+QUIET_ORDER_WITH_PAGE = (22.7, 135.7, 20, 75, 10)
+SWEEP_WITH_SUBSCRIPTION = (5, 5, 0, 1, 0)
 PAGE_INTERVAL_SECONDS = 5
 # A command every minute, and five for each order.
 QUIET_ORDERS_MONTH = HOURS * 60 // 5
