@@ -122,7 +122,7 @@ fn tracked_files_contain_no_machine_paths_and_no_registry_hosts() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// Otherwise the published crate, or its tests, would not compile.
+/// If `include` in `Cargo.toml` lacks an embedded file, the published crate or its tests do not compile.
 #[test]
 fn the_crate_has_every_file_that_its_source_embeds() {
     let real = |path: &Path| root().join(path).canonicalize().expect("the file exists");
