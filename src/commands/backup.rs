@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::{process::ExitCode, sync::Arc};
 
 use crate::backup::{Backup, Expired, Mode};
-use crate::commands::{Stdout, exit_code, report};
+use crate::commands::output::{Stdout, exit_code, report};
 use crate::config::Stores;
 use crate::config::stores::{self, BoxError, for_command};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};

@@ -6,8 +6,8 @@
 
 use std::{io::Write, sync::Arc};
 
-use crate::commands::{Stdout, open_mode};
-use crate::config::stores::{BoxError, open};
+use crate::commands::output::Stdout;
+use crate::config::stores::{BoxError, open, open_mode};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::runtime::question::confirm;
 use crate::storage::damaged::SET_ASIDE;

@@ -5,8 +5,9 @@
 
 use std::io::Write;
 
-use crate::commands::{Stdout, open_mode, transfer::service};
-use crate::config::{Stores, stores::BoxError, tools::retention::RetentionConfig};
+use crate::commands::{output::Stdout, transfer::service};
+use crate::config::stores::{BoxError, open_mode};
+use crate::config::{Stores, tools::retention::RetentionConfig};
 use crate::runtime::question::confirm;
 use crate::tools::retention::Plan;
 use crate::types::display::count;

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
 use std::{process::ExitCode, sync::Arc};
 
-use crate::commands::Stdout;
+use crate::commands::output::Stdout;
 use crate::config::Stores;
 use crate::config::stores::{BoxError, for_command, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};

@@ -9,7 +9,7 @@ use std::{process::ExitCode, time::Duration};
 use tokio::sync::mpsc;
 
 use crate::api;
-use crate::commands::{exit_code, start_function};
+use crate::commands::{function::start_function, output::exit_code};
 use crate::config::{Stores, subscriptions::SubscriptionConfig, web_function::WebFunctionConfig};
 use crate::config::{root_token, stores::BoxError};
 use crate::lambda::{EmbeddedMetrics, WebFunction};

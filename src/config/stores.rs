@@ -81,6 +81,15 @@ pub(crate) fn for_stores(mut options: Options, stores: &Stores) -> Options {
     options
 }
 
+/// How a command with `--dry-run` opens the store.
+pub(crate) fn open_mode(is_dry_run: bool) -> OpenMode {
+    if is_dry_run {
+        OpenMode::ReadOnly
+    } else {
+        OpenMode::Existing
+    }
+}
+
 /// The options of the service in a process that serves no clients, such as a sweep or an import.
 pub(crate) fn for_command(stores: &Stores) -> Options {
     let mut options = for_stores(Options::default(), stores);

@@ -123,7 +123,6 @@ const CONFINED: [(&str, &[&str]); 40] = [
         &[
             "src/api/*",
             "src/serve*",
-            "src/commands/mod.rs",
             "src/lambda*",
             "src/library/reactions/*",
             "src/store/*",
@@ -141,7 +140,6 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/store/sockets.rs",
             "src/api/*",
             "src/serve*",
-            "src/commands/mod.rs",
             "src/lambda*",
         ],
     ),
@@ -204,7 +202,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
         "metrics_exporter_prometheus",
         &[
             "src/runtime/telemetry/mod.rs",
-            "src/commands/mod.rs",
+            "src/commands/server.rs",
             "src/api/*",
         ],
     ),

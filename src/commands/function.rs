@@ -1,0 +1,71 @@
+//! `leat lambda`: assembles a Lambda function that serves requests or delivers the events of subscriptions.
+//!
+//! A function has no listener and no banner, because it fetches its invocations from AWS Lambda.
+
+use std::{process::ExitCode, sync::Arc};
+
+use crate::api::{self, ApiOptions, Loopback};
+use crate::commands::place;
+use crate::config::stores::{BoxError, open};
+use crate::config::subscriptions::SubscriptionConfig;
+use crate::config::{LambdaConfig, ServiceConfig, Stores, root_token};
+use crate::lambda;
+use crate::library::{Leat, Process};
+use crate::runtime::{priority::Priority, telemetry::traces::Traces};
+use crate::types::time::Clock;
+
+pub(super) async fn run(
+    config: LambdaConfig,
+    stores: &Stores,
+    subscriptions: SubscriptionConfig,
+    traces: Option<Traces>,
+) -> Result<ExitCode, BoxError> {
+    let metrics = lambda::EmbeddedMetrics::start(config.name)?;
+    let start = start_function(config.service, stores, &subscriptions, Process::Function);
+    let (leat, options) = Box::pin(start).await?;
+    let service = leat.service().clone();
+    let clock = options.clock.clone();
+    if subscriptions.is_delivery_function
+        && let Some(queue) = subscriptions.queue
+    {
+        let deliveries = Box::pin(lambda::run_deliveries(service, queue, clock, &metrics));
+        Priority::Background.scope(deliveries).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let app = api::router(service.clone(), options);
+    let options = lambda::Options {
+        responses: config.responses,
+        concurrency_max: config.concurrency_max,
+        metrics,
+        traces,
+    };
+    lambda::run(app, service, clock, options).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Opens the store of a classic function or a Web Function, and loads the root token at the same time.
+pub(super) async fn start_function(
+    config: ServiceConfig,
+    stores: &Stores,
+    subscriptions: &SubscriptionConfig,
+    process: Process,
+) -> Result<(Leat, ApiOptions), BoxError> {
+    let clock = Clock::system();
+    let auth = async { root_token::load(config.auth).await.map_err(BoxError::from) };
+    let open = Box::pin(open(stores, process.open_mode(), &clock));
+    let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
+    if subscriptions.is_delivery_function {
+        place::warn_if_copied(&*store, stores).await;
+    }
+    let leat = Leat::start(store, stores, clock, config.options, process);
+    leat.allow_receivers(&auth, subscriptions.receivers.clone(), Loopback::Never);
+    let queue = Arc::new(lambda::Queue(subscriptions.queue.clone()));
+    leat.service().subscriptions().set_delivery_queue(queue);
+    let options = ApiOptions {
+        location: config.location,
+        auth,
+        long_poll: config.long_poll,
+        ..leat.api_options()
+    };
+    Ok((leat, options))
+}

@@ -1,0 +1,42 @@
+//! `leat inspect`: opens a store read-only, and prints an overview or the result of a verification.
+
+use std::{process::ExitCode, sync::Arc};
+
+use crate::commands::output::{exit_code, report};
+use crate::config::stores::{BoxError, open};
+use crate::config::{InspectConfig, Stores};
+use crate::runtime::progress::Progress;
+use crate::storage::{placement::Placement, startup::OpenMode};
+use crate::store::Retrying;
+use crate::tools::inspect::{Inspector, Listing};
+use crate::types::time::Clock;
+
+pub(super) async fn run(
+    config: &InspectConfig,
+    listing: Listing,
+    stores: &Stores,
+) -> Result<ExitCode, BoxError> {
+    let container = config.container.as_ref();
+    let stream = config.stream.as_ref();
+    let clock = Clock::system();
+    let (store, opened) = open(stores, OpenMode::ReadOnly, &clock).await?;
+    let store = Arc::new(Retrying::without_timeouts(store));
+    let inspector = Inspector::with_clock(Arc::new(Placement::new(store)), opened.record, clock);
+    if config.verify {
+        let progress = Progress::show("Verifying", "streams");
+        let verification = inspector
+            .verify_with_progress(container, stream, progress)
+            .await?;
+        report(config.format, &verification)?;
+        return Ok(exit_code(verification.problems.is_empty()));
+    }
+    let progress = match (container, stream) {
+        (Some(_), None) => Progress::show("Loading", "streams"),
+        _ => Progress::default(),
+    };
+    let overview = inspector
+        .overview(container, stream, listing, progress)
+        .await?;
+    report(config.format, &overview)?;
+    Ok(ExitCode::SUCCESS)
+}

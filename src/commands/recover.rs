@@ -1,0 +1,34 @@
+//! `leat recover`: checks that the express store is lost, restores its streams from the main store, and adopts its replacement.
+
+use std::process::ExitCode;
+
+use crate::commands::output::Stdout;
+use crate::config::stores::{BoxError, StorePair, check_is_lost, open_both};
+use crate::config::{RecoverConfig, Stores};
+use crate::storage::startup::{self, OpenMode};
+use crate::tools::recover;
+use crate::types::time::Clock;
+
+pub(super) async fn run(config: RecoverConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let StorePair {
+        store,
+        main,
+        express,
+        ..
+    } = open_both(stores, [OpenMode::ReuseProbe; 2], &Clock::system()).await?;
+    let express = express.transpose()?;
+    if let Some(express) = &express {
+        main.claim(express, &express.record)?;
+        check_is_lost(&main, express).await?;
+    }
+    let is_dry_run = config.dry_run;
+    let outcome = recover::run(store, config, &mut Stdout).await?;
+    if outcome == recover::Outcome::Cancelled {
+        return Ok(ExitCode::FAILURE);
+    }
+    if !is_dry_run && let Some(express) = express {
+        // The express store may be a new one.
+        startup::join_express(&main, &express).await?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
