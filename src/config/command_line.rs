@@ -4,7 +4,7 @@
 //! runs a server. Skipped variants cannot be typed: the environment of AWS Lambda selects them. Scripts depend on
 //! released commands, so their names must stay.
 
-use clap::{Parser, Subcommand};
+use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::args::{
     HealthArgs, InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs,
@@ -83,6 +83,35 @@ pub(crate) struct CommandLine {
     pub(crate) role: Option<RoleArgs>,
     #[command(flatten)]
     pub(crate) serve: ServeArgs,
+}
+
+impl CommandLine {
+    /// Parses the arguments of this process.
+    pub(crate) fn from_process() -> Result<Self, clap::Error> {
+        let mut command = Self::command();
+        // The short help of clap has the variables and headings of the long one, and so would not fit on a screen.
+        if std::env::args_os().any(|argument| argument == "-h") {
+            command = with_short_help(command);
+        }
+        Self::from_arg_matches(&command.try_get_matches()?)
+    }
+}
+
+/// Reduces the help of `leat` itself to its commands and the flags of a first start. Subcommands keep their help.
+fn with_short_help(command: Command) -> Command {
+    let summarise = |flag: Arg| {
+        let summary = match flag.get_long() {
+            Some("store") => "Folder, s3://bucket or memory: [default: leat-data]",
+            Some("listen") => "Address and port",
+            Some("log") => "Log level, such as warn or debug",
+            _ => return flag.hide(true),
+        };
+        flag.help(summary).help_heading(None).hide_env(true)
+    };
+    command
+        .mut_args(summarise)
+        .next_line_help(false)
+        .after_help("`leat --help` shows all flags, their variables, and examples.")
 }
 
 #[derive(Debug, Subcommand)]

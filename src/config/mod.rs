@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 
 mod args;
 mod check;
@@ -293,8 +293,8 @@ impl TryFrom<Invocation> for Config {
 impl Invocation {
     /// Reads the flags and environment variables of this process.
     pub(crate) fn from_process() -> Result<Self, UsageError> {
-        let command_line =
-            CommandLine::try_parse().map_err(|error| UsageError::CommandLine(Box::new(error)))?;
+        let command_line = CommandLine::from_process()
+            .map_err(|error| UsageError::CommandLine(Box::new(error)))?;
         Self::check(command_line, &working_folder(), &variable)
     }
 

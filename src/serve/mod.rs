@@ -215,11 +215,18 @@ pub fn banner(url: &str, store: &str, auth: &Auth, token: &str) -> String {
     let reachable = url
         .replace("//0.0.0.0:", "//127.0.0.1:")
         .replace("//[::]:", "//[::1]:");
+    // Scripts find the other lines by their numbers, so this one comes last.
+    let build = if cfg!(debug_assertions) {
+        "build:  debug, which is slow; for real loads and for measuring, use `cargo run --release`\n"
+    } else {
+        ""
+    };
     format!(
         "leat {version} is ready at {url}\n\
          data:   {store}\n\
          access: {clients}\n\
-         try:    curl {insecure}{reachable}/v1/basins{token} -H 'content-type: application/json' -d '{{\"basin\":\"demo-basin\"}}'\n",
+         try:    curl {insecure}{reachable}/v1/basins{token} -H 'content-type: application/json' -d '{{\"basin\":\"demo-basin\"}}'\n\
+         {build}",
         version = env!("CARGO_PKG_VERSION"),
     )
 }
@@ -495,6 +502,14 @@ mod tests {
             ended.expect("the server closes the connection").ok(),
             Some(0)
         );
+    }
+
+    #[test]
+    fn only_the_banner_of_a_debug_build_names_the_fast_build() {
+        let text = banner("http://127.0.0.1:4437", "memory:", &Auth::Open, "");
+        let last = text.lines().last().expect("several lines");
+        let has_hint = last.starts_with("build:  debug") && last.contains("cargo run --release");
+        assert_eq!(has_hint, cfg!(debug_assertions), "{text}");
     }
 
     #[test]

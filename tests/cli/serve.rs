@@ -57,6 +57,20 @@ fn help_and_version_are_printed_to_stdout() {
 }
 
 #[test]
+fn the_short_help_has_the_commands_and_the_flags_of_a_first_start_on_one_screen() {
+    let output = leat(&["-h"], &[]);
+    let help = stdout(&output);
+    assert_eq!(output.status.code(), Some(0));
+    assert!(help.lines().count() <= 35, "{help}");
+    for word in ["serve", "restore", "--store", "--listen", "leat --help"] {
+        assert!(help.contains(word), "{word} in {help}");
+    }
+    assert!(!help.contains("--tls-cert"), "{help}");
+    assert!(stdout(&leat(&["--help"], &[])).contains("--tls-cert"));
+    assert!(stdout(&leat(&["sweep", "-h"], &[])).contains("--dry-run"));
+}
+
+#[test]
 fn invalid_flags_and_variables_are_reported_together() {
     let output = leat(
         &["--store", "gs://x"],
