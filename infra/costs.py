@@ -33,7 +33,7 @@ FARGATE_CPU_HOUR, FARGATE_GB_HOUR = 0.03238, 0.00356  # arm64
 BALANCER_HOUR, BALANCER_UNIT_HOUR = 0.0225, 0.006
 ADDRESS_HOUR = 0.005  # public IPv4 address
 
-# Requests to the bucket: PUT and LIST, GET. tests/engine/request_counts.rs counts most of them.
+# Requests to the bucket: PUT and LIST, GET. tests/engine/appends_and_reads/request_counts.rs counts most of them.
 OPERATIONS = {
     "small append, by the process that appended last": (1, 0),
     "small append, by another process that reads the state first": (1, 1),
@@ -48,7 +48,7 @@ OPERATIONS = {
     "a sweep that finds nothing to do": (2, 1),
     "visit of the sweeper to a stream without data objects": (2, 2),
 }
-# The cleanup of an erasure lists the saved states and reads each: tests/engine/states_and_erasures.rs counts that.
+# The cleanup of an erasure lists the saved states and reads each: tests/engine/erasure/beside_states.rs counts that.
 STATES = 100_000
 STATES_LISTS = STATES // 1_000
 
@@ -106,7 +106,7 @@ EXPRESS_GB = 17 * 1024 / 1e9
 JOURNAL = [(500, 2000, 0.13), (10_000, 170, 0.55)]
 # Dollars per million appends, at 200 a second to 500 streams: `just bench-peer`.
 BUSY_SERVER = 0.45
-# Dollars per million streams with 5 and with 200 appends, until their last visit: tests/engine/short_streams.rs.
+# Dollars per million streams with 5 and with 200 appends, until their last visit: tests/engine/lifecycle/short_streams.rs.
 LIVES = {
     "S2 stream, created by its first append": (53.2, 1028.2),
     "S2 stream, created empty": (69.0, 1044.0),

@@ -73,9 +73,9 @@ fn walk(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn sources() -> Vec<Source> {
+fn sources(folder: &str) -> Vec<Source> {
     let mut sources = Vec::new();
-    for path in walk(Path::new("src")) {
+    for path in walk(Path::new(folder)) {
         if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(root().join(&path)).expect("sources are UTF-8");
             sources.push(Source::new(&path.to_string_lossy(), &text));
@@ -99,7 +99,7 @@ fn without_tests(sources: Vec<Source>) -> Vec<Source> {
 
 #[test]
 fn the_source_follows_the_architecture_rules() {
-    let sources = sources();
+    let sources = sources("src");
     assert!(sources.len() > 10, "the source files were not found");
     let broken = rules::check(&sources);
     assert!(
@@ -108,6 +108,14 @@ fn the_source_follows_the_architecture_rules() {
         broken.len(),
         broken.join("\n")
     );
+}
+
+#[test]
+fn the_engine_tests_share_code_only_through_their_helpers() {
+    let sources = sources("tests/engine");
+    assert!(sources.len() > 10, "the tests were not found");
+    let broken: Vec<_> = sources.iter().flat_map(rules::check_engine_test).collect();
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
 #[test]
@@ -552,6 +560,24 @@ fn missing_headlines_long_files_and_unfinished_work_are_violations() {
         "#[cfg(test)]\nmod tests { fn f(x: Option<u8>) { x.unwrap(); } }\n",
     );
     assert_eq!(rules::check_shape(&in_test), Vec::<String>::new());
+}
+
+#[test]
+fn sharing_code_between_engine_tests_is_a_violation() {
+    for code in [
+        "pub(crate) fn f() {}",
+        "impl Process { pub(crate) fn f() {} }",
+        "use super::*;",
+    ] {
+        let test = source("tests/engine/feeds/x.rs", code);
+        breaks(
+            &rules::check_engine_test(&test),
+            "tests/engine/feeds/x.rs:2",
+            "helpers",
+        );
+        let helper = source("tests/engine/helpers/x.rs", code);
+        assert_eq!(rules::check_engine_test(&helper), Vec::<String>::new());
+    }
 }
 
 #[test]

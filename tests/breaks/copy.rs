@@ -198,8 +198,12 @@ fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
 }
 
 fn has_only_other_tests(path: &Path, breaks: &[Break]) -> bool {
-    let module = path.with_extension("");
-    let module = module.strip_prefix("tests/engine").ok();
-    let module = module.and_then(|below| below.iter().next()?.to_str());
-    module.is_some_and(|module| !breaks.iter().any(|of| of.is_tested_in(module)))
+    let file = path.with_extension("");
+    let Ok(file) = file.strip_prefix("tests/engine") else {
+        return false;
+    };
+    let names = file.iter().filter_map(|name| name.to_str());
+    let names: Vec<_> = names.filter(|name| *name != "mod").collect();
+    let module = names.join("::");
+    !breaks.iter().any(|of| of.is_tested_in(&module))
 }

@@ -63,9 +63,9 @@ impl Break {
         }
     }
 
-    /// Whether its test lies in this file or folder of its suite.
+    /// Whether its test lies in this module of its suite, such as `feeds` or `feeds::rules`.
     pub(crate) fn is_tested_in(&self, module: &str) -> bool {
-        self.test.split("::").next() == Some(module)
+        self.test.starts_with(&format!("{module}::"))
     }
 }
 

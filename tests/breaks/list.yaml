@@ -220,7 +220,7 @@
 - name: indefinite-merge-removed
   invariant: I-12
   description: The sweeper removes a merged chunk whose commit may still arrive.
-  test: sweep_progress::a_merge_whose_commit_arrives_late_is_kept
+  test: sweeper::progress::a_merge_whose_commit_arrives_late_is_kept
   edits:
     - file: src/sweeper/compaction.rs
       old: Uncommitted::Indefinite(self.due.failed(error))
@@ -229,7 +229,7 @@
 - name: duplicated-merge-removed
   invariant: I-12
   description: The sweeper trusts a conflict that the ring of commit ids cannot confirm, and removes a committed merge.
-  test: sweep_progress::a_merge_whose_commit_is_sent_twice_and_leaves_the_ring_is_kept
+  test: sweeper::progress::a_merge_whose_commit_is_sent_twice_and_leaves_the_ring_is_kept
   edits:
     - file: src/sweeper/due_stream.rs
       old: known.doc.header.covers_since(version)
@@ -238,7 +238,7 @@
 - name: sweep-loses-to-busy-writer
   invariant: none
   description: The sweeper edits only the index pages that it has found before its uploads, so a busy writer always comes first.
-  test: sweep_progress::a_busy_log_loses_its_expired_chunks_and_is_merged_without_garbage
+  test: sweeper::progress::a_busy_log_loses_its_expired_chunks_and_is_merged_without_garbage
   edits:
     - file: src/sweeper/compaction.rs
       old: IndexEdit::new(&*self.due.store, &current.doc, change).await?
@@ -625,7 +625,7 @@
   invariant: I-30
   description: A restore creates a basin or bucket anew that has lost only its record.
   # Seeds seldom have this loss, a restore and an append of a running server in a row.
-  test: restores_after_loss::a_restore_refuses_a_basin_that_has_lost_only_its_record
+  test: backup::restores_after_loss::a_restore_refuses_a_basin_that_has_lost_only_its_record
   edits:
     - file: src/backup/takeover.rs
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
@@ -927,7 +927,7 @@
   invariant: I-38
   description: The cleanup of an erasure leaves the objects that no manifest names.
   # In the simulation, every visit of the sweeper removes orphans, and so does the work of the cleanup.
-  test: erasure::an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sweeps
+  test: erasure::basics::an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sweeps
   edits:
     - file: src/sweeper/erasure.rs
       old: 'candidates.objects.is_empty()'
@@ -945,7 +945,7 @@
 - name: feed-ends-with-lost-basin
   invariant: I-27
   description: A sweep takes the feed of a basin without its record for one that was removed.
-  test: lost_manifests::a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost
+  test: failures::lost_manifests::a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost
   edits:
     - file: src/service/feed/members.rs
       old: 'self.has_record(feed, &markers).await?'
@@ -954,7 +954,7 @@
 - name: journal-marker-without-stream
   invariant: I-27
   description: The marker of a journal does not show its basin, so a sweep takes another one with that name for it.
-  test: feed_rules::the_marker_of_a_journal_stays_while_another_basin_has_the_place_of_a_lost_record
+  test: feeds::rules::the_marker_of_a_journal_stays_while_another_basin_has_the_place_of_a_lost_record
   edits:
     - file: src/engine/journal/feed_markers.rs
       old: 'stream.identity.as_ref()'
@@ -1137,7 +1137,7 @@
 - name: edition-changes-with-appends
   invariant: I-43
   description: Each append begins another edition.
-  test: states::sweeps_keep_a_state_and_its_edition_until_nobody_has_saved_it_for_months
+  test: events::states::sweeps_keep_a_state_and_its_edition_until_nobody_has_saved_it_for_months
   edits:
     - file: src/storage/format/state.rs
       old: 'version.header.history().0'
@@ -1218,7 +1218,7 @@
 - name: state-for-part-of-a-read
   invariant: I-43
   description: A read with bounds may ask for a state.
-  test: &whole-reads states::a_state_is_only_for_a_whole_read_and_a_tolerance_only_for_a_condition
+  test: &whole-reads events::states::a_state_is_only_for_a_whole_read_and_a_tolerance_only_for_a_condition
   edits:
     - file: src/api/events/params.rs
       old: '!is_whole'
@@ -1227,7 +1227,7 @@
 - name: states-outside-their-stream
   invariant: I-44
   description: States lie where the purge of a deleted stream does not look.
-  test: states::a_state_goes_with_its_expired_events_and_with_its_stream
+  test: events::states::a_state_goes_with_its_expired_events_and_with_its_stream
   edits:
     - file: src/storage/format/state.rs
       old: 'key::pages(&stream.hash, stream.header.incarnation)'
@@ -1236,7 +1236,7 @@
 - name: state-saved-by-reader
   invariant: I-44
   description: Saving a state needs no permission to append.
-  test: &permissions states::a_caller_needs_all_events_to_get_a_state_and_also_append_to_save_one
+  test: &permissions events::states::a_caller_needs_all_events_to_get_a_state_and_also_append_to_save_one
   edits:
     - file: src/api/events/states.rs
       function: save
@@ -1292,7 +1292,7 @@
 - name: state-tested-without-its-last-event
   invariant: I-43
   description: The test of a state ends before its position.
-  test: states_and_erasures::a_state_outlives_an_erasure_unless_it_has_an_erased_event
+  test: erasure::beside_states::a_state_outlives_an_erasure_unless_it_has_an_erased_event
   edits:
     - file: src/engine/stream/states.rs
       function: try_load
@@ -1302,7 +1302,7 @@
 - name: state-with-unknown-mark
   invariant: I-43
   description: A state whose mark is unknown counts as untouched.
-  test: &earlier-copy states_and_erasures::an_erasure_in_an_earlier_copy_of_a_manifest_does_not_hide_below_the_mark_of_a_state
+  test: &earlier-copy erasure::beside_states::an_erasure_in_an_earlier_copy_of_a_manifest_does_not_hide_below_the_mark_of_a_state
   edits:
     - file: src/engine/stream/states.rs
       function: is_untouched
@@ -1321,7 +1321,7 @@
 - name: state-outlives-drop
   invariant: I-43
   description: Dropping the states counts as an erasure of nothing.
-  test: &dropping states_and_erasures::dropping_and_a_change_of_the_retention_end_the_states_that_have_outlived_erasures
+  test: &dropping erasure::beside_states::dropping_and_a_change_of_the_retention_end_the_states_that_have_outlived_erasures
   edits:
     - file: src/engine/stream/rewrite.rs
       function: begin_edition
@@ -1340,7 +1340,7 @@
 - name: newer-mark-undoes-a-save
   invariant: I-43
   description: A read stores a state with a newer mark, although another one has replaced it.
-  test: states_and_erasures::a_newer_mark_does_not_undo_a_later_save
+  test: erasure::beside_states::a_newer_mark_does_not_undo_a_later_save
   edits:
     - file: src/engine/stream/states.rs
       old: 'store.replace(key, stored.encode(key), etag)'
@@ -1367,7 +1367,7 @@
 - name: late-state-untested
   invariant: I-44
   description: A sweep does not test a state that was written after the cleanup.
-  test: states_and_erasures::without_a_new_erasure_a_sweep_tests_only_the_states_that_were_written_since
+  test: erasure::beside_states::without_a_new_erasure_a_sweep_tests_only_the_states_that_were_written_since
   edits:
     - file: src/sweeper/states.rs
       old: 'passes.last_ms >= goal.saved_ms.min(self.now_ms)'
@@ -1376,7 +1376,7 @@
 - name: slow-tests-keep-states
   invariant: I-44
   description: States stay for as long as their tests take.
-  test: states_and_erasures::states_that_are_untested_after_an_hour_are_removed
+  test: erasure::beside_states::states_that_are_untested_after_an_hour_are_removed
   edits:
     - file: src/sweeper/states.rs
       old: 'pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms'

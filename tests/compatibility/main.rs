@@ -16,7 +16,7 @@ mod simulated_time;
 #[path = "../support/mod.rs"]
 mod support;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/timed.rs"]
+#[path = "../engine/helpers/timed_store.rs"]
 mod timed;
 
 mod backups;

@@ -14,7 +14,9 @@ use leat::types::config::{
 use leat::types::encryption::{Cipher, EncryptionKey};
 use leat::types::record::{AppendAck, AppendInput};
 
-use crate::cluster::{Cluster, Process, SMALL, basin, batch, from_seq, name, record, target};
+use crate::helpers::cluster::{
+    Cluster, Process, SMALL, basin, batch, from_seq, name, record, target,
+};
 
 const CIPHERS: [Cipher; 2] = [Cipher::Aegis256, Cipher::Aes256Gcm];
 /// Base64 of 32 bytes.

@@ -9,9 +9,9 @@ use leat::types::config::{
     Patch, RetentionPolicy, StorageClass, StreamConfigLayer, StreamConfigPatch,
 };
 
-use crate::cluster::{Cluster, Process, SMALL, basin, batch, impatient, name, record};
-use crate::faulty::Fault;
-use crate::sweeps::assert_tidy;
+use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, impatient, name, record};
+use crate::helpers::faulty_store::Fault;
+use crate::helpers::objects::assert_tidy;
 
 const HOUR_MS: u64 = 3_600_000;
 const IN_EXPRESS: &str = "express/manifest/";
@@ -159,7 +159,7 @@ async fn appends_go_on_while_a_stream_moves() {
                 let body = format!("{process}{number}");
                 let ack = by
                     .append(
-                        &crate::cluster::target("s"),
+                        &crate::helpers::cluster::target("s"),
                         batch(vec![record(body.as_bytes())]),
                     )
                     .await;
@@ -459,7 +459,7 @@ async fn streams_that_the_express_store_has_lost_continue_from_a_copy() {
 #[apply(simulated_test!)]
 async fn a_busy_server_has_a_journal_in_the_express_store() {
     let options = leat::engine::Options {
-        journal: Some(crate::journals::eager()),
+        journal: Some(crate::helpers::journals::eager()),
         ..impatient()
     };
     let cluster = Cluster {
@@ -507,7 +507,7 @@ async fn a_busy_server_has_a_journal_in_the_express_store() {
 #[apply(simulated_test!)]
 async fn a_lost_journal_takes_nothing_with_it_that_was_moved_to_the_main_store() {
     let options = leat::engine::Options {
-        journal: Some(crate::journals::eager()),
+        journal: Some(crate::helpers::journals::eager()),
         ..impatient()
     };
     let cluster = Cluster {
@@ -613,8 +613,10 @@ async fn a_server_that_runs_during_the_recovery_continues_with_the_restored_stre
 #[apply(simulated_test!)]
 async fn a_stream_that_has_left_the_express_store_works_while_that_is_down() {
     for fault in [Fault::Unavailable, Fault::Hang] {
-        for cluster in [Cluster::timed(), crate::journals::cluster()].map(Cluster::with_express) {
-            let owner = crate::journals::with_journal(&cluster, &["s".to_owned()]).await;
+        for cluster in
+            [Cluster::timed(), crate::helpers::journals::cluster()].map(Cluster::with_express)
+        {
+            let owner = crate::helpers::journals::with_journal(&cluster, &["s".to_owned()]).await;
             let reader = cluster.process();
             let writer = cluster.process();
             for process in [&reader, &writer] {

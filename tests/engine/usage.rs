@@ -18,10 +18,10 @@ use leat::types::durable::ContentType;
 use leat::types::name::BucketName;
 use leat::types::usage::{Counter, Interval};
 
-use crate::cluster::{Cluster, Process, SMALL, basin, name};
-use crate::faulty::Fault;
-use crate::journals;
-use crate::sweeps::manifests;
+use crate::helpers::cluster::{Cluster, Process, SMALL, basin, name};
+use crate::helpers::faulty_store::Fault;
+use crate::helpers::journals;
+use crate::helpers::objects::manifests;
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 

@@ -15,12 +15,12 @@ extern crate macro_rules_attribute;
 #[path = "../support/simulated_time.rs"]
 mod simulated_time;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/faulty.rs"]
+#[path = "../engine/helpers/faulty_store.rs"]
 mod faulty;
 #[path = "../support/mod.rs"]
 mod support;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/timed.rs"]
+#[path = "../engine/helpers/timed_store.rs"]
 mod timed;
 use support::bucket_policy;
 

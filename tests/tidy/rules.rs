@@ -606,3 +606,23 @@ fn begins(line: &str, at: usize) -> bool {
     let before = line[..at].chars().next_back().unwrap_or(' ');
     !before.is_alphanumeric() && !matches!(before, '_' | '-' | '.' | '}')
 }
+
+/// A file of engine tests exports nothing and takes nothing from its parent module, so tests cannot import each other.
+pub fn check_engine_test(source: &Source) -> Vec<String> {
+    // The files of the simulation are the parts of one test.
+    let shared = ["tests/engine/helpers/", "tests/engine/simulation/"];
+    if shared.iter().any(|folder| source.path.starts_with(folder)) {
+        return Vec::new();
+    }
+    source
+        .tokens
+        .iter()
+        .filter(|token| matches!(token.text.as_str(), "pub" | "super"))
+        .map(|token| {
+            format!(
+                "{}:{}: `{}` shares code between tests; move that code to tests/engine/helpers",
+                source.path, token.line, token.text
+            )
+        })
+        .collect()
+}

@@ -1,9 +1,13 @@
 //! Which packs a generation may share with its parent after an erasure.
 
+use futures::FutureExt;
+use leat::FeedConfig;
 use leat::backup::Copies;
+use leat::backup::Mode;
 
-use super::*;
-use crate::restores::delete_basin;
+use crate::helpers::backups::{delete_basin, keeping, small};
+use crate::helpers::cluster::{Cluster, Process, basin};
+use crate::helpers::erasure::{clean_up, delete, delete_and_erase, fill, secrets, secrets_in};
 
 /// A saved store in which only the row of the feed has the secret 0, beside so many other rows that their pack is worth sharing.
 async fn with_saved_copy() -> (Cluster, Process) {
@@ -19,7 +23,10 @@ async fn with_saved_copy() -> (Cluster, Process) {
     process.tail("$all").await.expect("collected");
     for number in 0..60 {
         process
-            .create(&format!("other-{number}"), &crate::durable::new("a"))
+            .create(
+                &format!("other-{number}"),
+                &crate::helpers::durable_streams::new("a"),
+            )
             .await
             .expect("created");
     }

@@ -1,12 +1,25 @@
 //! What an erasure selects after a repair, and what it must leave alone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt;
 use leat::repair::Repairer;
 use leat::storage::{format::manifest::Manifest, key};
+use leat::store::Operation;
 use leat::types::id::ObjectId;
+use leat::{Erase, FeedConfig, Record};
 
-use super::*;
+use crate::helpers::backups::{keeping, small};
+use crate::helpers::cluster::{Process, basin, name};
+use crate::helpers::erasure::{
+    append_later, clean_up, erase, fill, note, odd, secret, secrets, secrets_in, with_feed,
+    with_interrupted_erasure,
+};
+use crate::helpers::faulty_store::Fault;
+use crate::helpers::journals;
+use crate::helpers::objects::manifest_key;
+use crate::helpers::repair::repair;
 
 /// The start of `$former-feed-`, as the keys of a catalog encode it.
 const FORMER_FEEDS_IN_KEYS: &str = "4hj6";
@@ -489,7 +502,7 @@ async fn an_erasure_waits_for_the_repair_of_a_basin_whose_record_is_lost_meanwhi
 #[apply(simulated_test!)]
 async fn a_basin_that_is_deleted_and_created_again_does_not_count_as_lost() {
     let (cluster, process, _) = with_interrupted_erasure().await;
-    crate::restores::delete_basin(&process).await;
+    crate::helpers::backups::delete_basin(&process).await;
     keeping(&cluster).await;
     clean_up(&cluster).await;
     assert!(secrets(&process).await.is_empty());

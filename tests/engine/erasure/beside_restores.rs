@@ -1,10 +1,23 @@
 //! What a restore erases again, and erasures while it runs.
 
-use leat::backup::Saved;
+use std::time::Duration;
 
-use super::*;
-use crate::feed_restores::enable;
-use crate::restores::{delete_basin, restore, whole_basin};
+use futures::FutureExt;
+use leat::backup::Saved;
+use leat::backup::{Expired, Mode, Selection};
+use leat::store::{Operation, Store};
+use leat::types::time::rfc3339_ms;
+use leat::{Erase, Record};
+
+use crate::helpers::backups::{DAY, delete_basin, keeping, restore, small, whole_basin};
+use crate::helpers::cluster::{Process, basin, batch, name};
+use crate::helpers::erasure::{
+    delete, delete_and_erase, erase, fill, note, odd, secret, secrets, with_interrupted_erasure,
+};
+use crate::helpers::fixtures::frozen_store;
+use crate::helpers::objects::manifest_key;
+use crate::helpers::repair::repair;
+use crate::helpers::restored_feeds::enable;
 
 fn one_stream() -> Selection {
     Selection::Stream((&basin()).into(), name("s"))
@@ -118,7 +131,10 @@ async fn every_generation_after_the_deletion_of_a_basin_tells_of_its_erasures() 
     // So many unchanged rows that the next generation would use their pack again.
     for number in 0..30 {
         process
-            .create(&format!("other-{number}"), &crate::durable::new("a"))
+            .create(
+                &format!("other-{number}"),
+                &crate::helpers::durable_streams::new("a"),
+            )
             .await
             .expect("created");
     }

@@ -1,11 +1,23 @@
 //! Erasures of streams without chunks, whose loss looks like an interrupted creation.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use leat::Record;
+use leat::backup::{Expired, Mode, Selection};
 use leat::repair::Repairer;
+use leat::service::Error;
+use leat::store::Operation;
 
-use super::*;
-use crate::faulty::Faulty;
+use crate::helpers::backups::{keeping, small};
+use crate::helpers::cluster::{Cluster, basin, name};
+use crate::helpers::erasure::{
+    append_later, clean_up, delete_and_erase, fill, lose_manifest, note, secret, secrets,
+    secrets_in,
+};
+use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::journals;
+use crate::helpers::repair::repair;
 
 /// A store in which `s` has lost its manifest. The secrets 0 to 3 are only in a journal, or in the express store.
 async fn with_lost_short_stream(is_express: bool) -> Cluster {

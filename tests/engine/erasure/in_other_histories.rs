@@ -1,12 +1,28 @@
 //! The positions that an erasure has stored, after a repair has numbered the records anew.
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use futures::FutureExt;
 use leat::QueryItem;
+use leat::backup::{Expired, Selection};
+use leat::service::Error;
+use leat::service::s2::StreamRef;
+use leat::store::Operation;
 use leat::types::config::RetentionPolicy;
+use leat::types::encryption::EncryptionKey;
 use leat::types::feed::{EventKind, FeedEvent};
+use leat::{BasinConfig, Cipher, Erase, Erased, FeedConfig, Query, Record};
 
-use super::*;
-use crate::events::read;
-use crate::restores::restore;
+use crate::helpers::backups::{keeping, restore, small};
+use crate::helpers::cluster::{Cluster, Process, basin, batch, name, target};
+use crate::helpers::erasure::{
+    append_later, clean_up, delete, delete_and_erase, erase, fill, lose_manifest, note, odd,
+    secret, secrets,
+};
+use crate::helpers::faulty_store::Fault;
+use crate::helpers::objects::manifest_key;
+use crate::helpers::repair::repair;
+use crate::helpers::requests::read;
 
 /// A store whose feed has lost its first events by retention, so that a repair gives the others lower positions.
 async fn with_shortened_feed() -> (Cluster, Process) {

@@ -2,12 +2,16 @@
 
 use bytes::Bytes;
 use leat::service::durable::{DurableRef, ReadFrom};
+use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 use leat::types::name::BucketName;
 
-use super::*;
-use crate::cluster::{basin, name};
-use crate::durable::{at, new, post};
+use crate::helpers::cluster::{Cluster, basin, name};
+use crate::helpers::durable_streams::{at, new, post};
+use crate::helpers::faulty_store::Fault;
+use crate::helpers::repair::{
+    HARMS, Harm, assert_loss, assert_stream, drill, harm, keys, repair, with_chunks,
+};
 
 #[apply(simulated_test!)]
 async fn a_basin_keeps_its_streams_without_its_record() {
@@ -131,6 +135,10 @@ async fn a_stream_that_needs_no_due_marker_lacks_none() {
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
-    assert!(!crate::index::manifest(&cluster).await.has_marker());
+    assert!(
+        !crate::helpers::objects::manifest(&cluster)
+            .await
+            .has_marker()
+    );
     assert_eq!(repair(&cluster).await, "");
 }

@@ -1,27 +1,24 @@
 //! After a restore or repair, a fold of a feed has its former result and times, or fails and names the remedy.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use leat::backup::{Expired, Restored, Selection};
 use leat::service::subscriptions::Webhooks;
 use leat::storage::key;
 use leat::types::{secret::SigningKey, time::Deadline};
-use leat::{Erase, FeedConfig, Leat, Model, QueryItem, Record, RetentionPolicy};
+use leat::{Erase, FeedConfig, QueryItem, Record, RetentionPolicy};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::feeds::manifest_of;
-use super::*;
-use crate::backups::{DAY, keeping};
-use crate::cluster::{basin, name};
-use crate::feed_restores::{assert_agrees, call, enable, former};
-use crate::feeds::container;
-use crate::restores::{delete_basin, restore, sweep_all, whole_basin};
-use crate::states::call_path;
-
-fn stream(process: &Process, name: &str) -> leat::Stream {
-    let basin = Leat::over(process.service.clone()).basin(basin().as_str());
-    basin.expect("valid").stream(name).expect("valid")
-}
+use crate::helpers::backups::{DAY, delete_basin, keeping, restore, sweep_all, whole_basin};
+use crate::helpers::cluster::{Cluster, Process, basin, name};
+use crate::helpers::feed_folds::{accept, assert_refused, fold, stream};
+use crate::helpers::feeds::container;
+use crate::helpers::repair::{Harm, body, harm, manifest_of, repair, small};
+use crate::helpers::requests::{call, call_path};
+use crate::helpers::restored_feeds::{assert_agrees, enable, former};
 
 /// Appends a payment that is large enough for a chunk.
 async fn pay(process: &Process, order: &str, cents: u64) {
@@ -46,21 +43,6 @@ async fn trim(process: &Process, order: &str, to: u64) {
         .append([command])
         .await
         .expect("trimmed");
-}
-
-/// The cents and the timestamp of each payment, or the error of the model.
-async fn fold(process: &Process) -> Result<Vec<(u64, u64)>, String> {
-    let model = Model::new(
-        "payments",
-        QueryItem::of_type("paid"),
-        Vec::new(),
-        |payments: &mut Vec<(u64, u64)>, event| {
-            let cents = String::from_utf8_lossy(&event.data).parse().unwrap_or(0);
-            payments.push((cents, event.timestamp));
-        },
-    );
-    let state = stream(process, "$all").state(&model).await;
-    state.map_err(|error| error.to_string())
 }
 
 async fn cents(process: &Process) -> Vec<u64> {
@@ -91,23 +73,6 @@ async fn restore_feed(process: &Process) {
     restore(process, feed, Expired::Remove)
         .await
         .expect("restored");
-}
-
-/// Checks that the library and the HTTP API refuse the feed, and name the remedy.
-pub(super) async fn assert_refused(process: &Process) {
-    let error = fold(process).await.expect_err("the feed is incomplete");
-    assert!(error.contains("--accept-feed"), "{error}");
-    let (_, page) = call_path(process, "GET", "$all/events", &Value::Null).await;
-    assert!(
-        page["oldest"] != 0 && page["warning"].to_string().contains("--accept-feed"),
-        "{page}"
-    );
-}
-
-pub(super) async fn accept(process: &Process) {
-    let store = Arc::new(process.faults.clone());
-    let repairer = Repairer::new(store, process.clock.clone(), small().options);
-    assert!(repairer.accept_feed(&container()).await.expect("accepted"));
 }
 
 /// A feed with one payment of `open`, and one of a deleted stream.

@@ -1,14 +1,20 @@
 //! Damage to a feed, and to the streams and the record of a basin with a feed.
 
-use leat::storage::{format::manifest::Manifest, key};
+use leat::storage::key;
 use leat::{FeedConfig, FeedInfo, RetentionPolicy};
 
-use super::feed_folds::{accept, assert_refused};
-use super::*;
-use crate::backups::{DAY, keeping};
-use crate::cluster::{basin, name};
-use crate::feed_restores::{assert_agrees, assert_has_lost_nothing, call, enable, events, former};
-use crate::{feeds::container, journals, restores::sweep_all};
+use crate::helpers::backups::{DAY, keeping, sweep_all};
+use crate::helpers::cluster::{Cluster, Process, basin, name};
+use crate::helpers::feed_folds::{accept, assert_refused};
+use crate::helpers::feeds::container;
+use crate::helpers::journals;
+use crate::helpers::repair::{
+    Harm, assert_loss, body, drill, harm, keys, manifest_of, repair, small,
+};
+use crate::helpers::requests::call;
+use crate::helpers::restored_feeds::{
+    assert_agrees, assert_has_lost_nothing, enable, events, former,
+};
 
 /// A feed with a checkpoint and three events. The stream `s` has a chunk, and two more records, the last of which is not collected.
 async fn with_feed() -> (Cluster, FeedInfo) {
@@ -22,21 +28,6 @@ async fn with_feed() -> (Cluster, FeedInfo) {
     }
     process.service.wait_until_idle().await;
     (cluster, feed)
-}
-
-pub(super) async fn manifest_of(cluster: &Cluster, stream: &str) -> Manifest {
-    for key in keys(cluster, "manifest/").await {
-        let object = cluster.store.get(&key).await.expect("read").expect("there");
-        let manifest = Manifest::decode_any(&object.bytes).expect("intact");
-        if manifest
-            .identity
-            .as_ref()
-            .is_some_and(|of| of.name == name(stream))
-        {
-            return manifest;
-        }
-    }
-    panic!("no manifest of {stream}");
 }
 
 async fn assert_unchanged(process: &Process) {

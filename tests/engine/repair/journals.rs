@@ -1,11 +1,15 @@
 //! Damaged and missing entries and indexes of journals.
 
-use leat::storage::format::manifest::Manifest;
+use std::time::Duration;
 
-use super::*;
-use crate::cluster::{basin, name};
-use crate::journal_gaps::function;
-use crate::journals::{cluster_with_interval, streams, with_journal};
+use leat::storage::format::manifest::Manifest;
+use leat::store::Operation;
+
+use crate::helpers::cluster::{Cluster, Process, basin, name};
+use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
+use crate::helpers::repair::{
+    Harm, assert_loss, assert_stream, copy, drill, harm, keys, repair, repair_through,
+};
 
 /// A server with two streams of five records in its journal. Returns the keys of the entries with record 3 of `s0` and of `s1`,
 /// with record 4 of each, and of the index. Only record 3 of `s1` is repeated in a later entry.
@@ -114,9 +118,9 @@ async fn sequence_numbers_that_are_used_again_are_named() {
 async fn a_server_loses_no_append_while_its_journal_is_repaired() {
     let (cluster, owner, keys) = journal().await;
     harm(&cluster, &keys[1], Harm::Overwritten).await;
-    let slow = crate::simulated::Simulated::over(
+    let slow = crate::helpers::simulated_s3::Simulated::over(
         cluster.store.clone(),
-        crate::simulated::STANDARD,
+        crate::helpers::simulated_s3::STANDARD,
         Duration::ZERO,
     );
     tokio::join!(repair_through(&cluster, slow), async {
@@ -137,7 +141,7 @@ async fn a_server_loses_no_append_while_its_journal_is_repaired() {
 }
 
 async fn harm_manifest_of_s0(cluster: &Cluster) -> Manifest {
-    let all = crate::sweeps::manifests(cluster).await;
+    let all = crate::helpers::objects::manifests(cluster).await;
     harm(
         cluster,
         &leat::storage::key::manifest(&all[0].hash),

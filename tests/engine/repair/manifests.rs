@@ -1,13 +1,17 @@
 //! Damaged and missing manifests.
 
+use std::sync::Arc;
+
 use leat::storage::format::usage::UsageStream;
 use leat::storage::{cas::header::Document, frame, key};
 
-use super::*;
-use crate::cluster::{basin, name};
-use crate::durable::{at, new, post};
-use crate::index::manifest;
-use crate::sweeps::assert_tidy;
+use crate::helpers::cluster::{Cluster, basin, name};
+use crate::helpers::durable_streams::{at, new, post};
+use crate::helpers::objects::{assert_tidy, manifest};
+use crate::helpers::repair::{
+    HARMS, Harm, assert_loss, assert_stream, body, drill, edit, harm, is_write, keys, repair,
+    repairer, small, with_chunks,
+};
 
 async fn harm_manifest(cluster: &Cluster, how: Harm) {
     harm(cluster, &keys(cluster, "manifest/").await[0], how).await;
@@ -348,8 +352,8 @@ async fn documents_of_a_newer_format_are_neither_repaired_nor_deleted() {
         ("journal/", frame::Kind::JournalEntry),
         ("journal/", frame::Kind::JournalIndex),
     ] {
-        let cluster = crate::journals::cluster();
-        crate::journals::with_journal(&cluster, &["s".to_owned()])
+        let cluster = crate::helpers::journals::cluster();
+        crate::helpers::journals::with_journal(&cluster, &["s".to_owned()])
             .await
             .append("s", &["3"])
             .await

@@ -7,10 +7,13 @@ use leat::types::config::BasinConfig;
 use leat::types::durable::ContentType;
 use leat::types::encryption::{Cipher, EncryptionKey};
 
-use super::*;
-use crate::cluster::{basin, batch, from_seq, record, target};
-use crate::durable::{at, new, post, text};
-use crate::index::manifest;
+use crate::helpers::cluster::{Cluster, basin, batch, from_seq, record, target};
+use crate::helpers::durable_streams::{at, new, post, text};
+use crate::helpers::objects::manifest;
+use crate::helpers::repair::{
+    HARMS, Harm, assert_loss, assert_stream, body, copy, copy_keys, drill, edit, harm, keys,
+    repair, repairer, small, with_chunks,
+};
 
 /// The oldest ref of a level in the manifest of `s`, and its key.
 async fn oldest(cluster: &Cluster, level: usize) -> (Ref, String) {
@@ -299,7 +302,7 @@ async fn producers_can_append_again_after_their_page_was_lost() {
     let cluster = small();
     let process = cluster.process();
     process.create("s", &new("")).await.expect("created");
-    crate::producers::begin(&process, 0..4).await;
+    crate::helpers::producers::begin(&process, 0..4).await;
     for key in keys(&cluster, "data/").await {
         harm(&cluster, &key, Harm::Overwritten).await;
     }
@@ -307,7 +310,7 @@ async fn producers_can_append_again_after_their_page_was_lost() {
         &repair(&cluster).await,
         Some("the state of older producers"),
     );
-    crate::producers::begin(&cluster.process(), 4..5).await;
+    crate::helpers::producers::begin(&cluster.process(), 4..5).await;
     assert_eq!(
         cluster.process().text("s").await.expect("readable"),
         "....."

@@ -1,11 +1,16 @@
 //! Rebuilt manifests of streams that were trimmed or restored.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use leat::backup::{Expired, Mode, Selection};
+use leat::store::Operation;
 use leat::types::record::{Header, Record};
 
-use super::*;
-use crate::cluster::{basin, batch, name, record};
-use crate::journals::eager;
+use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
+use crate::helpers::faulty_store::Fault;
+use crate::helpers::journals::eager;
+use crate::helpers::repair::{Harm, assert_stream, harm, keys, repair, repairer, with_chunks};
 
 /// A server that has the stream `s` in its journal, after four records in chunks.
 async fn attached() -> (Cluster, Process) {

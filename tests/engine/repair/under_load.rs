@@ -1,15 +1,20 @@
 //! Verifications and copies of a store that is in use.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures::future::join_all;
+use leat::engine::Options;
 use leat::inspect::Inspector;
 use leat::storage::format::store_record::StoreRecord;
 use leat::types::id::{Incarnation, random_below};
 use leat::types::time::monotonic;
 
-use super::*;
-use crate::cluster::{basin, name};
-use crate::journals::{append_to_all, eager, streams};
-use crate::simulated::{STANDARD, Simulated};
+use crate::helpers::cluster::{Cluster, Process, basin, name};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::journals::{append_to_all, eager, streams};
+use crate::helpers::repair::{body, copy_keys, empty_like, keys, repair, repairer, small};
+use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 fn with_journals() -> Cluster {
     Cluster {

@@ -13,7 +13,7 @@ use super::durable;
 use super::history::{COMMAND, Mark, ReadStart, Request, Response, Status};
 use super::plan::{Action, Role};
 use super::workload::call;
-use crate::cluster::{basin, name};
+use crate::helpers::cluster::{basin, name};
 
 /// All that a reader can find out about a stream, apart from its incarnation.
 #[derive(Debug, PartialEq)]

@@ -18,8 +18,8 @@ use leat::types::id::Incarnation;
 use super::DAY;
 use super::plan::{Plan, Role};
 use super::world::START_MS;
-use crate::cluster::Cluster;
-use crate::sweeps::{assert_tidy, manifests};
+use crate::helpers::cluster::Cluster;
+use crate::helpers::objects::{assert_tidy, manifests};
 
 pub(super) fn now<T>(request: impl Future<Output = T>) -> T {
     request.now_or_never().expect("the store is in memory")

@@ -12,7 +12,7 @@ use super::client::Client;
 use super::history::{BUCKET, Batch, Clause, Fork, Refusal, Request, Response, Status, body};
 use super::plan::{Kind, Plan, millis};
 use super::{SECOND, pick};
-use crate::cluster::name;
+use crate::helpers::cluster::name;
 
 pub(super) fn bucket() -> BucketName {
     BucketName::try_from("test-bucket").expect("valid")

@@ -20,8 +20,8 @@ use super::ledger::{Erasure, Marks, Progress, Sighting, Wanted};
 use super::plan::{AGE_ERROR_MS_MAX, Incident, Plan, Role};
 use super::site::Site;
 use super::{bucket, one_in, pick, s2};
-use crate::cluster::target;
-use crate::erasure::secrets_in;
+use crate::helpers::cluster::target;
+use crate::helpers::erasure::secrets_in;
 
 /// Repeats a request until the erasure is complete, or leaves it to the sweeper. Then it reads.
 pub(super) async fn erase(client: &Client, stream: usize, wanted: Wanted) {

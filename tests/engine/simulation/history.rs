@@ -13,7 +13,7 @@ use super::events::Answers;
 use super::feed::Feeds;
 use super::subscriptions::Deliveries;
 use super::world::time;
-use crate::erasure::secret;
+use crate::helpers::erasure::secret;
 
 /// Identifies a record: a serial number, followed by four digits for its size.
 pub(super) type Mark = u32;

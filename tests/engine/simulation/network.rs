@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 use super::plan::{Fault, Plan, Role, millis};
 use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
-use crate::simulated::EXPRESS;
-use crate::timed::Timed;
+use crate::helpers::simulated_s3::EXPRESS;
+use crate::helpers::timed_store::Timed;
 
 /// Longest time after which a request takes effect. Leat cleans up after those that take less than a day.
 pub(super) const LATE_MS_MAX: u64 = 20 * HOUR;

@@ -17,8 +17,8 @@ use leat::types::name::ContainerName;
 use super::events::{EventHarm, EventJob};
 use super::subscriptions::SubscriptionJob;
 use super::{DAY, HOUR, MINUTE, SECOND, durable, one_in, pick, subset};
-use crate::cluster::{SMALL, basin};
-use crate::journals::eager;
+use crate::helpers::cluster::{SMALL, basin};
+use crate::helpers::journals::eager;
 
 /// Largest error of a wall clock.
 pub(super) const SKEW_MS_MAX: u64 = 2 * MINUTE;

@@ -11,7 +11,7 @@ use super::plan::Fault::*;
 use super::plan::Incident::*;
 use super::plan::{FirstPause, Incident, Kind, Plan, RETENTIONS, Role};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
-use crate::journals::eager;
+use crate::helpers::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
 const DURABLE: Kind = Kind::Durable {

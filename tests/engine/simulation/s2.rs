@@ -16,7 +16,7 @@ use super::history::{Batch, COMMAND, Clause, Mark, ReadStart, Request, Response,
 use super::ledger::{PLACEHOLDER, Terms};
 use super::plan::{Kind, Plan, millis};
 use super::{SECOND, one_in, pick};
-use crate::cluster::{self, basin};
+use crate::helpers::cluster::{self, basin};
 
 pub(super) fn target(plan: &Plan, stream: usize) -> StreamRef {
     let Kind::S2(retention) = plan.streams[stream] else {
@@ -287,7 +287,8 @@ pub(super) async fn protect(client: &Client, container: &ContainerName) {
     );
     let router = api::router(client.service.clone(), ApiOptions::default());
     let body = format!(r#"{{"protected":{}}}"#, one_in(2));
-    let (status, ..) = crate::library::send(&router, http::Request::put(&path), &body).await;
+    let (status, ..) =
+        crate::helpers::requests::send(&router, http::Request::put(&path), &body).await;
     client.trace(format_args!("< {path} {body}: {status}"));
 }
 

@@ -9,7 +9,7 @@ use super::plan::Action::*;
 use super::plan::Incident::*;
 use super::plan::{FirstPause, Plan, RETENTIONS, Role};
 use super::{SECOND, one_in, pick, subset};
-use crate::journals::eager;
+use crate::helpers::journals::eager;
 
 /// One object is harmed between two backups. No client takes the name of a lost stream before the second one.
 pub(super) fn single_harm(mut plan: Plan) -> Plan {

@@ -13,8 +13,8 @@ use leat::types::id::Incarnation;
 use leat::types::time::{Clock, rfc3339_ms};
 
 use super::BACKUP;
-use crate::erasure::secrets_in;
-use crate::faulty::Faulty;
+use crate::helpers::erasure::secrets_in;
+use crate::helpers::faulty_store::Faulty;
 use crate::simulated_time;
 use crate::simulation::bucket::{get, keys, now, put, read_only};
 use crate::simulation::history::{COMMAND, mark, marks_in};

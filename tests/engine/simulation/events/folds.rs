@@ -5,8 +5,8 @@ use leat::api::{ApiOptions, router};
 use serde_json::{Value, json};
 
 use super::STREAM;
-use crate::cluster::basin;
-use crate::library::send;
+use crate::helpers::cluster::basin;
+use crate::helpers::requests::send;
 use crate::simulation::client::Client;
 use crate::simulation::erasure::erase;
 use crate::simulation::history::{Mark, marks_in};

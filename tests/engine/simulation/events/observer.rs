@@ -287,7 +287,7 @@ impl Observer {
         let target = s2::target(&world.network.plan, STREAM);
         let session = self
             .scanner
-            .read_session(&target, crate::cluster::from_seq(first.seq_num));
+            .read_session(&target, crate::helpers::cluster::from_seq(first.seq_num));
         let incarnation = self
             .operate(world, session)
             .expect("it was just read")

@@ -10,7 +10,7 @@ use leat::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, Sequen
 
 use super::changes::{Change, Step};
 use super::{Enabling, End, Event, Feed};
-use crate::cluster::basin;
+use crate::helpers::cluster::basin;
 use crate::simulation::bucket::stream_of_feed;
 use crate::simulation::client::Client;
 use crate::simulation::durable::bucket;

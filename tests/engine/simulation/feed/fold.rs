@@ -7,7 +7,7 @@ use leat::service::s2::StreamRef;
 use leat::types::event::{EventRead, StoredEvent};
 use leat::types::id::Incarnation;
 
-use crate::cluster::basin;
+use crate::helpers::cluster::basin;
 use crate::simulation::client::Client;
 
 /// A record as a fold of the feed gets it, without the position and the incarnation.

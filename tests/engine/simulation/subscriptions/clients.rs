@@ -436,7 +436,7 @@ impl Node {
             .await;
         let feed = crate::simulation::s2::records(
             &self.client.service,
-            &crate::cluster::target("$all"),
+            &crate::helpers::cluster::target("$all"),
             0,
         )
         .await;

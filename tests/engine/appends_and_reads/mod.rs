@@ -1,0 +1,12 @@
+//! Appends and reads of both APIs: their results, and the requests, time and memory that they need.
+
+mod deadlines;
+mod durable_streams;
+mod loads;
+mod memory;
+mod reads;
+mod request_counts;
+mod round_trips;
+mod sessions;
+mod unpolled;
+mod wide_records;

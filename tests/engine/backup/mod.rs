@@ -1,0 +1,6 @@
+//! Backups and restores.
+
+mod generations;
+mod losses;
+mod restores;
+mod restores_after_loss;

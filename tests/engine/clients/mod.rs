@@ -1,0 +1,17 @@
+//! The client in Rust: typed events, models, views (read models) and handlers.
+
+mod declarations;
+mod delivery_queue;
+mod deployments;
+mod event_scenarios;
+mod handlers;
+mod library;
+mod mistakes;
+mod model_commands;
+mod model_lists;
+mod model_scenarios;
+mod models;
+mod read_models;
+mod reads;
+mod started_handlers;
+mod subscriptions;

@@ -1,0 +1,4 @@
+//! Read models, with tables in memory.
+
+mod random;
+mod rules;

@@ -1,0 +1,8 @@
+//! Events: queries, append conditions, the event index and saved states.
+
+mod basics;
+mod command_reads;
+mod guards;
+mod sizes;
+mod states;
+mod tools;

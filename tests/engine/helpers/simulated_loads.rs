@@ -1,0 +1,78 @@
+//! Runs loads on the simulated S3, and measures them in simulated time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leat::engine::{self, JournalOptions};
+use leat::types::time::monotonic;
+use tokio::time::sleep;
+
+use crate::helpers::cluster::{Cluster, Process};
+use crate::helpers::journals::append_to_all;
+use crate::helpers::simulated_s3::{Class, EXPRESS, Simulated};
+
+/// Runs a test in simulated time, on a store with latencies.
+pub(crate) fn simulate<T>(class: Class, test: impl AsyncFnOnce(Cluster) -> T) -> T {
+    simulate_with_seed(1, class, test)
+}
+
+/// Runs a test like [`simulate`], with other random choices for each seed.
+pub(crate) fn simulate_with_seed<T>(
+    seed: u64,
+    class: Class,
+    test: impl AsyncFnOnce(Cluster) -> T,
+) -> T {
+    crate::simulated_time::run_with_seed(seed, async {
+        let cluster = Cluster::timed();
+        let cluster = if class == EXPRESS {
+            cluster.with_express()
+        } else {
+            cluster
+        };
+        let clock = cluster.clock.clone();
+        tokio::spawn(async move {
+            let mut ticks = tokio::time::interval(Duration::from_millis(1));
+            loop {
+                ticks.tick().await;
+                clock.advance_ms(1);
+            }
+        });
+        let store = Simulated::over(cluster.store.clone(), class, Duration::ZERO);
+        test(Cluster { store, ..cluster }).await
+    })
+}
+
+pub(crate) async fn server(cluster: &Cluster) -> Arc<Process> {
+    let options = engine::Options {
+        journal: Some(JournalOptions::default()),
+        ..cluster.options.clone()
+    };
+    let cluster = Cluster {
+        options,
+        store: cluster.store.clone(),
+        clock: cluster.clock.clone(),
+    };
+    Arc::new(cluster.process_with_basin().await)
+}
+
+pub(crate) async fn duration_ms<T>(call: impl Future<Output = leat::service::Result<T>>) -> u64 {
+    let sent = monotonic();
+    call.await.expect("answered");
+    (monotonic() - sent).as_millis() as u64
+}
+
+pub(crate) fn median(values: impl IntoIterator<Item = u64>) -> u64 {
+    let mut values: Vec<_> = values.into_iter().collect();
+    values.sort_unstable();
+    values[values.len() / 2]
+}
+
+/// A server whose journal has these streams.
+pub(crate) async fn busy_server(cluster: &Cluster, streams: &[String]) -> Arc<Process> {
+    let process = server(cluster).await;
+    for _ in 0..4 {
+        append_to_all(&process, streams, "first").await;
+        sleep(Duration::from_millis(500)).await;
+    }
+    process
+}

@@ -1,0 +1,10 @@
+//! Creation and deletion: how streams and containers begin, fork, expire and end.
+
+mod buckets;
+mod creation;
+mod deletion;
+mod expiry_races;
+mod fork_trees;
+mod forks;
+mod listing;
+mod short_streams;

@@ -1,0 +1,62 @@
+//! Documents of a newer version of Leat can be read but not changed.
+
+use leat::service::Error;
+use leat::types::config::BasinConfig;
+
+use crate::helpers::cluster::{Cluster, basin};
+
+/// Increases `min_writer` of a stored document and corrects its checksum.
+async fn raise_min_writer(cluster: &Cluster, prefix: &str) {
+    let key = cluster.process().service_list(prefix).await.remove(0).key;
+    let mut bytes = cluster
+        .store
+        .get(&key)
+        .await
+        .expect("read")
+        .expect("there")
+        .bytes
+        .to_vec();
+    bytes[6] += 1;
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..8]), &bytes[12..]);
+    bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+    cluster
+        .store
+        .put(&key, bytes.into())
+        .await
+        .expect("written");
+}
+
+#[tokio::test]
+async fn a_stream_of_a_newer_version_can_be_read_but_not_appended_to() {
+    let cluster = Cluster::new();
+    cluster
+        .process_with_basin()
+        .await
+        .append("s", &["a"])
+        .await
+        .expect("created");
+    raise_min_writer(&cluster, "manifest/").await;
+    let process = cluster.process();
+    assert_eq!(process.bodies("s").await, ["a"]);
+    let refused = process.append("s", &["b"]).await;
+    assert!(
+        matches!(&refused, Err(Error::Storage { message, .. }) if message.contains("update Leat")),
+        "{refused:?}"
+    );
+    assert_eq!(process.bodies("s").await, ["a"]);
+}
+
+#[tokio::test]
+async fn a_basin_of_a_newer_version_cannot_be_changed() {
+    let cluster = Cluster::new();
+    let process = cluster.process_with_basin().await;
+    raise_min_writer(&cluster, "basins/").await;
+    let refused = process
+        .service
+        .ensure_basin(&basin(), BasinConfig::default())
+        .await;
+    assert!(
+        matches!(&refused, Err(Error::Storage { message, .. }) if message.contains("update Leat")),
+        "{refused:?}"
+    );
+}

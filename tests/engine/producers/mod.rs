@@ -1,0 +1,4 @@
+//! The idempotent producers of Durable Streams.
+
+mod pages;
+mod pipelined;
