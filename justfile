@@ -84,7 +84,7 @@ seaweedfs:
 [group('check everything')]
 power-failure *args:
     cargo build --release
-    benches/peer/power_failure.py "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.server.power_failure "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Compare the public Rust items with those of each release, or list those of a new one with `freeze NAME`; needs Python
 [group('check everything')]
@@ -114,7 +114,7 @@ minio:
 # Build a faster binary for this machine, with profile-guided optimisation; needs Linux, Python and llvm-profdata
 [group('deploy')]
 build-trained:
-    benches/peer/build-trained
+    benches/training/build-trained
 
 # Build and open the documentation of the code, with the modules that src/lib.rs hides
 [group('document')]
@@ -136,16 +136,16 @@ console-pictures:
 bench-manual *parts: _event-stores _electric _s2-lite
     cargo build --release
     cargo build --profile dist
-    npm ci --prefix benches/peer/views --ignore-scripts
+    npm ci --prefix benches/applications/view_readers --ignore-scripts
     npm ci --prefix examples/shop --ignore-scripts
     "${CARGO_TARGET_DIR:-target}/event-stores/bin/pip" install --quiet ./integrations/python
-    target=$(realpath "${CARGO_TARGET_DIR:-target}") && PATH="$target/event-stores/bin:$target/electric/bin:$PATH" benches/peer/manual "$target/release/leat" "$target/dist/leat" "$target/s2-lite-dist/bin/server" {{parts}}
+    target=$(realpath "${CARGO_TARGET_DIR:-target}") && PATH="$target/event-stores/bin:$target/electric/bin:$PATH" benches/manual "$target/release/leat" "$target/dist/leat" "$target/s2-lite-dist/bin/server" {{parts}}
 
 # Compare Leat with s2-lite, which the first run builds; needs Linux, Python and wrk
 [group('compare with peers')]
 bench-peer *args: _s2-lite
     cargo build --profile dist
-    target="${CARGO_TARGET_DIR:-target}" && benches/peer/compare.py --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.peer.compare --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
 
 # Compare the sessions of Leat and `s2 lite`, using `s2 bench`; needs `just cli-tour` once
 [group('compare with peers')]
@@ -157,72 +157,72 @@ bench-sessions:
 [group('compare with peers')]
 bench-electric *args: _electric
     cargo build --profile dist
-    target="${CARGO_TARGET_DIR:-target}" && benches/peer/electric.py --leat "$target/dist/leat" --electric "$target/electric/bin/durable-streams-server" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.peer.electric --leat "$target/dist/leat" --electric "$target/electric/bin/durable-streams-server" {{args}}
 
 # Compare conditions and reads by tag with UmaDB and PostgreSQL, on a folder; needs Linux, Python, wrk and PostgreSQL
 [group('compare with peers')]
 bench-event-stores *args: _event-stores
     cargo build --profile dist
-    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" benches/peer/event_stores.py --leat "$target/dist/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" -m benches.peer.event_stores --leat "$target/dist/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
 
 # Measure commands on long and busy entities, on a simulated S3 and beside UmaDB and PostgreSQL; needs Linux, Python and PostgreSQL
 [group('compare with peers')]
 bench-commands *args: _event-stores
     cargo build --release
-    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/python "$target/event-stores/bin/python" benches/peer/commands.py --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/python "$target/event-stores/bin/python" -m benches.peer.commands --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
 
 # Measure queries, conditions and the index of events on a simulated S3; needs Linux, Python and 8 GiB of memory
 [group('measure applications')]
 bench-events *args:
     cargo build --release
-    benches/peer/queries.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.applications.queries --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure how fast the clients catch up and build views, on a simulated S3; needs Linux, Python, Node 22.13 and `pg_virtualenv`
 [group('measure applications')]
 bench-views *args:
     cargo build --release
-    npm ci --prefix benches/peer/views --ignore-scripts
+    npm ci --prefix benches/applications/view_readers --ignore-scripts
     python3 -m venv "${CARGO_TARGET_DIR:-target}/views"
     "${CARGO_TARGET_DIR:-target}/views/bin/pip" install --quiet ./integrations/python 'psycopg[binary,pool]==3.3.11'
-    target="${CARGO_TARGET_DIR:-target}" && tests/conformance/with-postgres "$target/views/bin/python" benches/peer/views.py "$target/release/leat" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && tests/conformance/with-postgres "$target/views/bin/python" -m benches.applications.views "$target/release/leat" {{args}}
 
 # Measure the delay and cost of a feed on a simulated S3; needs Linux and Python
 [group('measure applications')]
 bench-feed *args:
     cargo build --release
-    benches/peer/feed.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.applications.feed --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure the delay and cost of subscriptions, also with crashes; needs Linux and Python
 [group('measure applications')]
 bench-subscriptions *args:
     cargo build --release
-    benches/peer/subscriptions.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.applications.subscriptions --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure a million waiting timers, on a server and on functions
 [group('measure applications')]
 bench-timers *args:
     cargo build --release
-    benches/peer/timers.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.applications.timers --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure the price of subscriptions on functions, with S3, Lambda and SQS simulated; needs Python
 [group('measure applications')]
 bench-functions *args:
     cargo build --release
-    benches/peer/functions.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.functions.subscriptions --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Count the round trips and bytes of the shop on cold functions; needs Linux, Python and a Node with `node:sqlite`
 [group('measure applications')]
 bench-shop *args:
     cargo build --release
     npm ci --prefix examples/shop --ignore-scripts
-    python3 benches/peer/shop.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.applications.shop --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Compare an order of the shops in Rust and TypeScript on warm and cold functions; needs what bench-shop needs
 [group('measure applications')]
 bench-shop-rust *args:
     SHOP_CODE_VERSION=bench cargo build --release --workspace
     npm ci --prefix examples/shop --ignore-scripts
-    target="${CARGO_TARGET_DIR:-target}" && python3 benches/peer/shop_rust.py --leat "$target/release/leat" --shop "$target/release/shop" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.applications.shop_rust --leat "$target/release/leat" --shop "$target/release/shop" {{args}}
 
 # Measure the peak memory of the functions of both shops and of the backup; needs what bench-shop needs
 [group('measure applications')]
@@ -231,7 +231,7 @@ bench-shop-memory *args:
     npm ci --prefix examples/shop --ignore-scripts
     python3 -m venv "${CARGO_TARGET_DIR:-target}/shop"
     "${CARGO_TARGET_DIR:-target}/shop/bin/pip" install --quiet ./integrations/python -r examples/shop-python/requirements-local.txt
-    target="${CARGO_TARGET_DIR:-target}" && "$target/shop/bin/python" benches/peer/shop_memory.py --leat "$target/release/leat" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && "$target/shop/bin/python" -m benches.applications.shop_memory --leat "$target/release/leat" {{args}}
 
 # Measure appends, compared with raw PUTs; takes about a minute
 [group('measure the server')]
@@ -242,31 +242,31 @@ bench *args:
 [group('measure the server')]
 bench-few-writers *args:
     cargo build --release
-    benches/peer/few_writers.py --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.server.few_writers --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure verification, backup and restore on a simulated S3; needs Python
 [group('measure the server')]
 bench-backup *streams:
     cargo build --release
-    benches/peer/backup.py target/release/leat {{streams}}
+    python3 -m benches.server.backup target/release/leat {{streams}}
 
 # Measure the peaks of memory and file descriptors of a sweep, with TLS.
 [group('measure the server')]
 bench-sweeps *flags:
     cargo build --release
-    benches/peer/sweeps.py target/release/leat {{flags}}
+    python3 -m benches.server.sweeps target/release/leat {{flags}}
 
 # Measure imports on a simulated S3; needs Python
 [group('measure the server')]
 bench-import *args:
     cargo build --release
-    benches/peer/imports.py "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.server.imports "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure the peak memory under bulk loads, compared with the limit; needs Linux and Python
 [group('measure the server')]
 bench-memory *args:
     cargo build --release
-    benches/peer/memory.py "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+    python3 -m benches.server.memory "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
 # Measure the memory of a thousand idle sessions
 [group('measure the server')]

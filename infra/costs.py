@@ -74,7 +74,7 @@ BACKLOGS = {
     "to one group of a FIFO queue": (10.5, 79, 1011, 4),
 }
 QUEUE_MS = 15
-# The same counts for functions with little traffic, and then the reads of the secret: benches/peer/quiet.py.
+# The same counts for functions with little traffic, and then the reads of the secret: benches/functions/quiet.py.
 RARE_APPEND = (2, 1, 0, 1, 1)
 QUIET_ORDER = (14, 17, 0, 9, 9)
 QUIET_ORDER_WITH_REACTION = (20.7, 49.7, 16, 14, 9)

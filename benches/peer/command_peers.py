@@ -12,12 +12,11 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Protocol
 
-import entities
-import event_stores
-from entities import DATA, SAVE_AFTER_EVENTS, Size, check_count, entity_tag
-from plot import number
-from servers import Deployment, LoadError, Product
-from tagged import TYPE, read_tag
+from benches.harness.plot import number
+from benches.harness.servers import Deployment, LoadError, Product
+from benches.harness.tagged import TYPE, read_tag
+from benches.peer import entities, event_stores
+from benches.peer.entities import DATA, SAVE_AFTER_EVENTS, Size, check_count, entity_tag
 
 BUYER_SECONDS_MAX = 60
 POOL_CONNECTIONS = 16

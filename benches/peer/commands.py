@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures commands on long and busy entities, and prints tables. Needs Linux, and `leat_events` with `httpx2`.
 
 The load `peers` runs on a folder, beside UmaDB and PostgreSQL. It needs their servers, and the Python packages `umadb`,
@@ -17,14 +16,14 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-import entities
-from command_peers import print_peers
-from entities import SAVE_AFTER_EVENTS, SIZES, Rush, Size, check_count, url_of
-from gateway import Gateway, Traced, rounds_table
-from loads import Figures
-from servers import NO_SWEEPS, Deployment, Server
-from table import Load, print_table, program
-from tagged import read_tag
+from benches.harness.gateway import Gateway, Traced, rounds_table
+from benches.harness.loads import Figures
+from benches.harness.servers import NO_SWEEPS, Deployment, Server
+from benches.harness.table import Load, print_table, program
+from benches.harness.tagged import read_tag
+from benches.peer import entities
+from benches.peer.command_peers import print_peers
+from benches.peer.entities import SAVE_AFTER_EVENTS, SIZES, Rush, Size, check_count, url_of
 
 SERVERS = 4
 # A new server has the memory budget of a small function.

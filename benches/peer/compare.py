@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs the same loads on Leat and on s2-lite, and prints a table. Needs Linux and wrk.
 
 Folder stores are created in TMPDIR, which should be on a disk.
@@ -8,9 +7,9 @@ import shutil
 from functools import partial
 from pathlib import Path
 
-from loads import cold_readers, orders, saturated, steady, two_writers
-from plot import Chart, draw
-from table import Load, options, print_table, program
+from benches.harness.loads import cold_readers, orders, saturated, steady, two_writers
+from benches.harness.plot import Chart, draw
+from benches.harness.table import Load, options, print_table, program
 
 LOADS = {
     "orders": Load("S3", partial(orders, rate=100, seconds=20)),

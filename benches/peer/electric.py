@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs the same loads on Leat and on Electric's Durable Streams server, and prints a table. Needs Linux and wrk.
 
 Both servers have their default settings, with which they sync before they answer. Their folders are in TMPDIR, which
@@ -11,9 +10,9 @@ import shutil
 from dataclasses import dataclass
 from typing import Literal
 
-from loads import Figures, run_wrk
-from servers import Deployment, LoadError, Server
-from table import Load, options, print_table, program
+from benches.harness.loads import Figures, run_wrk
+from benches.harness.servers import Deployment, LoadError, Server
+from benches.harness.table import Load, options, print_table, program
 
 PREFIX = "/v1/stream/bench/s"
 MEDIA = "application/octet-stream"

@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
 
-from functions import TOKEN
 from leat_events import AsyncEventStream, Event, EventStream, LeatError, Model, capacity
 from leat_events.api import Api
-from servers import BASIN, LoadError, Server
-from tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE
+
+from benches.harness.cloud import TOKEN
+from benches.harness.servers import BASIN, LoadError, Server
+from benches.harness.tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE
 
 DATA = "x" * DATA_BYTES
 BATCH_EVENTS = 1000

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs the same loads on Leat, UmaDB and the PostgreSQL store of `eventsourcing`, and prints a table.
 
 Needs Linux and wrk.
@@ -30,13 +29,13 @@ from itertools import count
 from pathlib import Path
 from typing import Protocol
 
-import grpc_client
-from loads import run_wrk
-from plot import number
-from protobuf import field
-from servers import FAILURES, Deployment, LoadError, Product, free_port
-from table import positive, program
-from tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE, read_tag
+from benches.harness.loads import run_wrk
+from benches.harness.plot import number
+from benches.harness.protobuf import field
+from benches.harness.servers import FAILURES, Deployment, LoadError, Product, free_port
+from benches.harness.table import positive, program
+from benches.harness.tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE, read_tag
+from benches.peer import grpc_client
 
 TAGS = 4000
 DATA = b"x" * DATA_BYTES

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 
-from loads import Latencies
-from servers import LoadError
+from benches.harness.loads import Latencies
+from benches.harness.servers import LoadError
 
 DATA, HEADERS, RESET, SETTINGS, PING, GO_AWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4

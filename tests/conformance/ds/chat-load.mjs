@@ -1,4 +1,4 @@
-// Writes the tokens of one answer with the official producer, for benches/peer/chat.py.
+// Writes the tokens of one answer with the official producer, for benches/functions/chat.py.
 //
 // Usage: node chat-load.mjs STREAM_URL OPTIONS_AS_JSON
 //

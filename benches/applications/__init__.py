@@ -1,0 +1,1 @@
+"""Benchmarks of what applications use: queries, feeds, subscriptions, timers, views and the example shops."""

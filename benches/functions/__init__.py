@@ -1,0 +1,1 @@
+"""Benchmarks of Leat on a simulated Lambda: its start, latency and price."""

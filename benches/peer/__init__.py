@@ -1,0 +1,1 @@
+"""Comparisons with other products: s2-lite, Electric's server, UmaDB and PostgreSQL."""

@@ -1,0 +1,1 @@
+"""The build with profile-guided optimisation, and the load that trains it."""
