@@ -8,12 +8,29 @@ _default:
 run *args:
     cargo run --release -- {{args}}
 
-# Check a small change: the format, the architecture rules, and the unit, engine and HTTP tests with this text in their name
+# Check a small change: the format, the architecture rules, and the tests of a suite (`lib`, or one in tests/) with this text in their name
 [group('develop')]
-check filter:
+check $suite $filter='':
+    #!/usr/bin/env bash
+    set -euo pipefail
+    if [ "$suite" = lib ]; then
+        target=--lib
+    elif [ -f "tests/$suite/main.rs" ] || [ -f "tests/$suite.rs" ]; then
+        target=--test=$suite
+    else
+        echo "There is no suite '$suite'. Run 'just check SUITE [FILTER]' with lib, or with a suite in tests/ such as http." >&2
+        exit 2
+    fi
     cargo fmt --all -- --check
-    cargo test --test tidy
-    cargo test --lib --test engine --test http -- {{filter}}
+    cargo test --quiet --test tidy
+    output=$(mktemp)
+    trap 'rm "$output"' EXIT
+    cargo test "$target" -- "$filter" | tee "$output"
+    # Cargo also succeeds if it runs no test.
+    if ! grep -q '^test result: ok\. [1-9]' "$output"; then
+        echo "No test has run: '$filter' matches none in the suite '$suite', or only ignored ones." >&2
+        exit 1
+    fi
 
 # Run the tests, which need nothing but the Rust toolchain
 [group('develop')]
