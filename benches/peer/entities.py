@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import patch
 
 from leat_events import AsyncEventStream, Event, EventStream, LeatError, Model, capacity
-from leat_events.api import Api
+from leat_events.http.api import Api
 
 from benches.harness.cloud import TOKEN
 from benches.harness.servers import BASIN, LoadError, Server
