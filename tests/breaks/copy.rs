@@ -154,12 +154,7 @@ fn with_original_includes(path: &Path, mut text: String) -> String {
 
 /// Renames the package and its binary, adds the switch, and leaves out the engine tests that no break names, which take long to build.
 fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
-    let renamed = || {
-        text.replace(
-            concat!('"', env!("CARGO_PKG_NAME"), '"'),
-            &format!("{PACKAGE:?}"),
-        )
-    };
+    let renamed = || text.replace(env!("CARGO_PKG_NAME"), PACKAGE);
     let disable = |text: String, test: &str| text.replace(test, &format!("#[cfg(any())] {test}"));
     match path.to_str() {
         Some("tests/support/server.rs") => {
@@ -176,6 +171,7 @@ fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
             let workspace = "\n\n[workspace]";
             let lints = "\n\n[lints.rust]\nwarnings = \"allow\"\n";
             renamed()
+                .replace("shop.opt-level = 0\n", "")
                 .split("\n\n")
                 .filter(is_needed)
                 .collect::<Vec<_>>()
