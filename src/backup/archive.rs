@@ -244,7 +244,7 @@ impl Archive {
             salvage::records(&bytes, &chunk, incarnation)
         })
         .await;
-        Ok((slots, memory))
+        Ok((slots.map_err(|why| Error::damaged(key, why))?, memory))
     }
 
     /// Waits until the memory for a chunk is free.

@@ -228,7 +228,7 @@ impl SavedFeed {
         let kept_from_ms = match first {
             _ if kept_from <= self.link.first_seq_num => 0,
             Some(first) => first.timestamp,
-            None => saved.last_timestamp + 1,
+            None => saved.last_timestamp.saturating_add(1),
         };
         let former = FormerFeed {
             events,

@@ -8,6 +8,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::storage::format::backup::{Generation, Subject};
+use crate::storage::ranges::saturating_sum;
 use crate::types::display::{count, size};
 use crate::types::time::rfc3339;
 
@@ -93,16 +94,13 @@ impl From<&Generation> for Summary {
                 .scope
                 .as_deref()
                 .map_or_else(|| "store".to_owned(), Subject::describe),
-            streams: generation
-                .sections
-                .iter()
-                .map(|section| section.streams)
-                .sum(),
-            bytes: generation
-                .sections
-                .iter()
-                .map(|section| section.metered_bytes)
-                .sum(),
+            streams: saturating_sum(generation.sections.iter().map(|section| section.streams)),
+            bytes: saturating_sum(
+                generation
+                    .sections
+                    .iter()
+                    .map(|section| section.metered_bytes),
+            ),
             damage,
         }
     }

@@ -17,6 +17,7 @@ use crate::backup::{Error, Result, archive::Archive, erased_rows::ErasedRows};
 use crate::service::walk::Container;
 use crate::storage::format::backup::{Generation, PackRef, Row, Section};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::ranges::saturating_sum;
 use crate::storage::{self, cas::document::Versioned};
 use crate::store::ETag;
 use crate::types::name::ContainerName;
@@ -287,11 +288,12 @@ impl TableWriter {
             .filter_map(|row| self.parent.rows.get(&row.key))
             .chain(&self.parent.replaced)
             .any(|row| self.erased.contains(row));
-        let stored: u64 = packs
-            .iter()
-            .map(|pack| pack.row_bytes)
-            .chain(changes.iter().map(Row::bytes))
-            .sum();
+        let stored = saturating_sum(
+            packs
+                .iter()
+                .map(|pack| pack.row_bytes)
+                .chain(changes.iter().map(Row::bytes)),
+        );
         // The first pack of a section is its base, so the second one has its oldest changes.
         let is_old = |pack: &PackRef| {
             pack.written_ms.abs_diff(self.generation.began_ms()) >= REPLACED_MS_MAX
@@ -309,7 +311,7 @@ impl TableWriter {
             packs.push(pack);
         }
         let streams = sizes.len() as u64;
-        let metered_bytes = sizes.iter().sum();
+        let metered_bytes = saturating_sum(sizes.into_iter());
         self.generation.sections.push(Section {
             last_key,
             packs,

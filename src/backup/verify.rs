@@ -162,7 +162,7 @@ impl Check {
 
     fn count(&mut self, bytes: u64) {
         self.report.objects += 1;
-        self.report.bytes += bytes;
+        self.report.bytes = self.report.bytes.saturating_add(bytes);
         self.progress.add(1);
         self.progress.add_bytes(bytes);
     }

@@ -22,6 +22,7 @@
 //! | `index_page` | loads index pages, and walks over them |
 //! | `lost_container` | the error for a basin or bucket whose record was lost |
 //! | `lost_stream` | recognises streams whose manifest was lost |
+//! | `ranges` | the ranges of stored numbers, which decoders check |
 //! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
@@ -43,6 +44,7 @@ pub mod key;
 pub(crate) mod lost_container;
 pub(crate) mod lost_stream;
 pub mod placement;
+pub(crate) mod ranges;
 pub mod startup;
 pub(crate) mod subscriptions;
 pub(crate) mod unusable_manifest;

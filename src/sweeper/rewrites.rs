@@ -14,6 +14,7 @@ use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::expiry::{Removable, merged_from_ms};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::frame::Damaged;
 use crate::storage::index_page::load_page;
 use crate::store::{Purpose, Store};
 use crate::sweeper::index_edit::Replacement;
@@ -257,14 +258,24 @@ impl<'a> Rewrites<'a> {
         let mut writer = ChunkWriter::new(incarnation);
         let loads: Vec<_> = refs.iter().map(|chunk| self.load_chunk(chunk)).collect();
         let mut objects = futures::stream::iter(loads).buffered(CONCURRENT_REQUESTS);
+        let mut last_timestamp = 0;
         for chunk_ref in refs {
             let object = objects.try_next().await?;
             let object =
                 object.ok_or_else(|| Error::Invariant("a chunk was not loaded".to_owned()))?;
-            let merged = read_records(&object, chunk_ref, incarnation, |arrival_ms, record| {
+            let mut is_sorted = true;
+            let mut merged = read_records(&object, chunk_ref, incarnation, |arrival_ms, record| {
+                is_sorted &= record.timestamp >= last_timestamp;
+                last_timestamp = last_timestamp.max(record.timestamp);
                 writer.continue_at(arrival_ms);
-                writer.push(record.timestamp, &record.headers, &record.body);
+                writer.push(last_timestamp, &record.headers, &record.body);
             });
+            if !is_sorted {
+                merged = Err(Damaged::new(
+                    "chunk",
+                    "its timestamps lie before those of the previous chunk",
+                ));
+            }
             merged.map_err(|source| storage::Error::damaged(chunk_ref.id.to_string(), source))?;
         }
         let encoded = writer.finish();

@@ -149,6 +149,9 @@ impl<'a> ChunkReader<'a> {
         })?;
         let footer = Footer::decode(&object.slice(at..), self.writer, self.footer_crc);
         let footer = Arc::new(footer.map_err(|error| self.damaged(error))?);
+        footer
+            .check_covers(self.footer_at, self.first + self.chunk_ref.count)
+            .map_err(|error| self.damaged(error))?;
         if is_small {
             for (index, block) in footer.blocks.iter().enumerate() {
                 // A damaged block is an error only for those who need it.

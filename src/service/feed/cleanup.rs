@@ -116,7 +116,8 @@ impl Cleanup {
             .map(|(name, position)| (position.collected_ms, name.clone()))
             .collect();
         all.sort_unstable();
-        let old = all.partition_point(|(at_ms, _)| at_ms + POSITION_MS_MAX < feed.now_ms());
+        let old =
+            all.partition_point(|(at_ms, _)| at_ms.saturating_add(POSITION_MS_MAX) < feed.now_ms());
         let surplus = all.len().saturating_sub(feed.limit(POSITIONS_MAX));
         all.truncate(old.max(surplus).min(SAVED_MAX));
         let save = |(_, name)| async move {

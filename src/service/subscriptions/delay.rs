@@ -56,6 +56,8 @@ impl<'a> Delay<'a> {
         let arrival_ms = Box::pin(source.stream.arrival_ms(&version.doc, position)).await;
         let arrival_ms = arrival_ms.map_err(|error| source.failed(error))?;
         // A record that was just trimmed has no arrival time. Using 0 makes it due, so the next scan reports the gap.
-        Ok(arrival_ms.unwrap_or(0) + delay_ms.unwrap_or(0))
+        Ok(arrival_ms
+            .unwrap_or(0)
+            .saturating_add(delay_ms.unwrap_or(0)))
     }
 }

@@ -33,7 +33,11 @@ impl AttemptLease {
             settings, progress, ..
         } = doc;
         let slowness_ms = last_commit_ms.saturating_sub(COMMITS_MS / 2);
-        let mut length_ms = (settings.timeout_ms + slowness_ms).min(TIMEOUT_MS_MAX) + COMMITS_MS;
+        let mut length_ms = settings
+            .timeout_ms
+            .saturating_add(slowness_ms)
+            .min(TIMEOUT_MS_MAX)
+            + COMMITS_MS;
         // Only an event that has failed alone causes a probe, and a local handler answers that at once.
         let is_alone = progress.batches.events_max(settings.batch_events) == 1;
         if is_alone && settings.park_after.is_some() && !settings.is_for_handler() {

@@ -390,7 +390,7 @@ impl AttemptOutcome {
             }
             Self::Done => progress.complete_wake(),
             Self::Woken(phase) if progress.phase() == Some(Phase::Sending) => {
-                progress.enter(*phase, now_ms + sent.settings.lease_ms);
+                progress.enter(*phase, now_ms.saturating_add(sent.settings.lease_ms));
             }
             Self::Failed(refusal, span) if progress.wake == sent.progress.wake => {
                 fail(refusal, *span, &mut current);

@@ -157,8 +157,10 @@ impl Workers<'_> {
             scan(source, &mut doc).await?;
             match report.lease {
                 Lease::Extend => {
-                    doc.progress
-                        .enter(Phase::Leased, self.context.now_ms() + doc.settings.lease_ms);
+                    doc.progress.enter(
+                        Phase::Leased,
+                        self.context.now_ms().saturating_add(doc.settings.lease_ms),
+                    );
                 }
                 Lease::End => doc.progress.end_wake(),
             }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::storage::format::identity::INTERNAL;
-use crate::storage::format::usage::{Contents, Intervals, Usage};
+use crate::storage::format::usage::{Contents, Intervals, Usage, add_amounts};
 use crate::types::id::Incarnation;
 use crate::types::name::ContainerName;
 use crate::types::usage::Interval;
@@ -96,9 +96,7 @@ impl History {
                     .amounts
                     .entry(self.interval.start_of(start_secs))
                     .or_default();
-                for (counter, amount) in amounts {
-                    *sums.entry(counter).or_default() += amount;
-                }
+                add_amounts(sums, amounts);
             }
         }
         let known = self
@@ -107,7 +105,7 @@ impl History {
             .filter(|(_, contents)| contents.counted_secs > 0);
         let bytes = known
             .map(|(_, contents)| contents.bytes)
-            .reduce(|sum, bytes| sum + bytes);
+            .reduce(i64::saturating_add);
         if is_within && let Some(bytes) = bytes {
             self.sizes
                 .insert(Interval::Hour.start_of(written_secs), bytes);

@@ -166,8 +166,8 @@ impl Sums {
             ..
         }: Hour,
     ) -> UsageRecord {
-        let is_complete =
-            self.next_seq_num == 0 || self.next_seq_num >= self.complete_at + COMPLETE_EVERY;
+        let is_complete = self.next_seq_num == 0
+            || self.next_seq_num >= self.complete_at.saturating_add(COMPLETE_EVERY);
         let mut usage = Usage::default();
         if is_complete {
             let with_streams = self

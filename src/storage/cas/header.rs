@@ -25,6 +25,7 @@ use crate::storage::event_index::{EventIndex, EventIndexProto};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::frame::{Damaged, WRITER};
 use crate::storage::key;
+use crate::storage::ranges::check_numbers;
 use crate::types::config::Protection;
 use crate::types::event::History;
 use crate::types::id::{CommitId, Incarnation, Lineage, random};
@@ -520,6 +521,7 @@ impl DocumentHeader {
             orphan_epochs,
             erasure_list,
         } = proto.ok_or_else(|| damaged("missing"))?;
+        check_numbers(&[("the version", *version)]).map_err(|why| damaged(&why))?;
         let ring: Option<Vec<_>> = ring
             .chunks(CommitId::BYTES)
             .map(CommitId::from_slice)

@@ -117,7 +117,7 @@ impl Generation {
         // better estimate.
         let by_end = self
             .finished_ms
-            .filter(|finished_ms| finished_ms + CLOCK_ERROR_MS_MAX < self.started_ms);
+            .filter(|finished_ms| finished_ms.saturating_add(CLOCK_ERROR_MS_MAX) < self.started_ms);
         self.clock_ms.or(by_end).unwrap_or(self.started_ms)
     }
 

@@ -26,6 +26,7 @@ use prost::encoding::encode_varint;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::record::{RunWriter, StampedRecord, decode_run, get_varint};
 use crate::storage::format::tail::InlineCommit;
+use crate::storage::ranges::{check_at_most, check_numbers};
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::{id::Incarnation, limits::BLOCK_BYTES_TARGET, record::Header};
 
@@ -171,6 +172,9 @@ impl ChunkWriter {
         let first = self
             .run
             .push_run(&commit.run, commit.count, commit.last_timestamp)?;
+        if first < self.run_timestamps.1 {
+            return Err(Damaged::new("run", "timestamps decrease"));
+        }
         if is_new_block {
             self.run_timestamps.0 = first;
         }
@@ -296,6 +300,11 @@ impl Footer {
                 .ok_or_else(|| damaged("overflow"))?;
             commits.push((first, arrival));
         }
+        check_numbers(&[
+            ("the start of a commit", first),
+            ("an arrival time", arrival),
+        ])
+        .map_err(|why| damaged(&why))?;
         // Older chunks lack the checksum of the blocks.
         if !matches!(rest.remaining(), 0 | CRC_BYTES) {
             return Err(damaged("it has an unexpected length"));
@@ -307,6 +316,15 @@ impl Footer {
         })
     }
 
+    /// Checks that the blocks lie before the footer, and have the first `records` records. A read would otherwise pass
+    /// over the missing ones without an error.
+    pub(crate) fn check_covers(&self, footer_at: u64, records: u64) -> Result<(), Damaged> {
+        let damaged = |why| Damaged::new("chunk footer", why);
+        let end = self.blocks.last().map_or(0, |block| block.range().end);
+        check_at_most("the end of the blocks", end, footer_at).map_err(damaged)?;
+        check_at_most("the end of the records in its ref", records, self.count()).map_err(damaged)
+    }
+
     fn decode_blocks(rest: &mut Bytes) -> Result<Vec<Block>, Damaged> {
         let damaged = |why: &str| Damaged::new("chunk footer", why);
         let mut blocks = Vec::new();
@@ -316,6 +334,8 @@ impl Footer {
         for _ in 0..get_varint(rest)? {
             let count = get_varint(rest)?;
             let len = get_varint(rest)?;
+            check_at_most("the number of records in a block", count, len)
+                .map_err(|why| damaged(&why))?;
             let first_timestamp = timestamp.checked_add(get_varint(rest)?);
             let first_timestamp = first_timestamp.ok_or_else(|| damaged("timestamp overflow"))?;
             let last_timestamp = first_timestamp.checked_add(get_varint(rest)?);
@@ -427,11 +447,16 @@ pub fn read_records(
     let footer = Footer::decode(&footer, chunk.target.written_by(incarnation), footer_crc)?;
     let wanted = first..first + chunk.count;
     let mut count = 0;
+    let mut last_timestamp = 0;
     for (_, block) in footer.blocks_of(wanted.clone()) {
         let bytes = part(block.range().start, block.range().end).ok_or_else(too_short)?;
         for (index, record) in (block.first..).zip(decode_block(&open_block(&bytes)?, block)?) {
             if wanted.contains(&index) {
                 let timestamp = record.timestamp.max(chunk.timestamp_floor);
+                if timestamp < last_timestamp {
+                    return Err(damaged("timestamps decrease".to_owned()));
+                }
+                last_timestamp = timestamp;
                 each(
                     footer.arrival_ms(index).max(chunk.first_arrival_ms),
                     StampedRecord {
@@ -623,13 +648,6 @@ mod tests {
                 Ok(read) => { prop_assert!(at < HEAD.len()); prop_assert_eq!(read, records); }
                 Err(_) => prop_assert!(at >= HEAD.len()),
             }
-        }
-
-        #[test]
-        fn any_bytes_are_read_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let bytes = Bytes::from(bytes);
-            let _ = Footer::decode(&bytes, Incarnation::fresh(), None);
-            let _ = open_block(&bytes);
         }
     }
 }

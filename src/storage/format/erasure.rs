@@ -24,6 +24,7 @@ use crate::storage::format::identity::{Identity, IdentityProto};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, INDEXED_WRITER};
 use crate::storage::key::{self, StreamKind};
+use crate::storage::ranges::{check_numbers, saturating_sum};
 use crate::types::erasure::Erased;
 use crate::types::event::History;
 use crate::types::id::Incarnation;
@@ -457,12 +458,12 @@ impl Erasure {
     pub(crate) fn progress(&self) -> Erased {
         Erased {
             records: self.own().erased,
-            copies: self.parts.iter().skip(1).map(|part| part.erased).sum(),
-            searched: self
-                .parts
-                .iter()
-                .map(|part| part.next.saturating_sub(part.start))
-                .sum(),
+            copies: saturating_sum(self.parts.iter().skip(1).map(|part| part.erased)),
+            searched: saturating_sum(
+                self.parts
+                    .iter()
+                    .map(|part| part.next.saturating_sub(part.start)),
+            ),
             is_complete: self.finished_ms.is_some(),
         }
     }
@@ -475,6 +476,10 @@ impl Erasure {
         let payload = frame::open_as(KIND, "erasure", bytes)?.payload;
         let erasure =
             Self::decode(payload).map_err(|why| Damaged::new("erasure", why.to_string()))?;
+        for part in &erasure.parts {
+            check_numbers(&[("the number of erased records", part.erased)])
+                .map_err(|why| Damaged::new("erasure", why))?;
+        }
         let names_stream = |part: &Part| {
             Identity::try_from(&part.identity).is_ok()
                 && Incarnation::from_slice(&part.incarnation).is_some()

@@ -17,6 +17,7 @@ use prost::Message;
 use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto};
 use crate::storage::frame::{self, Damaged};
 use crate::storage::key;
+use crate::storage::ranges::check_numbers;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;
 
@@ -167,6 +168,7 @@ impl Document for Checkpoint {
         if header.incarnation != *feed {
             return Err(damaged("it belongs to another feed"));
         }
+        check_numbers(&[("the number of events", proto.end)]).map_err(|why| damaged(&why))?;
         let positions = proto.positions.into_iter().map(
             |(
                 name,

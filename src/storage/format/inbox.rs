@@ -10,6 +10,7 @@ use prost::encoding::encode_varint;
 
 use crate::storage::format::record::get_varint;
 use crate::storage::frame::Damaged;
+use crate::storage::ranges::{check_at_most, check_numbers};
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::record::StreamPosition;
 
@@ -144,6 +145,15 @@ impl Inbox {
         } else {
             Err("the inbox belongs to another incarnation".to_owned())
         }
+    }
+
+    /// Checks the [ranges](crate::storage::ranges) of a decoded inbox.
+    pub(super) fn check_ranges(&self) -> Result<(), String> {
+        for closed in &self.closed {
+            // The estimate is at most the number of submissions in one commit.
+            check_at_most("the number of writers", closed.writers, u32::MAX.into())?;
+        }
+        check_numbers(&[("the epoch of the inbox", self.epoch)])
     }
 
     /// Writes the stored form: nothing if there are no outcomes.

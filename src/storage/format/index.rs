@@ -24,6 +24,9 @@ use prost::encoding::encode_varint;
 use crate::storage::format::record::get_varint;
 use crate::storage::frame::{self, Damaged, Kind};
 use crate::storage::key::{self, DataClass};
+use crate::storage::ranges::{
+    METERED_BYTES_MAX, check_at_most, check_metered_bytes, check_numbers,
+};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 
 const CHECKED_KIND: u64 = 4;
@@ -125,6 +128,32 @@ impl Ref {
 
     pub(crate) fn is_page(&self) -> bool {
         matches!(self.target, Target::Page { .. })
+    }
+
+    /// Checks the [ranges](crate::storage::ranges) of a decoded ref.
+    pub(crate) fn check_ranges(&self) -> Result<(), String> {
+        if let Target::Chunk {
+            first,
+            footer_at,
+            bytes,
+            ..
+        } = self.target
+        {
+            check_at_most("the size of a chunk", bytes, METERED_BYTES_MAX)?;
+            // Each record takes some of the bytes before the footer.
+            check_at_most(
+                "the number of records in a chunk",
+                first.saturating_add(self.count),
+                footer_at,
+            )?;
+        }
+        check_numbers(&[
+            ("the end of a ref", self.end_seq()),
+            (
+                "an arrival time",
+                self.first_arrival_ms.max(self.last_arrival_ms),
+            ),
+        ])
     }
 
     /// A ref to a page that holds these refs.
@@ -347,13 +376,34 @@ impl Page {
         })
     }
 
+    /// Like [`Page::decode`], but also checks the [ranges](crate::storage::ranges) of the refs.
+    pub(crate) fn decode_checked(bytes: &Bytes, incarnation: Incarnation) -> Result<Self, Damaged> {
+        let damaged = |why: String| Damaged::new("index page", why);
+        let page = Self::decode(bytes, incarnation)?;
+        for object in &page.refs {
+            object.check_ranges().map_err(damaged)?;
+            // Otherwise a page could lead back to itself, and a read would descend for ever.
+            if let Target::Page { level, .. } = object.target
+                && level >= page.level
+            {
+                return Err(damaged(format!(
+                    "it has level {}, but names a page of level {level}",
+                    page.level
+                )));
+            }
+        }
+        check_metered_bytes(page.refs.iter().map(|object| object.metered_bytes))
+            .map_err(damaged)?;
+        Ok(page)
+    }
+
     /// Reads the page that `named_by` names. It is an error if another page of the stream is in its place.
     pub fn decode_named(
         bytes: &Bytes,
         incarnation: Incarnation,
         named_by: &Ref,
     ) -> Result<Self, Damaged> {
-        let page = Self::decode(bytes, incarnation)?;
+        let page = Self::decode_checked(bytes, incarnation)?;
         if Ref::over(named_by.id, page.level, &page.refs) != Some(*named_by) {
             return Err(Damaged::new(
                 "index page",

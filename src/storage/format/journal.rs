@@ -22,6 +22,7 @@ use crate::storage::format::manifest::{Attachment, LogState, Manifest, PendingTr
 use crate::storage::format::tail::Tail;
 use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::storage::key;
+use crate::storage::ranges::check_numbers;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::record::FencingToken;
 
@@ -264,7 +265,7 @@ impl TryFrom<PortionProto> for Portion {
     type Error = Damaged;
 
     fn try_from(proto: PortionProto) -> Result<Self, Damaged> {
-        Ok(Self {
+        let portion = Self {
             hash: StreamHash::from_slice(&proto.hash).ok_or_else(|| damaged("invalid hash"))?,
             log: LogState {
                 next_seq_num: proto.next_seq_num,
@@ -282,7 +283,13 @@ impl TryFrom<PortionProto> for Portion {
             },
             commits: Tail::decode(proto.commits)?,
             earlier: proto.earlier,
-        })
+        };
+        portion.log.check_ranges().map_err(|why| damaged(&why))?;
+        portion
+            .commits
+            .check_ranges()
+            .map_err(|why| damaged(&why))?;
+        Ok(portion)
     }
 }
 
@@ -473,6 +480,8 @@ impl Document for Index {
         if header.incarnation != *id {
             return Err(damaged("it belongs to another journal"));
         }
+        let last_entry = proto.newest.iter().copied().fold(proto.next, u64::max);
+        check_numbers(&[("the number of an entry", last_entry)]).map_err(|why| damaged(&why))?;
         let hashes: Option<Vec<_>> = proto
             .streams
             .chunks(StreamHash::BYTES)

@@ -21,6 +21,7 @@ use crate::storage::format::maintenance::{Maintenance, MaintenanceProto};
 use crate::storage::format::manifest::{Attachment, LogState, Manifest, PendingTrim};
 use crate::storage::format::tail::Tail;
 use crate::storage::frame::{self, Damaged, Kind, Place};
+use crate::storage::ranges::{check_at_most, check_metered_bytes, check_numbers};
 use crate::types::config::StreamConfig;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::record::FencingToken;
@@ -80,6 +81,19 @@ struct ManifestProto {
     journal_from: u64,
 }
 
+impl LogState {
+    /// Checks the [ranges](crate::storage::ranges) of a decoded state.
+    pub(super) fn check_ranges(&self) -> Result<(), String> {
+        check_numbers(&[
+            ("the next sequence number", self.next_seq_num),
+            ("the last arrival time", self.last_arrival_ms),
+        ])?;
+        check_at_most("the trim point", self.last_trim(), self.next_seq_num)?;
+        let mut side_objects = self.durable.iter().flat_map(|durable| durable.objects());
+        side_objects.try_for_each(|object| object.check_ranges())
+    }
+}
+
 impl Manifest {
     /// Reads the manifest of any stream.
     pub fn decode_any(bytes: &Bytes) -> Result<Self, Damaged> {
@@ -137,11 +151,29 @@ impl Manifest {
             place: opened.place,
             header,
         };
+        manifest.check_ranges().map_err(|why| damaged(&why))?;
         manifest.check_held().map_err(|why| damaged(&why))?;
         if manifest.header.is_live() && manifest.identity.is_none() {
             return Err(damaged("a live stream has no identity"));
         }
         Ok(manifest)
+    }
+
+    /// Checks the [ranges](crate::storage::ranges) of a decoded manifest.
+    fn check_ranges(&self) -> Result<(), String> {
+        self.log.check_ranges()?;
+        self.tail.check_ranges()?;
+        self.inbox.check_ranges()?;
+        self.refs().try_for_each(Ref::check_ranges)?;
+        check_metered_bytes(self.refs().map(|object| object.metered_bytes))?;
+        check_numbers(&[
+            ("the time of creation", self.created_at_ms),
+            ("the collection epoch", self.collection_epoch),
+            (
+                "the first journal entry",
+                self.journal.map_or(0, |at| at.from),
+            ),
+        ])
     }
 
     /// Encodes the manifest. The inline tail is its only large part, and is written in place to avoid a copy.

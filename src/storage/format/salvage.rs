@@ -15,6 +15,7 @@ use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::record::{StampedRecord, decode_run, get_bytes, get_varint};
 use crate::storage::frame::{CRC_AT, Damaged, FORMAT, HEADER_BYTES, WRITER};
 use crate::storage::key::DataClass;
+use crate::storage::ranges::{LOST_RECORDS_MAX, check_at_most};
 use crate::types::id::{Incarnation, ObjectId};
 
 /// Polynomial of CRC32C, lowest bit first.
@@ -115,6 +116,7 @@ fn find_footer(object: &Bytes) -> Option<(Footer, u64, u32)> {
     let at = trailer_at.checked_sub(trailer.get_u32_le() as usize)?;
     let writer = Incarnation::from_slice(object.get(at..at + Incarnation::BYTES)?)?;
     let footer = Footer::decode(&object.slice(at..), writer, None).ok()?;
+    footer.check_covers(at as u64, 1).ok()?;
     Some((footer, at as u64, trailer.get_u32_le()))
 }
 
@@ -149,7 +151,13 @@ pub(crate) fn ref_to(
 }
 
 /// One slot for each record that a ref names in a chunk. The bounds of the ref are not applied to their times.
-pub(crate) fn records(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Vec<Slot> {
+///
+/// It is an error if the ref names more records than the chunk can have had, because their slots need memory.
+pub(crate) fn records(
+    object: &Bytes,
+    chunk: &Ref,
+    incarnation: Incarnation,
+) -> Result<Vec<Slot>, Damaged> {
     let Target::Chunk {
         first,
         footer_at,
@@ -157,8 +165,18 @@ pub(crate) fn records(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> 
         ..
     } = chunk.target
     else {
-        return Vec::new();
+        return Err(Damaged::new(
+            "ref",
+            "it names an index page in the place of a chunk",
+        ));
     };
+    let records_max = LOST_RECORDS_MAX.max(object.len() as u64);
+    check_at_most(
+        "the number of records in a chunk",
+        first + chunk.count,
+        records_max,
+    )
+    .map_err(|why| Damaged::new("ref", why))?;
     let all = match find_footer(object) {
         Some((footer, at, crc)) => {
             let named = (
@@ -179,10 +197,10 @@ pub(crate) fn records(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> 
             .collect(),
     };
     let numbered = (0..first + chunk.count).zip(all.into_iter().chain(std::iter::repeat(None)));
-    numbered
+    Ok(numbered
         .filter(|(index, _)| *index >= first)
         .map(|(_, slot)| slot)
-        .collect()
+        .collect())
 }
 
 fn by_footer(object: &Bytes, footer: &Footer) -> Vec<Slot> {

@@ -13,12 +13,14 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::frame::{self, Damaged, INDEXED_WRITER, Kind, Place, WRITER};
+use crate::storage::ranges::check_at_most;
 use crate::types::durable::{
     AppendConditions, Closing, ContentType, CreationPart, Producer, StateTag, WriterSeq,
 };
 use crate::types::id::{Incarnation, ObjectId};
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::query::{Guard, Query};
-use crate::types::record::{AppendInput, FencingToken, Record};
+use crate::types::record::{AppendInput, FencingToken, Record, check_record_count};
 
 /// A batch in a submission.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,12 +177,17 @@ pub fn decode(
                     .map_err(damaged)?;
                 match batch.metered_bytes {
                     None => AppendInput::new(batch.records, batch.match_seq_num, token),
-                    Some(metered) => Ok(AppendInput::encrypted(
-                        batch.records,
-                        metered,
-                        batch.match_seq_num,
-                        token,
-                    )),
+                    Some(metered) => {
+                        check_record_count(batch.records.len()).map_err(damaged)?;
+                        check_at_most("the size of a batch", metered, BATCH_METERED_BYTES_MAX)
+                            .map_err(damaged)?;
+                        Ok(AppendInput::encrypted(
+                            batch.records,
+                            metered,
+                            batch.match_seq_num,
+                            token,
+                        ))
+                    }
                 }
             }
         };

@@ -14,6 +14,7 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 
 use crate::storage::format::record::get_varint;
 use crate::storage::frame::Damaged;
+use crate::storage::ranges::{check_at_most, check_metered_bytes, check_numbers};
 
 /// Number and total size of small commits whose records share a buffer.
 const PACKED_COMMITS: usize = 8;
@@ -151,6 +152,19 @@ impl Tail {
         for commit in &mut self.0 {
             commit.run = Bytes::copy_from_slice(&commit.run);
         }
+    }
+
+    /// Checks the [ranges](crate::storage::ranges) of a decoded tail.
+    pub(super) fn check_ranges(&self) -> Result<(), String> {
+        for commit in &self.0 {
+            check_at_most(
+                "the number of records in a commit",
+                commit.count,
+                commit.run.len() as u64,
+            )?;
+            check_numbers(&[("an arrival time", commit.arrival_ms)])?;
+        }
+        check_metered_bytes(self.0.iter().map(|commit| commit.metered_bytes))
     }
 
     /// Writes the stored form.

@@ -116,16 +116,18 @@ impl Contents {
                 self.counted_secs = *start_secs;
             }
             if self.counted_secs > 0 && *start_secs >= self.counted_secs {
-                self.bytes += amounts.get(&Counter::StoredBytes).unwrap_or(&0);
-                self.streams += amounts.get(&Counter::Streams).unwrap_or(&0);
+                let change = |counter| amounts.get(&counter).copied().unwrap_or(0);
+                self.bytes = self.bytes.saturating_add(change(Counter::StoredBytes));
+                self.streams = self.streams.saturating_add(change(Counter::Streams));
             }
         }
     }
 }
 
-fn add_amounts(to: &mut Amounts, amounts: impl IntoIterator<Item = (Counter, i64)>) {
+pub(crate) fn add_amounts(to: &mut Amounts, amounts: impl IntoIterator<Item = (Counter, i64)>) {
     for (counter, amount) in amounts {
-        *to.entry(counter).or_default() += amount;
+        let sum = to.entry(counter).or_default();
+        *sum = sum.saturating_add(amount);
     }
 }
 

@@ -89,7 +89,7 @@ impl JournalRecords {
     }
 
     /// Adds the records to a manifest, with placeholders for those between them.
-    pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) {
+    pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) -> Result<()> {
         let mut end = next.log.next_seq_num;
         let mut timestamp = next.log.last_timestamp;
         for (seq_num, commit) in self.commits.range(end..) {
@@ -97,7 +97,7 @@ impl JournalRecords {
                 continue;
             }
             if *seq_num > end {
-                let lost = writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms);
+                let lost = writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms)?;
                 next.tail.0.push(lost);
             }
             if *seq_num >= end {
@@ -114,6 +114,7 @@ impl JournalRecords {
                 ..self.log.clone()
             };
         }
+        Ok(())
     }
 }
 
@@ -256,7 +257,7 @@ pub(super) async fn detach(
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
     let mut next = base.doc.next();
     let mut writer = Writer::new(work, &base.doc);
-    pending.append_to(&mut next, &mut writer);
+    pending.append_to(&mut next, &mut writer)?;
     writer.shrink(&mut next).await?;
     let lost = writer.finish();
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;

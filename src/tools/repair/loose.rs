@@ -59,7 +59,7 @@ impl Chunk {
     fn read(stream: &Manifest, object: &Bytes, id: ObjectId, class: DataClass) -> Option<Self> {
         let mut summary = salvage::ref_to(object, id, class, stream.header.incarnation)?;
         let is_durable = stream.identity.as_ref()?.kind == StreamKind::Durable;
-        let slots = salvage::records(object, &summary, stream.header.incarnation);
+        let slots = salvage::records(object, &summary, stream.header.incarnation).ok()?;
         let all = || slots.iter().flatten().map(|(_, record)| record);
         let end = |slot: Option<&Slot>| {
             slot?
@@ -178,8 +178,9 @@ impl LooseChunks {
             let Some(object) = store.get(&key).await? else {
                 continue;
             };
-            let page =
-                SalvageOutcome::read(&object.bytes, |bytes| Page::decode(bytes, incarnation));
+            let page = SalvageOutcome::read(&object.bytes, |bytes| {
+                Page::decode_checked(bytes, incarnation)
+            });
             let page = page
                 .map_err(|why| crate::storage::Error::damaged(key, why))?
                 .into_doc();

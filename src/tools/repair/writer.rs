@@ -13,8 +13,9 @@ use crate::storage::format::placeholder::{
 use crate::storage::format::record::RunWriter;
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{manifest::Manifest, tail::InlineCommit};
+use crate::storage::ranges::LOST_RECORDS_MAX;
 use crate::storage::{self, key};
-use crate::tools::repair::work::{Result, Work};
+use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::{display::records, id::ObjectId};
 
 /// Maximum number of placeholders in one chunk.
@@ -65,11 +66,8 @@ impl<'a, 'w> Writer<'a, 'w> {
     pub(super) async fn remains(&self, chunk: &Ref) -> Result<Vec<Slot>> {
         let object = self.work.store().get(&self.key(chunk)).await?;
         let bytes = object.map(|object| object.bytes).unwrap_or_default();
-        Ok(salvage::records(
-            &bytes,
-            chunk,
-            self.stream.header.incarnation,
-        ))
+        let slots = salvage::records(&bytes, chunk, self.stream.header.incarnation);
+        Ok(slots.map_err(|why| storage::Error::damaged(self.key(chunk), why))?)
     }
 
     /// Reports the lost records, apart from trimmed ones. Returns their number.
@@ -121,7 +119,14 @@ impl<'a, 'w> Writer<'a, 'w> {
         lost: Range<u64>,
         last_timestamp: u64,
         arrival_ms: u64,
-    ) -> InlineCommit {
+    ) -> Result<InlineCommit> {
+        if lost.end - lost.start > LOST_RECORDS_MAX {
+            return Err(Error::Impossible(format!(
+                "it lacks {}, but at most {LOST_RECORDS_MAX} placeholders fit before the records of a journal; \
+                 restore the stream from a backup",
+                records(&lost)
+            )));
+        }
         add_range(&mut self.lost, lost.clone());
         let record = placeholder(self.stream, last_timestamp);
         let mut run = RunWriter::default();
@@ -130,13 +135,13 @@ impl<'a, 'w> Writer<'a, 'w> {
         }
         let count = run.count();
         let metered_bytes = run.count() * metered_bytes(self.stream, &record);
-        InlineCommit {
+        Ok(InlineCommit {
             arrival_ms,
             last_timestamp,
             count,
             metered_bytes,
             run: run.finish(),
-        }
+        })
     }
 
     /// Writes one index page with refs of this level.

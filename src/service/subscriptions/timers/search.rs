@@ -135,7 +135,7 @@ impl Search<'_> {
     /// Shows in the status that `count` events below the position are gone. Nothing tells which of them were timers.
     fn report_loss(&self, progress: &mut Progress, count: u64) {
         if count > 0 {
-            progress.expired_events += count;
+            progress.expired_events = progress.expired_events.saturating_add(count);
             let message = format!(
                 "{count} events were trimmed, expired or lost; any timers that waited among them will not come"
             );

@@ -181,10 +181,10 @@ impl<'a> Steps<'a> {
         match agenda.next_second() {
             Agenda::NEVER => Work::None,
             end if agenda.seconds().is_empty() => Work::Search {
-                at_ms: end.saturating_sub(AHEAD_SECS) * 1_000,
+                at_ms: end.saturating_sub(AHEAD_SECS).saturating_mul(1_000),
             },
             second => Work::Scheduled {
-                due_ms: second * 1_000,
+                due_ms: second.saturating_mul(1_000),
             },
         }
     }

@@ -147,7 +147,7 @@ impl Batches {
         if self.suspects == 0 {
             self.limit = self
                 .limit
-                .map(|limit| limit + limit.div_ceil(8))
+                .map(|limit| limit.saturating_add(limit.div_ceil(8)))
                 .filter(|limit| *limit < BATCH_RECORDS_MAX as u64);
         }
         self.suspects = self.suspects.saturating_sub(events);

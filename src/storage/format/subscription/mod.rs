@@ -340,6 +340,10 @@ impl Subscription {
             .or_else(|error| frame::open_as(SAVED_TIMERS_KIND, WHAT, bytes).or(Err(error)))?;
         let proto = SubscriptionProto::decode(opened.payload)
             .map_err(|error| damaged(&error.to_string()))?;
+        proto.progress.check_ranges().map_err(|why| damaged(&why))?;
+        if proto.settings.has_timers && proto.progress.timers.is_none() {
+            return Err(damaged("it sends timers, but has no clock"));
+        }
         Ok(Self {
             header: DocumentHeader::from_proto(proto.header.as_ref(), opened.min_writer)?,
             container: parse_container(&proto.container)

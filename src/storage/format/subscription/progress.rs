@@ -20,6 +20,7 @@ use crate::storage::format::parked_answer::{QUEUE_FAILURE, message_before_answer
 use crate::storage::format::subscription::batches::{Batches, FailedBatch};
 use crate::storage::format::subscription::timers::{Cursor, Step, Timers};
 use crate::storage::format::subscription::warnings::Warnings;
+use crate::storage::ranges::check_numbers;
 use crate::types::feed::FeedEvent;
 use crate::types::id::{random_below, random_hex};
 
@@ -192,6 +193,25 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    /// Checks the [ranges](crate::storage::ranges) of a decoded state.
+    pub(super) fn check_ranges(&self) -> Result<(), String> {
+        let last_parked = self.batches.parked.keys().next_back().copied();
+        let of_clock = self.timers.as_ref().map(|timers| timers.clock.position);
+        let positions = [self.scanned_from, self.lost_from, last_parked, of_clock];
+        check_numbers(&[
+            (
+                "a position",
+                positions
+                    .into_iter()
+                    .flatten()
+                    .fold(self.position, u64::max),
+            ),
+            ("the generation", self.generation),
+            ("the number of moves", self.moves),
+            ("the number of erasures", self.erasures.unwrap_or(0)),
+        ])
+    }
+
     /// Whether the document holds a response of the receiver, or a running request may add one.
     pub(crate) fn may_have_answer(&self) -> bool {
         let failed = self.batches.failed.as_ref();
@@ -321,7 +341,7 @@ impl Progress {
     /// Records that events have expired before the subscription reached them.
     pub(crate) fn miss(&mut self, count: u64, now_ms: u64) {
         if count > 0 {
-            self.expired_events += count;
+            self.expired_events = self.expired_events.saturating_add(count);
             let message = format!("{count} events expired before the subscription reached them");
             self.last_error = Some(Failure {
                 at_ms: now_ms,
@@ -535,7 +555,7 @@ impl Progress {
             self.start_wake(now_ms);
         }
         self.take_tails(now_ms);
-        self.enter(Phase::Leased, now_ms + lease_ms);
+        self.enter(Phase::Leased, now_ms.saturating_add(lease_ms));
         self.wake
             .iter_mut()
             .for_each(|wake| wake.worker = worker.to_owned());

@@ -189,14 +189,11 @@ fn check_chunk(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Result<
         ));
     }
     let mut last = chunk.timestamp_floor;
-    let mut is_sorted = true;
     let read = read_records(object, chunk, incarnation, |_, record| {
-        is_sorted &= record.timestamp >= last;
         last = record.timestamp;
     });
     match read {
         Err(damaged) => Err(damaged.to_string()),
-        Ok(()) if !is_sorted => Err("timestamps decrease".to_owned()),
         Ok(()) if last == chunk.last_timestamp => Ok(()),
         Ok(()) => Err(format!(
             "it ends with timestamp {last} instead of {}",
