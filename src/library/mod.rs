@@ -19,6 +19,8 @@ mod feed;
 mod folding;
 #[cfg(test)]
 mod full_disk;
+#[cfg(test)]
+mod fuzz;
 mod matches;
 mod model;
 pub mod reactions;

@@ -1,0 +1,1 @@
+//! Mutants that have revealed a fault.
