@@ -5,6 +5,7 @@
 //! part of the header, so it changes atomically with its document. The documents do not change together, however: a
 //! member may still name a feed that was removed, and the container's record decides. See `docs/design/feeds.md`.
 
+use crate::storage::ranges::check_numbers;
 use crate::types::config::RetentionPolicy;
 use crate::types::feed::{EventKind, FeedConfig, FeedEvent, FeedState};
 use crate::types::id::Incarnation;
@@ -317,6 +318,16 @@ impl FeedRole {
             | Self::Events { feed, .. }
             | Self::Member(Membership { feed, .. }) => feed,
         }
+    }
+
+    /// Checks the [ranges](crate::storage::ranges) of the numbers with which a repair may begin another document.
+    pub(super) fn check_ranges(&self) -> Result<(), String> {
+        if let Self::Container(FeedLink { first_seq_num, .. })
+        | Self::Events { first_seq_num, .. } = self
+        {
+            check_numbers(&[("the first event of the feed", *first_seq_num)])?;
+        }
+        check_numbers(&[("the first version with the feed", self.feed().since_version)])
     }
 
     pub(crate) fn to_proto(&self) -> FeedRoleProto {

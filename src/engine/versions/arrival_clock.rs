@@ -131,6 +131,6 @@ impl ArrivalClock {
         if times.floor_ms == seen_ms {
             self.pass(&mut times);
         }
-        earliest_ms.max(seen_ms + 1)
+        earliest_ms.max(seen_ms.saturating_add(1))
     }
 }

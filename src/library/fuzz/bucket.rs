@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,6 +14,9 @@ use crate::types::time::Clock;
 
 /// Requests after which a case counts as an endless loop.
 const REQUESTS_MAX: u64 = 20_000;
+
+/// Simulated time passes only while tasks wait. Without this delay, long work would never reach its deadline.
+const COMMIT_TIME: Duration = Duration::from_millis(50);
 
 /// The content of a store, by key.
 pub(super) type Objects = BTreeMap<String, Bytes>;
@@ -115,6 +119,7 @@ impl Store for Bucket {
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
+        tokio::time::sleep(COMMIT_TIME).await;
         self.write_over(key, bytes, Some(etag))
     }
 

@@ -68,6 +68,13 @@ struct Tally {
     accepted: u64,
 }
 
+impl Tally {
+    fn add(&mut self, other: &Self) {
+        self.mutants += other.mutants;
+        self.accepted += other.accepted;
+    }
+}
+
 #[allow(clippy::disallowed_methods, reason = "the settings of this test")]
 fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str) -> Option<T> {
     Some(std::env::var(name).ok()?.parse().expect(name))
@@ -123,7 +130,9 @@ fn mutants_yield_a_value_or_an_error() {
         rounds = round.parse().map_or(rounds, |round| round..round + 1);
     }
 
+    let is_whole_run = names.len() > 1;
     let mut failures = Vec::new();
+    let mut of_all = Tally::default();
     for name in names {
         let subject = subject_named(&name);
         let mut total = Tally::default();
@@ -131,17 +140,20 @@ fn mutants_yield_a_value_or_an_error() {
             let case = format!("{name}:{round}");
             println!("case {case}");
             match run(subject.clone(), seed_of(&case)) {
-                Ok(tally) => {
-                    total.mutants += tally.mutants;
-                    total.accepted += tally.accepted;
-                }
+                Ok(tally) => total.add(&tally),
                 Err(why) => failures.push(format!("LEAT_FUZZ_CASE={case} {why}")),
             }
         }
         println!("{name}: {total:?}");
-        if total.accepted * 20 < total.mutants {
-            failures.push(format!("{name}: too few mutants are accepted: {total:?}"));
+        of_all.add(&total);
+        if total.accepted == 0 {
+            failures.push(format!("{name}: no mutant is accepted"));
         }
+    }
+    println!("all subjects: {of_all:?}");
+    // A mutant whose checksum is wrong tests nothing else.
+    if is_whole_run && of_all.accepted * 3 < of_all.mutants {
+        failures.push(format!("too few mutants are accepted: {of_all:?}"));
     }
     assert!(
         failures.is_empty(),

@@ -118,7 +118,7 @@ impl Process {
     }
 
     pub(super) async fn deliver(&self, container: &ContainerName) -> DurableResult<Remaining> {
-        let deadline = Deadline::after(Duration::from_secs(3));
+        let deadline = Deadline::after(Duration::from_secs(2));
         Box::pin(deliver(self.service.subscriptions(), container, deadline)).await
     }
 }

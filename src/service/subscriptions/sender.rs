@@ -30,7 +30,7 @@ use crate::service::subscriptions::payload::Label;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::work::Work;
-use crate::service::subscriptions::{Subscriptions, queues};
+use crate::service::subscriptions::{Subscriptions, TIMEOUT_MS_MAX, queues};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Entry, Failure, Settings, Subscription, retry_pause_ms,
@@ -224,7 +224,8 @@ impl Sender {
         let committed = Documents(&subscriptions).replace(&base, &mut doc).await;
         self.last_commit_ms = lease.age_ms();
         drop(permit);
-        let has_time = lease.time_left() >= Duration::from_millis(doc.settings.timeout_ms / 2);
+        let timeout_ms = doc.settings.timeout_ms.min(TIMEOUT_MS_MAX);
+        let has_time = lease.time_left() >= Duration::from_millis(timeout_ms / 2);
         match committed {
             Ok(Outcome::Committed(_)) if has_time => self.attempt(&doc, &due, &lease).await?,
             Ok(Outcome::Committed(_)) => {

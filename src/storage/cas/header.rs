@@ -542,6 +542,9 @@ impl DocumentHeader {
             .as_ref()
             .map(|role| FeedRole::from_proto(role).ok_or_else(|| damaged("invalid feed")))
             .transpose()?;
+        if let Some(role) = &feed_role {
+            role.check_ranges().map_err(|why| damaged(&why))?;
+        }
         let features = Features {
             lineage: Lineage::from_slice(lineage),
             shortenings: *shortenings,
