@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::library::fuzz::bucket::Objects;
 use crate::library::fuzz::decoders::manifests;
 use crate::library::fuzz::process::small_options;
-use crate::library::fuzz::scene::{MutatedStore, Scene, Target};
+use crate::library::fuzz::scene::{MutatedStore, Scene};
 use crate::library::fuzz::tree::{Envelope, Node};
 use crate::library::fuzz::uses::{self, Outcomes, Use};
 use crate::library::fuzz::{sandbox, scene_named, written};
@@ -15,34 +15,29 @@ use crate::storage::cas::header::Document;
 use crate::storage::format::index::{self, Page, Ref};
 use crate::storage::format::manifest::{Manifest, PendingTrim};
 use crate::storage::format::{salvage, subscription::Subscription};
-use crate::storage::key;
+use crate::storage::{frame::Damaged, key};
 use crate::types::config::RetentionPolicy;
 
 const MAX: u64 = u64::MAX;
 
-/// Sets the protobuf field with this path of field numbers, in each message that the path leads to.
-fn set(node: &mut Node, path: &[u64], value: u64) {
+/// Sets the protobuf field with this path of field numbers in each message on that path, and returns their number.
+fn set(node: &mut Node, path: &[u64], value: u64) -> usize {
     let (Node::Group(_, fields), [tag, rest @ ..]) = (node, path) else {
-        panic!("there is no field {path:?}");
+        return 0;
     };
     if rest.is_empty() {
-        return fields.push(Node::field(*tag, value));
+        fields.push(Node::field(*tag, value));
+        return 1;
     }
-    let is_named =
-        |field: &Node| matches!(field, Node::Group(Envelope::Field(key), _) if key >> 3 == *tag);
-    assert!(fields.iter().any(is_named), "there is no field {path:?}");
-    for field in fields.iter_mut().filter(|field| is_named(field)) {
-        set(field, rest, value);
-    }
+    let named = fields
+        .iter_mut()
+        .filter(|field| matches!(field, Node::Group(Envelope::Field(key), _) if key >> 3 == *tag));
+    named.map(|field| set(field, rest, value)).sum()
 }
 
-/// Changes the first target whose name has a prefix. `place` is the name of a scene, and perhaps a space and that prefix.
-fn with_field<T>(
-    place: &str,
-    path: &[u64],
-    value: u64,
-    then: impl FnOnce(&Arc<Scene>, &Target, Bytes) -> T,
-) -> T {
+/// The scene and the mutant in which a field has this value. `place` is the name of a scene. For a whole store, a space
+/// and the start of a key follow.
+fn with_field(place: &str, path: &[u64], value: u64) -> Mutant {
     let (name, prefix) = place.split_once(' ').unwrap_or((place, ""));
     let scene = scene_named(name);
     let target = scene
@@ -51,8 +46,26 @@ fn with_field<T>(
         .find(|target| target.name.starts_with(prefix))
         .expect(place);
     let mut tree = target.tree.clone();
-    set(&mut tree, path, value);
-    then(&scene, target, tree.encode())
+    assert!(set(&mut tree, path, value) > 0, "{place} lacks {path:?}");
+    Mutant {
+        decoded: (target.decode)(&tree.encode()),
+        store: scene.with(target, tree.encode()),
+        scene,
+    }
+}
+
+struct Mutant {
+    scene: Arc<Scene>,
+    decoded: Result<(), Damaged>,
+    store: MutatedStore,
+}
+
+impl Mutant {
+    /// Uses a mutant that must be accepted, and returns the store afterwards.
+    fn used(self, chosen: Use) -> Result<Objects, String> {
+        self.decoded.unwrap();
+        run(chosen, &self.scene, self.store).map(|(objects, _)| objects)
+    }
 }
 
 fn run(
@@ -116,10 +129,7 @@ fn fields_that_no_release_can_have_written_are_refused() {
         ("subscription-1-events.bin", &[7, 16], "erasures"),
     ];
     for (place, path, cause) in cases {
-        let decoded = with_field(place, path, MAX, |_, target, mutant| {
-            (target.decode)(&mutant)
-        });
-        let error = decoded.expect_err(cause);
+        let error = with_field(place, path, MAX).decoded.expect_err(cause);
         assert!(error.why.contains(cause), "{error}");
     }
 }
@@ -134,17 +144,17 @@ fn refs_and_commits_that_no_release_can_have_written_are_refused() {
         assert!(error.why.contains(cause), "{error}");
     };
     refuses("records in a chunk", |stream| {
-        set_first(&mut stream.levels[0][0], MAX)
+        set_first(&mut stream.levels[0][0], MAX);
     });
     refuses("size", |stream| stream.levels[0][0].metered_bytes = MAX);
     refuses("arrival", |stream| {
-        stream.levels[0][0].last_arrival_ms = MAX
+        stream.levels[0][0].last_arrival_ms = MAX;
     });
     refuses("records in a commit", |stream| stream.tail.0[0].count = MAX);
     refuses("size", |stream| stream.tail.0[0].metered_bytes = MAX);
     refuses("arrival", |stream| stream.tail.0[0].arrival_ms = MAX);
     refuses("trim point", |stream| {
-        stream.log.pending_trims = vec![PendingTrim { to: 123, at_ms: 0 }]
+        stream.log.pending_trims = vec![PendingTrim { to: 123, at_ms: 0 }];
     });
     refuses("writers", |stream| {
         stream.inbox.close(0, false, Vec::new());
@@ -206,7 +216,7 @@ fn fields_without_a_range_do_not_overflow() {
         ("subscription-8-delayed.bin", &[6, 24], Use::Deliver),
         ("subscription-8-delayed.bin", &[7, 9, 1], Use::Deliver),
         ("subscription-9-timers.bin", &[7, 15, 3, 2], Use::Deliver),
-        ("usage-1.bin", &[3], Use::Sweep),
+        ("subscription-9-timers.bin", &[6, 6], Use::Deliver),
         ("usage-1.bin", &[1, 5, 1], Use::Sweep),
         ("backup-2-kept.json generations/", &[3], Use::Maintain),
         ("backup-2-kept.json generations/", &[7, 2, 2], Use::Maintain),
@@ -215,31 +225,20 @@ fn fields_without_a_range_do_not_overflow() {
     let mut failures = Vec::new();
     for (place, path, chosen) in cases {
         // Some fields take the largest number for "never".
-        let outcome = with_field(place, path, MAX - 1, |scene, target, mutant| {
-            run(chosen, scene, scene.with(target, mutant))
-        });
-        let largest = with_field(place, path, MAX, |scene, target, mutant| {
-            run(chosen, scene, scene.with(target, mutant))
-        });
-        failures.extend(
-            outcome
-                .and(largest)
-                .err()
-                .map(|why| format!("{place} {path:?}: {why}")),
-        );
+        for value in [MAX - 1, MAX] {
+            if let Err(why) = with_field(place, path, value).used(chosen) {
+                failures.push(format!("{place} {path:?}: {why}"));
+            }
+        }
     }
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
 fn a_subscription_with_a_timeout_beyond_any_lease_is_delivered() {
-    let outcome = with_field(
-        "subscription-8-delayed.bin",
-        &[6, 3],
-        MAX,
-        |scene, target, mutant| run(Use::Deliver, scene, scene.with(target, mutant)),
-    );
-    let (objects, _) = outcome.unwrap();
+    let objects = with_field("subscription-8-delayed.bin", &[6, 3], MAX)
+        .used(Use::Deliver)
+        .unwrap();
     let stored = objects
         .values()
         .find_map(|bytes| Subscription::decode_any(bytes).ok());
@@ -248,6 +247,17 @@ fn a_subscription_with_a_timeout_beyond_any_lease_is_delivered() {
         1,
         "one attempt is enough"
     );
+}
+
+#[test]
+fn the_status_adds_a_problem_to_any_number_of_failures() {
+    let scene = scene_named("subscription-9-timers.bin");
+    let target = &scene.targets[0];
+    let mut tree = target.tree.clone();
+    set(&mut tree, &[7, 6], MAX);
+    // The problem is that the position belongs to another history.
+    set(&mut tree, &[7, 10], 1);
+    run(Use::Deliver, &scene, scene.with(target, tree.encode())).unwrap();
 }
 
 #[test]
@@ -289,7 +299,7 @@ fn a_chunk_whose_parts_disagree_is_refused() {
     let target = &scene.targets[0];
     // The chunk has two blocks, and then its footer.
     for (part, numbers, value, cause) in [
-        (1, 0..1, 0, "timestamps decrease"),
+        (0, 0..1, 50, "timestamps decrease"),
         // The count of the first block, and then also its length. A salvage must not allocate by them.
         (2, 2..3, 1 << 20, "no footer"),
         (2, 2..4, 1 << 20, "no footer"),
@@ -318,13 +328,8 @@ fn a_commit_cannot_go_back_in_time_at_the_start_of_a_block() {
 
 #[test]
 fn a_repair_does_not_allocate_by_the_gap_before_a_journal() {
-    let outcome = with_field(
-        "journal-append-1.bin",
-        &[4, 2],
-        1 << 24,
-        |scene, target, mutant| run(Use::Repair, scene, scene.with(target, mutant)),
-    );
-    assert!(stream_in(&outcome.unwrap().0).journal.is_some());
+    let repaired = with_field("journal-append-1.bin", &[4, 2], 1 << 24).used(Use::Repair);
+    assert!(stream_in(&repaired.unwrap()).journal.is_some());
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Status {
             Ok(work) => (work, blocked),
         };
         if let Some(message) = problem.or_else(|| handler_problem(&scanned, work, now_ms)) {
-            scanned.progress.failures += 1;
+            scanned.progress.failures = scanned.progress.failures.saturating_add(1);
             scanned.progress.last_error = Some(Failure {
                 at_ms: now_ms,
                 message,

@@ -138,7 +138,7 @@ impl Batches {
             .into_iter()
             .chain(half)
             .fold(batch_events, u64::min)
-            .max(1)
+            .clamp(1, BATCH_RECORDS_MAX as u64)
     }
 
     /// Records that the receiver has taken this many events.
