@@ -43,7 +43,7 @@ struct Summary {
 #[derive(Default)]
 struct ReadRecords {
     seq_nums: Range<u64>,
-    /// One summary for each sequence number, or `None` for a damaged record.
+    /// One summary for each sequence number, or `None` for a damaged record. Records beyond the last summary are damaged, too.
     summaries: Vec<Option<Summary>>,
 }
 

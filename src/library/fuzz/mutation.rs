@@ -58,7 +58,8 @@ fn numbers_in(node: &mut Node) -> Vec<&mut u64> {
     }
 }
 
-/// A number near the old one, or near a limit.
+/// A number near the old one, or near a limit. Those in between are left out: a count of millions can be true, and a
+/// repair then rightly writes as many placeholders.
 pub(super) fn other_number(old: u64, rng: &mut Rng) -> u64 {
     let limits = [
         u32::MAX.into(),
@@ -72,7 +73,7 @@ pub(super) fn other_number(old: u64, rng: &mut Rng) -> u64 {
         1 => old.wrapping_add(rng.u64(1..4)),
         2 => old.wrapping_sub(rng.u64(1..4)),
         3 => rng.u64(..200),
-        4 => 1 << rng.u32(24..64),
+        4 => 1 << rng.u32(32..64),
         5 | 6 => rng.choice(limits).unwrap() - rng.u64(..2),
         _ => u64::MAX,
     }

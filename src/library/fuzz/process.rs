@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::{Router, extract::Request, http::Version};
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 use tower::ServiceExt;
 
 use crate::api::{self, ApiOptions};
@@ -101,8 +102,15 @@ impl Process {
             api::router(self.service.clone(), options)
         });
         let (head, body) = router.clone().oneshot(request).await.unwrap().into_parts();
-        let body = tokio::time::timeout(PATIENCE, to_bytes(body, usize::MAX)).await;
-        let body = body.ok().and_then(Result::ok).unwrap_or_default();
+        // A live read does not end by itself.
+        let parts = body
+            .into_data_stream()
+            .take_until(tokio::time::sleep(PATIENCE));
+        let parts: Vec<Bytes> = parts
+            .try_collect()
+            .await
+            .map_err(|error| error.to_string())?;
+        let body = Bytes::from(parts.concat());
         if head.status.is_success() {
             Ok(body)
         } else {

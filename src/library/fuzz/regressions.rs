@@ -285,11 +285,15 @@ fn a_page_cannot_name_itself() {
 #[test]
 fn a_salvage_does_not_allocate_by_the_count_in_a_ref() {
     let stream = stream_in(&scene_named("manifest-2.bin").objects);
-    let chunk = Ref {
-        count: 1 << 40,
-        ..stream.levels[0][0]
+    let salvage = |count| {
+        let chunk = Ref {
+            count,
+            ..stream.levels[0][0]
+        };
+        salvage::records(&Bytes::new(), &chunk, stream.header.incarnation)
     };
-    let error = salvage::records(&Bytes::new(), &chunk, stream.header.incarnation).unwrap_err();
+    assert_eq!(salvage(1 << 20).unwrap().len(), 0);
+    let error = salvage(1 << 40).unwrap_err();
     assert!(error.why.contains("records in a chunk"), "{error}");
 }
 
@@ -327,9 +331,28 @@ fn a_commit_cannot_go_back_in_time_at_the_start_of_a_block() {
 }
 
 #[test]
-fn a_repair_does_not_allocate_by_the_gap_before_a_journal() {
-    let repaired = with_field("journal-append-1.bin", &[4, 2], 1 << 24).used(Use::Repair);
-    assert!(stream_in(&repaired.unwrap()).journal.is_some());
+fn a_repair_fills_a_long_gap_before_a_journal_in_chunks_and_refuses_an_endless_one() {
+    let repaired = |end| {
+        let mutant = with_field("journal-append-1.bin", &[4, 2], end);
+        stream_in(&mutant.used(Use::Repair).unwrap())
+    };
+    let filled = repaired(110_000);
+    assert!(filled.journal.is_none());
+    assert_eq!(filled.log.next_seq_num, 110_000);
+    // One chunk with all placeholders would also have taken the journal's records.
+    assert!(filled.tail.count() > 0);
+    assert!(repaired(1 << 40).journal.is_some());
+}
+
+#[test]
+fn a_manifest_that_would_not_decode_is_not_committed() {
+    let base = stream_in(&scene_named("manifest-2.bin").objects);
+    let mut next = base.next();
+    next.log.last_arrival_ms = MAX;
+    let refusal = base
+        .check_next(&next, &small_options().manifest_limits)
+        .unwrap_err();
+    assert!(refusal.contains("the last arrival time is"), "{refusal}");
 }
 
 #[test]

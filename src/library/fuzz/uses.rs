@@ -276,6 +276,9 @@ impl User<'_> {
     async fn send(&mut self, script: &'static str) {
         let variables = self.variables();
         for template in script.trim().lines() {
+            self.outcomes
+                .entry(template)
+                .or_insert_with(|| Err("never sent".to_owned()));
             let fill = |values: &Vec<(&str, String)>| {
                 values
                     .iter()
@@ -349,7 +352,7 @@ impl User<'_> {
             output: None,
         };
         let service = self.process.service.clone();
-        if let Ok(export) = Export::open(&service, &config).await {
+        if let Some(export) = self.note("open an export", Export::open(&service, &config).await) {
             self.show(
                 "export",
                 export.run(&mut Vec::new(), Progress::default()).await,

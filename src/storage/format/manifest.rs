@@ -622,6 +622,7 @@ impl Document for Manifest {
             return Err("the first commit of a stream cannot name an object".to_owned());
         }
         self.check_marker()?;
+        self.check_ranges()?;
         self.check_held()
     }
 
@@ -673,6 +674,7 @@ impl Document for Manifest {
             return Err("a stream cannot change its identity or cipher".to_owned());
         }
         next.check_marker()?;
+        next.check_ranges()?;
         next.check_held()?;
         next.check_size(limits)
     }

@@ -159,8 +159,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Checks the [ranges](crate::storage::ranges) of a decoded manifest.
-    fn check_ranges(&self) -> Result<(), String> {
+    /// Checks the [ranges](crate::storage::ranges) of a manifest, also before its commit, which would otherwise make it unreadable.
+    pub(super) fn check_ranges(&self) -> Result<(), String> {
         self.log.check_ranges()?;
         self.tail.check_ranges()?;
         self.inbox.check_ranges()?;

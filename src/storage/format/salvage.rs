@@ -150,9 +150,15 @@ pub(crate) fn ref_to(
     })
 }
 
-/// One slot for each record that a ref names in a chunk. The bounds of the ref are not applied to their times.
+/// Whether the slots from [`records`] have every record that the ref names.
+pub(crate) fn is_whole(slots: &[Slot], chunk: &Ref) -> bool {
+    slots.iter().flatten().count() as u64 == chunk.count
+}
+
+/// The slots of the records that a ref names in a chunk. They end where the object ends, and all later records are lost.
+/// The bounds of the ref are not applied to their times.
 ///
-/// It is an error if the ref names more records than the chunk can have had, because their slots need memory.
+/// It is an error if the ref names more records than the chunk can have had, because their placeholders need memory.
 pub(crate) fn records(
     object: &Bytes,
     chunk: &Ref,
@@ -196,7 +202,7 @@ pub(crate) fn records(
             .map(|record| Some((chunk.last_arrival_ms, record)))
             .collect(),
     };
-    let numbered = (0..first + chunk.count).zip(all.into_iter().chain(std::iter::repeat(None)));
+    let numbered = (0..first + chunk.count).zip(all);
     Ok(numbered
         .filter(|(index, _)| *index >= first)
         .map(|(_, slot)| slot)

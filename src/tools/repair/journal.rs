@@ -89,27 +89,29 @@ impl JournalRecords {
     }
 
     /// Adds the records to a manifest, with placeholders for those between them.
-    pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) -> Result<()> {
-        let mut end = next.log.next_seq_num;
-        let mut timestamp = next.log.last_timestamp;
-        for (seq_num, commit) in self.commits.range(end..) {
-            if commit.arrival_ms < next.log.last_arrival_ms {
+    pub(super) async fn append_to(
+        &self,
+        next: &mut Manifest,
+        writer: &mut Writer<'_, '_>,
+    ) -> Result<()> {
+        let start = next.log.next_seq_num;
+        let since_ms = next.log.last_arrival_ms;
+        for (&seq_num, commit) in self.commits.range(start..) {
+            if commit.arrival_ms < since_ms || seq_num < next.log.next_seq_num {
                 continue;
             }
-            if *seq_num > end {
-                let lost = writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms)?;
-                next.tail.0.push(lost);
+            if seq_num > next.log.next_seq_num {
+                writer.fill_gap(next, seq_num, commit.arrival_ms).await?;
             }
-            if *seq_num >= end {
-                next.tail.0.push(commit.clone());
-                end = seq_num + commit.count;
-                timestamp = commit.last_timestamp;
-            }
+            next.tail.0.push(commit.clone());
+            next.log.next_seq_num += commit.count;
+            next.log.last_timestamp = commit.last_timestamp;
+            next.log.last_arrival_ms = commit.arrival_ms;
         }
-        if end > next.log.next_seq_num {
+        if next.log.next_seq_num > start {
             let trim_point = self.log.trim_point.max(next.log.trim_point);
             next.log = LogState {
-                next_seq_num: end,
+                next_seq_num: next.log.next_seq_num,
                 trim_point,
                 ..self.log.clone()
             };
@@ -257,7 +259,7 @@ pub(super) async fn detach(
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
     let mut next = base.doc.next();
     let mut writer = Writer::new(work, &base.doc);
-    pending.append_to(&mut next, &mut writer)?;
+    pending.append_to(&mut next, &mut writer).await?;
     writer.shrink(&mut next).await?;
     let lost = writer.finish();
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;

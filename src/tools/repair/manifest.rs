@@ -404,7 +404,7 @@ async fn rebuild(
     let stream = next.clone();
     let mut writer = Writer::new(work, &stream);
     if let Some(pending) = pending {
-        pending.append_to(&mut next, &mut writer)?;
+        pending.append_to(&mut next, &mut writer).await?;
     }
     writer.shrink(&mut next).await?;
     writer.finish();

@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use crate::storage::cas::commit::check_writer;
 use crate::storage::format::feed_position::after_loss;
 use crate::storage::format::index::{Ref, Target};
-use crate::storage::format::salvage::Slot;
+use crate::storage::format::salvage::{Slot, is_whole};
 use crate::storage::format::{
     identity::Identity, manifest::Manifest, placeholder::replace_objects,
 };
@@ -205,7 +205,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
 
     async fn rewrite_chunk(&mut self, chunk: Ref) -> Result<Ref> {
         let mut slots = self.salvage(&chunk).await?;
-        if slots.contains(&None) {
+        if !is_whole(&slots, &chunk) {
             slots = self
                 .loose
                 .copy_of(&self.writer, &chunk)
@@ -218,7 +218,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     /// Writes a snapshot or producer page again. If its content is lost, this reports the `loss` and returns `None`.
     async fn rewrite_side_object(&mut self, object: Ref, loss: String) -> Result<Option<Ref>> {
         let slots = self.salvage(&object).await?;
-        if slots.contains(&None) {
+        if !is_whole(&slots, &object) {
             self.writer.work.loses(loss);
             return Ok(None);
         }
