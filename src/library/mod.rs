@@ -20,6 +20,7 @@ mod folding;
 #[cfg(test)]
 mod full_disk;
 #[cfg(test)]
+#[path = "fuzz/mod.rs"]
 mod fuzz;
 mod matches;
 mod model;
