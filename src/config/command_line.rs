@@ -4,6 +4,8 @@
 //! runs a server. Skipped variants cannot be typed: the environment of AWS Lambda selects them. Scripts depend on
 //! released commands, so their names must stay.
 
+use std::ffi::OsString;
+
 use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::args::{
@@ -86,14 +88,14 @@ pub(crate) struct CommandLine {
 }
 
 impl CommandLine {
-    /// Parses the arguments of this process.
-    pub(crate) fn from_process() -> Result<Self, clap::Error> {
+    /// Parses the arguments of a process, which begin with the name of the program.
+    pub(crate) fn from_arguments(arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         let mut command = Self::command();
         // The short help of clap has the variables and headings of the long one, and so would not fit on a screen.
-        if std::env::args_os().any(|argument| argument == "-h") {
+        if arguments.iter().any(|argument| argument == "-h") {
             command = with_short_help(command);
         }
-        Self::from_arg_matches(&command.try_get_matches()?)
+        Self::from_arg_matches(&command.try_get_matches_from(arguments)?)
     }
 }
 

@@ -293,7 +293,7 @@ impl TryFrom<Invocation> for Config {
 impl Invocation {
     /// Reads the flags and environment variables of this process.
     pub(crate) fn from_process() -> Result<Self, UsageError> {
-        let command_line = CommandLine::from_process()
+        let command_line = CommandLine::from_arguments(std::env::args_os().collect())
             .map_err(|error| UsageError::CommandLine(Box::new(error)))?;
         Self::check(command_line, &working_folder(), &variable)
     }
