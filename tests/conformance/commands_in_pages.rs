@@ -24,7 +24,7 @@ use crate::support::s3::{self, S3};
 use crate::support::{server, tools};
 
 /// Replaces `cargo`, because Leat is built already.
-const CARGO: &str = "#!/bin/sh\n[ \"$*\" = run ] || exit 1\nexec leat\n";
+const CARGO: &str = "#!/bin/sh\n[ \"$1\" = run ] || exit 1\nexec leat\n";
 /// `npm install` takes the versions of this day, so that a later release does not break the test.
 const NPM_DATE: &str = "2026-12-18";
 /// The S3-compatible server in the examples.
