@@ -8,15 +8,13 @@
 //! here. Those that a client chooses, such as timestamps, retention ages and the epochs of producers, can have any
 //! value, and need saturating arithmetic. So do the numbers that only appear in reports.
 
-use crate::types::limits::CHUNK_BYTES_MAX;
-
 /// Largest sequence number, version, epoch, or time of a clock. An import can begin a stream just below 2⁶³, which
 /// leaves it 2⁶² records. The other numbers begin at 0 or at the current time in milliseconds.
 pub(crate) const NUMBER_MAX: u64 = 3 << 62;
 /// Largest size of the records that a stream holds: 1 EiB. The sum of several such sizes fits into an `i64`.
 pub(crate) const METERED_BYTES_MAX: u64 = 1 << 60;
-/// Most placeholders that a repair or restore builds in one piece. A full chunk has at most a third as many records.
-pub(crate) const LOST_RECORDS_MAX: u64 = CHUNK_BYTES_MAX as u64;
+/// Most placeholders that a repair or restore builds in one piece. Those of an S2 stream then fill the 5 GB of a PUT.
+pub(crate) const LOST_RECORDS_MAX: u64 = 300_000_000;
 
 /// Checks that a number is at most `max`. `name` says in the error what the number is.
 pub(crate) fn check_at_most(name: &str, number: u64, max: u64) -> Result<(), String> {

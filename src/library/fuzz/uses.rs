@@ -365,10 +365,11 @@ impl User<'_> {
         for _ in 0..2 {
             let plan = repairer.plan(None, None).boxed_local().await;
             self.show("repair", plan.as_ref());
-            match plan {
+            let problems = match plan {
                 Ok(plan) if !plan.is_empty() => repairer.apply(&plan).boxed_local().await,
                 _ => break,
             };
+            self.note("apply a repair", problems.first().map_or(Ok(()), Err));
         }
     }
 

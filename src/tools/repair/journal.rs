@@ -88,30 +88,38 @@ impl JournalRecords {
             .map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
     }
 
+    /// Number of the records that are newer than all records of a rebuilt log, which has nevertheless used their
+    /// sequence numbers. That happens if it has counted the chunk of a failed append.
+    pub(super) fn displaced_by(&self, log: &LogState) -> u64 {
+        self.commits
+            .range(..log.next_seq_num)
+            .filter(|(_, commit)| commit.arrival_ms > log.last_arrival_ms)
+            .map(|(_, commit)| commit.count)
+            .sum()
+    }
+
     /// Adds the records to a manifest, with placeholders for those between them.
-    pub(super) async fn append_to(
-        &self,
-        next: &mut Manifest,
-        writer: &mut Writer<'_, '_>,
-    ) -> Result<()> {
-        let start = next.log.next_seq_num;
-        let since_ms = next.log.last_arrival_ms;
-        for (&seq_num, commit) in self.commits.range(start..) {
-            if commit.arrival_ms < since_ms || seq_num < next.log.next_seq_num {
+    pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) -> Result<()> {
+        let mut end = next.log.next_seq_num;
+        let mut timestamp = next.log.last_timestamp;
+        for (seq_num, commit) in self.commits.range(end..) {
+            if commit.arrival_ms < next.log.last_arrival_ms {
                 continue;
             }
-            if seq_num > next.log.next_seq_num {
-                writer.fill_gap(next, seq_num, commit.arrival_ms).await?;
+            if *seq_num > end {
+                let lost = writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms)?;
+                next.tail.0.push(lost);
             }
-            next.tail.0.push(commit.clone());
-            next.log.next_seq_num += commit.count;
-            next.log.last_timestamp = commit.last_timestamp;
-            next.log.last_arrival_ms = commit.arrival_ms;
+            if *seq_num >= end {
+                next.tail.0.push(commit.clone());
+                end = seq_num + commit.count;
+                timestamp = commit.last_timestamp;
+            }
         }
-        if next.log.next_seq_num > start {
+        if end > next.log.next_seq_num {
             let trim_point = self.log.trim_point.max(next.log.trim_point);
             next.log = LogState {
-                next_seq_num: next.log.next_seq_num,
+                next_seq_num: end,
                 trim_point,
                 ..self.log.clone()
             };
@@ -259,7 +267,7 @@ pub(super) async fn detach(
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
     let mut next = base.doc.next();
     let mut writer = Writer::new(work, &base.doc);
-    pending.append_to(&mut next, &mut writer).await?;
+    pending.append_to(&mut next, &mut writer)?;
     writer.shrink(&mut next).await?;
     let lost = writer.finish();
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;

@@ -48,7 +48,10 @@ use crate::tools::repair::{
 use crate::types::durable::{ContentType, Lifetime};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;
-use crate::types::{config::RetentionPolicy, display::records};
+use crate::types::{
+    config::RetentionPolicy,
+    display::{count, records},
+};
 
 /// Replaces a manifest that cannot be read.
 pub(super) async fn replace_damaged(
@@ -401,10 +404,17 @@ async fn rebuild(
         }
         return Ok(());
     }
+    let displaced = pending.map_or(0, |pending| pending.displaced_by(&next.log));
+    if displaced > 0 {
+        work.loses(format!(
+            "{} in a journal: chunks of failed appends may have taken their sequence numbers",
+            count(displaced, "record")
+        ));
+    }
     let stream = next.clone();
     let mut writer = Writer::new(work, &stream);
     if let Some(pending) = pending {
-        pending.append_to(&mut next, &mut writer).await?;
+        pending.append_to(&mut next, &mut writer)?;
     }
     writer.shrink(&mut next).await?;
     writer.finish();

@@ -13,13 +13,14 @@ use crate::storage::format::placeholder::{
 use crate::storage::format::record::RunWriter;
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{manifest::Manifest, tail::InlineCommit};
+use crate::storage::ranges::LOST_RECORDS_MAX;
 use crate::storage::{self, key};
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::{display::records, id::ObjectId};
 
 /// Maximum number of placeholders in one chunk.
 const PLACEHOLDERS_MAX: u32 = 100_000;
-/// Longest gap that a repair fills. Its placeholders take about 70 GB, so a longer gap points to a malformed number.
+/// Longest gap that a repair fills with such chunks. They take about 70 GB, so a longer gap points to a malformed number.
 const GAP_RECORDS_MAX: u64 = 4_000_000_000;
 
 /// Writes the objects of one stream, and counts its lost records.
@@ -48,6 +49,17 @@ pub(super) fn span(
         last_arrival_ms: *arrivals_ms.end().max(arrivals_ms.start()),
         metered_bytes: 0,
     }
+}
+
+fn check_gap(lost: &Range<u64>, placeholders_max: u64) -> Result<()> {
+    if lost.end - lost.start > placeholders_max {
+        return Err(Error::Impossible(format!(
+            "it lacks {}, but a repair writes at most {placeholders_max} placeholders there; \
+             restore the stream from a backup",
+            records(lost)
+        )));
+    }
+    Ok(())
 }
 
 impl<'a, 'w> Writer<'a, 'w> {
@@ -100,13 +112,7 @@ impl<'a, 'w> Writer<'a, 'w> {
 
     /// Writes chunks with placeholders only.
     pub(super) async fn lost_chunks(&mut self, mut rest: Ref) -> Result<Vec<Ref>> {
-        if rest.count > GAP_RECORDS_MAX {
-            return Err(Error::Impossible(format!(
-                "it lacks {}, but a repair writes at most {GAP_RECORDS_MAX} placeholders in a row; \
-                 restore the stream from a backup",
-                records(&rest.seq_nums())
-            )));
-        }
+        check_gap(&rest.seq_nums(), GAP_RECORDS_MAX)?;
         let mut chunks = Vec::new();
         while rest.count > 0 {
             let count = rest.count.min(PLACEHOLDERS_MAX.into());
@@ -121,47 +127,15 @@ impl<'a, 'w> Writer<'a, 'w> {
         Ok(chunks)
     }
 
-    /// Appends placeholders to a manifest, up to the sequence number `end`. A long gap goes into chunks, which bounds the memory.
-    pub(super) async fn fill_gap(
-        &mut self,
-        next: &mut Manifest,
-        end: u64,
-        arrival_ms: u64,
-    ) -> Result<()> {
-        let lost = next.log.next_seq_num..end;
-        let timestamp = next.log.last_timestamp;
-        if end - lost.start <= PLACEHOLDERS_MAX.into() {
-            next.tail
-                .0
-                .push(self.lost_commit(lost, timestamp, arrival_ms));
-        } else {
-            if !next.tail.0.is_empty() {
-                self.write_tail(next).await?;
-            }
-            let gap = span(lost, timestamp..=timestamp, arrival_ms..=arrival_ms);
-            for chunk in self.lost_chunks(gap).await? {
-                next.push_chunk(chunk);
-            }
-        }
-        next.log.next_seq_num = end;
-        Ok(())
-    }
-
-    /// Moves the inline tail, which must have records, into a new chunk.
-    async fn write_tail(&self, next: &mut Manifest) -> Result<()> {
-        let (chunk, bytes) = move_tail(next)
-            .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
-        self.work.put(&self.key(&chunk), bytes).await?;
-        Ok(())
-    }
-
-    /// A commit with placeholders only.
-    fn lost_commit(
+    /// A commit with placeholders only. A long gap stays in one piece, too: its parts would be equal, so a later repair
+    /// would take them for copies, and renumber the records behind them.
+    pub(super) fn lost_commit(
         &mut self,
         lost: Range<u64>,
         last_timestamp: u64,
         arrival_ms: u64,
-    ) -> InlineCommit {
+    ) -> Result<InlineCommit> {
+        check_gap(&lost, LOST_RECORDS_MAX)?;
         add_range(&mut self.lost, lost.clone());
         let record = placeholder(self.stream, last_timestamp);
         let mut run = RunWriter::default();
@@ -170,13 +144,13 @@ impl<'a, 'w> Writer<'a, 'w> {
         }
         let count = run.count();
         let metered_bytes = run.count() * metered_bytes(self.stream, &record);
-        InlineCommit {
+        Ok(InlineCommit {
             arrival_ms,
             last_timestamp,
             count,
             metered_bytes,
             run: run.finish(),
-        }
+        })
     }
 
     /// Writes one index page with refs of this level.
@@ -205,7 +179,9 @@ impl<'a, 'w> Writer<'a, 'w> {
     pub(super) async fn shrink(&self, next: &mut Manifest) -> Result<()> {
         let limits = self.work.engine.options().manifest_limits;
         if next.tail.bytes() > limits.inline_bytes_max {
-            self.write_tail(next).await?;
+            let (chunk, bytes) = move_tail(next)
+                .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
+            self.work.put(&self.key(&chunk), bytes).await?;
         }
         let mut level = 0u8;
         while let Some(refs) = next

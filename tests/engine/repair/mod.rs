@@ -6,6 +6,7 @@ mod feeds;
 mod inspection;
 mod journals;
 mod manifests;
+mod numbering;
 mod objects;
 mod restored;
 mod under_load;
