@@ -26,6 +26,7 @@ use crate::runtime::telemetry::{COMMITS, frequent};
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::Versioned;
+use crate::storage::cas::header::State;
 use crate::storage::format::{draft::Draft, manifest::Manifest};
 use crate::store::{Trouble, watched};
 use crate::types::time::Deadline;
@@ -79,8 +80,16 @@ impl<'a> CommitLock<'a> {
         if (purpose == Purpose::Append || live.is_none()) && shared.places.is_express(next) {
             next.set_express();
         }
+        // A stream in the state `Deleting` keeps its marker, too. Otherwise each failed tombstone would leave a marker
+        // that is due at once, and make the sweeper try again.
+        let with_marker = base
+            .map(|base| &base.doc)
+            .filter(|base| base.header.state != State::Tombstone);
         versions
-            .in_time(deadline, due::renew_marker(shared, identity, live, next))
+            .in_time(
+                deadline,
+                due::renew_marker(shared, identity, with_marker, next),
+            )
             .await?;
         let may_advance = live.is_some_and(|base| !keeps_journal(purpose, base));
         let has_advanced = may_advance

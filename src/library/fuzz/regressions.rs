@@ -371,3 +371,25 @@ fn chunks_whose_timestamps_decrease_are_not_merged() {
     assert!(chunks_after_sweep(0) < 40);
     assert_eq!(chunks_after_sweep(MAX), 40);
 }
+
+#[test]
+fn a_deleted_stream_whose_tombstone_is_refused_gets_no_further_due_markers() {
+    let scene = scene_named("feed-6.json");
+    let mut targets = scene.targets.iter();
+    let deleted = targets
+        .find(|target| target.name.starts_with("manifest/3f"))
+        .unwrap();
+    let mut tree = deleted.tree.clone();
+    // Only a later release may replace this manifest.
+    if let Node::Group(Envelope::Frame([_, _, min_writer, _]), _) = &mut tree {
+        *min_writer = u8::MAX;
+    }
+    let (swept, _) = run(Use::Sweep, &scene, scene.with(deleted, tree.encode())).unwrap();
+    let stream = Manifest::decode_any(&tree.encode()).unwrap();
+    let hash = stream.hash.to_string();
+    let markers: Vec<_> = swept
+        .keys()
+        .filter(|key| key.starts_with("due/") && key.contains(&hash))
+        .collect();
+    assert_eq!(markers, [&stream.due]);
+}
