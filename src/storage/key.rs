@@ -479,6 +479,11 @@ pub fn due_journal_id(key: &str) -> Option<Incarnation> {
     Incarnation::parse(key.split_once("/journal-")?.1.split('-').next()?)
 }
 
+/// Parses the incarnation of the stream, basin or journal in the key of its due marker.
+pub(crate) fn due_incarnation(key: &str) -> Option<Incarnation> {
+    Incarnation::parse(key.rsplit('-').nth(1)?)
+}
+
 /// Creates a unique key for the due marker of an erasure.
 pub(crate) fn due_erasure(at_ms: u64) -> String {
     format!(

@@ -326,8 +326,10 @@ impl Sweeper {
             let finished = within(LIST_AGAIN_AFTER, visits.next()).await.flatten();
             if let Some(visit) = &finished {
                 report.add(&visit.report);
-                if visit.done_by == DoneBy::OtherProcess {
-                    work.note_lost(&visit.marker);
+                match visit.done_by {
+                    DoneBy::ThisSweep => {}
+                    DoneBy::OtherProcess => work.note_lost(&visit.marker),
+                    DoneBy::Nobody => work.note_failed(&visit.marker),
                 }
             }
             let may_find_more = work.has_more || finished.is_none() || visits.is_empty();
@@ -345,15 +347,24 @@ impl Sweeper {
         report: &mut Report,
     ) -> Result<()> {
         let had_visits = !visits.is_empty();
+        let mut failed = Vec::new();
         let mut refill = work.refill(&*self.store, self.clock.now_ms()).boxed();
         loop {
             tokio::select! {
                 biased;
                 listed = &mut refill => break listed?,
-                Some(visit) = visits.next() => report.add(&visit.report),
+                Some(visit) = visits.next() => {
+                    report.add(&visit.report);
+                    if visit.done_by == DoneBy::Nobody {
+                        failed.push(visit.marker);
+                    }
+                }
             }
         }
         drop(refill);
+        for marker in &failed {
+            work.note_failed(marker);
+        }
         // The last visit may have left a marker that this listing has missed.
         if had_visits && visits.is_empty() && !work.has_next() {
             work.refill(&*self.store, self.clock.now_ms()).await?;
@@ -372,9 +383,10 @@ impl Sweeper {
             }
         };
         let done_by = processed.unwrap_or_else(|error| {
+            let has_progress = report.objects_removed + report.chunks_copied + report.chunks_merged > 0;
             report.failures += 1;
             tracing::error!(marker = %marker.key, error = %describe(&error), "a visit of the sweeper failed");
-            DoneBy::ThisSweep
+            if has_progress { DoneBy::ThisSweep } else { DoneBy::Nobody }
         });
         FinishedVisit {
             marker: marker.key,

@@ -56,6 +56,8 @@ pub(super) enum DoneBy {
     ThisSweep,
     /// Another process has removed or replaced the marker.
     OtherProcess,
+    /// The visit has failed before it removed, copied or merged anything.
+    Nobody,
 }
 
 /// Outcome of the check whether a stream must end.

@@ -7,13 +7,14 @@
 //! two sweepers seldom visit the same stream, and if they do, that only costs requests. Among the last few markers they
 //! would always meet, so a sweeper leaves those to the other for as long as their number falls.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::storage::key;
 use crate::store::{ListQuery, Listed, Pages, Store};
 use crate::sweeper::{CONCURRENT_VISITS, LIST_KEYS, Result};
-use crate::types::{id::random_below, time::monotonic};
+use crate::types::id::{Incarnation, random_below};
+use crate::types::time::monotonic;
 
 /// Sorts after the keys of all markers that begin with their time.
 const AFTER_SLOTS: &str = "due/a";
@@ -27,6 +28,9 @@ const LOST_MAX: usize = 16;
 const SHARED_MIN: usize = 4 * CONCURRENT_VISITS;
 /// Duration of a short visit, in durations of a LIST.
 const LISTS_PER_VISIT: u32 = 6;
+/// Failed visits after which a stream waits for the next sweep. A visit can write a marker that is due at once, and
+/// then fail to commit, so the sweep would never run out of markers.
+const FAILURES_MAX: usize = 16;
 
 /// The markers that a sweep has taken, and those that it takes next.
 #[derive(Default)]
@@ -35,6 +39,8 @@ pub(super) struct WorkList {
     visits_left: usize,
     /// The markers that this sweep has taken. Some remain in the store, and must be skipped in the next listing.
     taken: HashSet<u64>,
+    /// Number of the failed visits to each stream, basin or journal.
+    failures: HashMap<Incarnation, usize>,
     batch: VecDeque<Listed>,
     /// The markers that this sweep has taken from the current batch.
     taken_of_batch: HashSet<u64>,
@@ -72,6 +78,19 @@ impl WorkList {
         if self.lost >= LOST_MAX && !self.batch.is_empty() {
             self.batch.clear();
             self.has_more = true;
+        }
+    }
+
+    /// Notes that the visit for a marker has failed, and drops the other markers of its stream if that happens often.
+    pub(super) fn note_failed(&mut self, key: &str) {
+        let Some(incarnation) = key::due_incarnation(key) else {
+            return;
+        };
+        let failures = self.failures.entry(incarnation).or_default();
+        *failures += 1;
+        if *failures == FAILURES_MAX {
+            self.batch
+                .retain(|marker| key::due_incarnation(&marker.key) != Some(incarnation));
         }
     }
 
@@ -221,7 +240,10 @@ impl WorkList {
     }
 
     fn is_left(&self, marker: &Listed, now_ms: u64) -> bool {
-        is_due(marker, now_ms) && !self.taken.contains(&digest(&marker.key))
+        let keeps_failing = key::due_incarnation(&marker.key)
+            .and_then(|incarnation| self.failures.get(&incarnation))
+            .is_some_and(|failures| *failures >= FAILURES_MAX);
+        is_due(marker, now_ms) && !keeps_failing && !self.taken.contains(&digest(&marker.key))
     }
 }
 

@@ -4,19 +4,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::library::fuzz::bucket::Objects;
+use crate::library::fuzz::bucket::{Bucket, Objects};
 use crate::library::fuzz::decoders::manifests;
 use crate::library::fuzz::process::small_options;
 use crate::library::fuzz::scene::{MutatedStore, Scene};
 use crate::library::fuzz::tree::{Envelope, Node};
 use crate::library::fuzz::uses::{self, Outcomes, Use};
 use crate::library::fuzz::{sandbox, scene_named, written};
-use crate::storage::cas::header::Document;
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::index::{self, Page, Ref};
 use crate::storage::format::manifest::{Manifest, PendingTrim};
 use crate::storage::format::{salvage, subscription::Subscription};
 use crate::storage::{frame::Damaged, key};
-use crate::types::config::RetentionPolicy;
+use crate::tools::repair::Repairer;
+use crate::types::{config::RetentionPolicy, time::Clock};
 
 const MAX: u64 = u64::MAX;
 
@@ -392,4 +393,45 @@ fn a_deleted_stream_whose_tombstone_is_refused_gets_no_further_due_markers() {
         .filter(|key| key.starts_with("due/") && key.contains(&hash))
         .collect();
     assert_eq!(markers, [&stream.due]);
+}
+
+#[test]
+fn a_sweep_ends_although_each_visit_to_a_stream_fails_and_leaves_a_marker() {
+    let scene = scene_named("manifest-3-fork.bin");
+    let store = with_manifest(&scene, |stream| {
+        // The marker that the manifest names is missing.
+        stream.due.push('0');
+    });
+    let mut tree = Node::parse(&store.objects[&store.mutant_key]);
+    // A protection makes the deletion of the expired stream fail.
+    set(&mut tree, &[1, 5], 1);
+    let store = scene.with(&scene.targets[0], tree.encode());
+    let (swept, _) = run(Use::Sweep, &scene, store).unwrap();
+    assert!(stream_in(&swept).header.is_live());
+    let markers = swept.keys().filter(|key| key.starts_with("due/")).count();
+    assert!((16..100).contains(&markers), "{markers}");
+}
+
+#[test]
+fn a_repair_ends_although_a_feed_cannot_get_its_stream() {
+    let scene = scene_named("messages");
+    let mut feed = manifests(&scene.objects).find(Manifest::is_feed).unwrap();
+    // Only a member of a feed can leave this state.
+    feed.header.state = State::Deleting;
+    let mut objects = scene.objects.clone();
+    objects.insert(key::manifest(&feed.hash), feed.encode());
+    let problems = sandbox::run(1, async move || {
+        sandbox::set_wall_ms(scene.now_ms);
+        let clock = Clock::system();
+        let repairer = Repairer::new(Bucket::new(objects, &clock), clock, small_options());
+        let mut problems = Vec::new();
+        // Only the second plan builds the feed again.
+        for _ in 0..2 {
+            let plan = Box::pin(repairer.plan(None, None)).await.unwrap();
+            problems.extend(Box::pin(repairer.apply(&plan)).await);
+        }
+        problems
+    });
+    let shown = format!("{:?}", problems.unwrap());
+    assert!(shown.contains("could not be created"), "{shown}");
 }

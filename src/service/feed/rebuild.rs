@@ -5,13 +5,16 @@
 
 use futures::FutureExt;
 
-use crate::service::error::durable::Result;
+use crate::service::error::{Error, durable::Result};
 use crate::service::feed::enable::Beginning;
 use crate::service::feed::refill::{FormerFeed, refill};
 use crate::service::feed::{Feeds, LinkedFeed};
 use crate::storage::feed_role::{EVENTS_PER_MS_MAX, FeedLink};
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::{id::Incarnation, name::ContainerName};
+
+/// Rounds that may find a feed unchanged. The creation of the stream for its events takes a few.
+const IDLE_ROUNDS_MAX: usize = 32;
 
 /// The feed that a new one replaces.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +28,7 @@ pub(crate) enum Predecessor<'a> {
 }
 
 /// Creates a feed for a basin or bucket that has none, or still names the lost one. Returns the active feed. There is
-/// no deadline, because each round makes progress.
+/// no deadline, because a container can have any number of streams, but it fails if its rounds make no progress.
 pub(crate) async fn rebuild_feed(
     feeds: &Feeds,
     container: &ContainerName,
@@ -37,8 +40,19 @@ pub(crate) async fn rebuild_feed(
         Predecessor::Absent => (None, None),
         Predecessor::Lost(id) => (None, Some(id)),
     };
+    let mut previous = None;
+    let mut idle_rounds = 0;
     loop {
         let (header, _) = feeds.setup().open_header(container).await?;
+        let link = header.feed_link().cloned();
+        idle_rounds = if link == previous { idle_rounds + 1 } else { 0 };
+        previous = link;
+        if idle_rounds > IDLE_ROUNDS_MAX {
+            return Err(Error::Unfinished(format!(
+                "the feed of {container} could not be created in {IDLE_ROUNDS_MAX} attempts: run `leat inspect --verify`"
+            ))
+            .into());
+        }
         match LinkedFeed::of(&header) {
             // The lost feed is replaced below. A marker lets the sweeper remove its checkpoint and its other markers.
             Some(linked) if Some(linked.link.feed.id) == lost => {

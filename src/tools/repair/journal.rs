@@ -88,13 +88,15 @@ impl JournalRecords {
             .map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
     }
 
-    /// Number of the records that are newer than all records of a rebuilt log, which has nevertheless used their
+    /// Number of the untrimmed records that are newer than all records of a rebuilt log, which has nevertheless used their
     /// sequence numbers. That happens if it has counted the chunk of a failed append.
     pub(super) fn displaced_by(&self, log: &LogState) -> u64 {
         self.commits
             .range(..log.next_seq_num)
             .filter(|(_, commit)| commit.arrival_ms > log.last_arrival_ms)
-            .map(|(_, commit)| commit.count)
+            .map(|(&first, commit)| {
+                (first + commit.count).saturating_sub(first.max(log.trim_point))
+            })
             .sum()
     }
 
