@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::task::futures::TaskLocalFuture;
 
-/// The priority of one operation, which all its tasks share.
-type SharedPriority = Arc<Mutex<Priority>>;
+use crate::runtime::beside::beside;
 
 tokio::task_local! {
     static PRIORITY: SharedPriority;
@@ -18,6 +18,8 @@ tokio::task_local! {
 /// Whom the store requests of a task serve, from the most urgent to the least.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
+    /// A commit whose first PUT has decided nothing. If it failed now, its outcome would stay unknown.
+    Deciding,
     /// A client's operation that has already had a turn. If it failed now, that turn would be wasted.
     Admitted,
     /// Background work while it holds a lock that clients need. It shares the queue of admitted operations.
@@ -34,12 +36,12 @@ pub(crate) enum Priority {
 impl Priority {
     /// Gives this priority to the requests of a future, but not to those of the tasks that it spawns.
     pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<SharedPriority, F> {
-        PRIORITY.scope(Arc::new(Mutex::new(self)), work)
+        SharedPriority::new(self).scope(work)
     }
 
     /// Makes a future a part of the current operation, even if it is spawned. Outside any scope, it is a new operation.
     pub(crate) fn inherit<F: Future>(work: F) -> TaskLocalFuture<SharedPriority, F> {
-        PRIORITY.scope(PRIORITY.try_with(Arc::clone).unwrap_or_default(), work)
+        PRIORITY.scope(PRIORITY.try_with(Clone::clone).unwrap_or_default(), work)
     }
 
     /// Runs a short step that holds a lock which clients need, or is part of a commit. With a low priority, it would make
@@ -53,19 +55,91 @@ impl Priority {
     }
 
     pub(crate) fn of_task() -> Self {
-        PRIORITY
-            .try_with(|priority| *priority.lock())
-            .unwrap_or_default()
+        PRIORITY.try_with(SharedPriority::get).unwrap_or_default()
     }
 
     /// Raises the current scope from [`Self::New`] to [`Self::Admitted`]. Without a scope, each request is new.
     pub(crate) fn admit_task() {
         if Self::of_task() == Self::New {
-            let _ = PRIORITY.try_with(|priority| *priority.lock() = Self::Admitted);
+            let _ = PRIORITY.try_with(|priority| priority.raise(Self::Admitted));
         }
     }
 
+    /// Completes when the current scope is more urgent than `former`.
+    pub(crate) async fn rise_above(former: Self) {
+        let Ok(current) = PRIORITY.try_with(Clone::clone) else {
+            return std::future::pending().await;
+        };
+        loop {
+            let raised = current.0.raised.notified();
+            if current.get() < former {
+                return;
+            }
+            raised.await;
+        }
+    }
+
+    /// Waits for the work of other scopes, and makes them at least as urgent as the current one (priority inheritance).
+    pub(crate) async fn lend<F: Future>(to: &[SharedPriority], wait: F) -> F::Output {
+        let keep_raising = async {
+            loop {
+                let own = Self::of_task();
+                for other in to {
+                    other.raise(own);
+                }
+                Self::rise_above(own).await;
+            }
+        };
+        beside(wait, keep_raising).await
+    }
+
     pub(crate) fn serves_client(self) -> bool {
-        matches!(self, Self::Admitted | Self::New)
+        matches!(self, Self::Deciding | Self::Admitted | Self::New)
+    }
+
+    /// Whether no client waits for the work, not even behind a lock.
+    pub(crate) fn is_background(self) -> bool {
+        self >= Self::Background
+    }
+}
+
+/// The priority of one operation, which all its tasks share. It can only rise.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedPriority(Arc<PriorityCell>);
+
+#[derive(Debug, Default)]
+struct PriorityCell {
+    value: Mutex<Priority>,
+    raised: Notify,
+}
+
+impl SharedPriority {
+    pub(crate) fn new(priority: Priority) -> Self {
+        Self(Arc::new(PriorityCell {
+            value: Mutex::new(priority),
+            raised: Notify::new(),
+        }))
+    }
+
+    /// Makes a future a part of this operation.
+    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Self, F> {
+        PRIORITY.scope(self, work)
+    }
+
+    pub(crate) fn get(&self) -> Priority {
+        *self.0.value.lock()
+    }
+
+    /// Whether a future or another handle still has this priority.
+    pub(crate) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
+    fn raise(&self, priority: Priority) {
+        let mut value = self.0.value.lock();
+        if priority < *value {
+            *value = priority;
+            self.0.raised.notify_waiters();
+        }
     }
 }

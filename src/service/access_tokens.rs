@@ -7,6 +7,7 @@
 //! The store has no conditional DELETE, so the removal of an expired token could hit its successor. A removal therefore first
 //! *claims* the object by compare-and-swap, and only the winner deletes it. A new token waits until a claimed object is gone.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,11 +25,12 @@ use crate::types::access::StoredToken;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{TokenId, TokenIdPart};
 use crate::types::query::Query;
+use crate::types::secret::{SigningKey, new_token};
 use crate::types::stream::{ListRequest, Page};
 
 /// Tokens that are loaded at the same time for a listing.
 const LOADS_AT_ONCE: usize = 32;
-/// Attempts to write a token while the store reports conflicts.
+/// Attempts to write a token while the store reports conflicts, and while it gives no clear response.
 const ISSUE_ATTEMPTS_MAX: usize = 5;
 /// How long after its expiry a listing removes a token. An ordinary renewal comes sooner, and so never waits for a removal.
 const EXPIRED_KEPT_MS: u64 = 60 * 60 * 1_000;
@@ -92,6 +94,41 @@ impl AccessTokens {
         let hasher = DefaultHashBuilder::default();
         let cache = Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default());
         Self { context, cache }
+    }
+
+    /// Stores a new token, whose public key belongs to `text`. Returns the text of the token that was stored.
+    ///
+    /// After an unknown outcome, it tries again with another text. The same bytes must not be sent twice, because the
+    /// first PUT could arrive after a revocation, and make the token valid again. Nobody has the text of such a late PUT.
+    pub(crate) async fn issue_with_retries(
+        &self,
+        mut new: StoredToken,
+        mut text: String,
+    ) -> Result<String> {
+        let mut backoff = self.context.backoff();
+        let unknown = match self.issue_access_token(&new).await {
+            Err(unknown @ Error::Indefinite { .. }) => unknown,
+            outcome => return outcome.map(|()| text),
+        };
+        let mut undecided = HashMap::new();
+        while undecided.len() + 1 < ISSUE_ATTEMPTS_MAX && backoff.may_retry().await {
+            undecided.insert(new.encode(), text);
+            text = new_token(&new.token.id);
+            new.public_key = SigningKey::of_token(text.as_bytes()).public_key();
+            match self.issue_access_token(&new).await {
+                Ok(()) => return Ok(text),
+                Err(Error::Indefinite { .. }) => {}
+                Err(exists @ Error::AlreadyExists { .. }) => {
+                    // An earlier attempt may have arrived meanwhile.
+                    return match self.context.store().get(&key::token(&new.token.id)).await {
+                        Ok(Some(found)) => undecided.remove(&found.bytes).ok_or(exists),
+                        Ok(None) | Err(_) => Err(unknown),
+                    };
+                }
+                Err(_) => break,
+            }
+        }
+        Err(unknown)
     }
 
     /// Stores a new token. Its id may be that of an expired one.

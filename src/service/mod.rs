@@ -340,7 +340,7 @@ impl Service {
         &self.parts.lifecycle
     }
 
-    pub(crate) fn readiness(&self) -> &Readiness {
+    pub(crate) fn readiness(&self) -> &Arc<Readiness> {
         &self.parts.readiness
     }
 

@@ -4,16 +4,19 @@
 //! process reads at most once a second, and rarely writes. The write is needed because a store on a full disk or in a
 //! read-only folder can still be read.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Mutex;
+use futures::FutureExt;
+use parking_lot::Mutex;
 
 use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
 use crate::service::error::{Cause, Error, Result};
 use crate::storage::key;
+use crate::store::SharedWork;
 use crate::types::time::Clock;
 
 /// Shortest time between two reads.
@@ -55,6 +58,7 @@ impl Check {
 pub(crate) struct Readiness {
     context: Arc<Context>,
     checks: Mutex<Checks>,
+    runs: SharedWork<(), Result<()>, Infallible>,
 }
 
 impl Readiness {
@@ -62,27 +66,32 @@ impl Readiness {
         Self {
             context,
             checks: Mutex::default(),
+            runs: SharedWork::default(),
         }
     }
 
     /// Whether the object store can be read and written. The error does not name keys or addresses.
-    pub(crate) async fn check_store(&self) -> Result<()> {
-        let mut checks = self.checks.lock().await;
-        if let Some(last) = checks
-            .outcome
-            .as_ref()
-            .filter(|last| last.is_newer_than(READ_INTERVAL))
-        {
-            return last.outcome.clone();
-        }
-        if let Some(began) = &checks.began {
+    pub(crate) async fn check_store(self: &Arc<Self>) -> Result<()> {
+        let recent = || {
+            let last = self.checks.lock().outcome.clone()?;
+            last.is_newer_than(READ_INTERVAL).then_some(last.outcome)
+        };
+        let check = || self.clone().check_now().map(Ok).boxed();
+        let Ok(outcome) = self.runs.run((), recent, check).await;
+        outcome
+    }
+
+    async fn check_now(self: Arc<Self>) -> Result<()> {
+        let last_began = self.checks.lock().began.clone();
+        if let Some(began) = last_began {
             tokio::time::sleep(READ_INTERVAL.saturating_sub(began.elapsed())).await;
         }
-        checks.began = Some(Stopwatch::start(self.context.engine.clock()));
+        self.checks.lock().began = Some(Stopwatch::start(self.context.engine.clock()));
         let outcome = match self.check_read().await {
-            Ok(()) => self.check_write(&mut checks).await,
+            Ok(()) => self.check_write().await,
             failed => failed,
         };
+        let mut checks = self.checks.lock();
         let was_ready = checks
             .outcome
             .as_ref()
@@ -128,8 +137,8 @@ impl Readiness {
     }
 
     /// Writes the object that the sweeper uses to measure the clock of the store. Its content does not matter.
-    async fn check_write(&self, checks: &mut Checks) -> Result<()> {
-        if let Some(last) = &checks.write {
+    async fn check_write(&self) -> Result<()> {
+        if let Some(last) = &self.checks.lock().write {
             let interval = if last.outcome.is_ok() {
                 WRITE_INTERVAL
             } else {
@@ -141,7 +150,7 @@ impl Readiness {
         }
         let written = self.context.store().put(key::CLOCK, Bytes::new()).await;
         let outcome = written.map(drop).map_err(Error::from);
-        checks.write = Some(Check::new(outcome.clone(), self.context.engine.clock()));
+        self.checks.lock().write = Some(Check::new(outcome.clone(), self.context.engine.clock()));
         outcome
     }
 }

@@ -23,6 +23,7 @@
 //! | `lost_container` | the error for a basin or bucket whose record was lost |
 //! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `ranges` | the ranges of stored numbers, which decoders check |
+//! | `shared_error` | copies an error for each waiter of shared work |
 //! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
@@ -45,6 +46,7 @@ pub(crate) mod lost_container;
 pub(crate) mod lost_stream;
 pub mod placement;
 pub(crate) mod ranges;
+mod shared_error;
 pub mod startup;
 pub(crate) mod subscriptions;
 pub(crate) mod unusable_manifest;

@@ -88,7 +88,7 @@ pub struct Lost {
 /// Error for a manifest that the express store has lost.
 #[derive(Debug, thiserror::Error)]
 #[error("the express store has lost this stream: `leat recover` restores an earlier state")]
-struct LostInExpress;
+pub(super) struct LostInExpress;
 
 /// Whether a request has failed because the express store has lost a manifest.
 #[must_use]

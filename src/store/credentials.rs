@@ -11,11 +11,14 @@ use async_trait::async_trait;
 use aws_credential_types::provider::{
     ProvideCredentials as _, SharedCredentialsProvider, error::CredentialsError,
 };
+use futures::{FutureExt, TryFutureExt};
 use object_store::{CredentialProvider, aws::AwsCredential};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
+use crate::runtime::priority::Priority;
 use crate::runtime::task::keep_polling;
+use crate::store::SharedWork;
 use crate::types::error::{describe, root_cause};
 use crate::types::time::Clock;
 
@@ -25,6 +28,8 @@ const RENEWAL_MARGIN_MS: u64 = 5 * 60 * 1_000;
 const RENEWAL_PAUSE_MS: u64 = 30 * 1_000;
 /// Time for the renewal of credentials that are still valid.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the renewal of expired credentials while clients wait.
+const EXPIRED_RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Codes with which S3 refuses a session token that is no longer valid. Retries cannot help.
 const EXPIRY_CODES: [&str; 4] = [
@@ -96,6 +101,8 @@ pub(crate) struct CredentialCache {
     cached: Arc<Mutex<Option<CachedCredentials>>>,
     /// Held during a renewal. All requests may need this lock, so it is held and awaited only within [`keep_polling`].
     renewal: Arc<tokio::sync::Mutex<()>>,
+    /// The renewal of expired credentials, for which all requests wait.
+    awaited: Arc<SharedWork<(), Arc<AwsCredential>, Arc<CredentialsError>>>,
 }
 
 impl std::fmt::Debug for CredentialCache {
@@ -112,6 +119,7 @@ impl CredentialCache {
             clock,
             cached: Arc::default(),
             renewal: Arc::default(),
+            awaited: Arc::default(),
         }
     }
 
@@ -174,7 +182,17 @@ impl CredentialCache {
         if let Some(cached) = self.unexpired() {
             return Ok(cached.credential);
         }
-        self.renew().await
+        // At the start or in a command, a `credential_process` may be waiting for a person.
+        let is_first = self.cached.lock().is_none();
+        if is_first || !Priority::of_task().serves_client() {
+            return self.renew().await;
+        }
+        let renewed = tokio::time::timeout(EXPIRED_RENEWAL_TIMEOUT, self.renew()).await;
+        renewed.unwrap_or_else(|_| {
+            Err(CredentialsError::provider_timed_out(
+                EXPIRED_RENEWAL_TIMEOUT,
+            ))
+        })
     }
 }
 
@@ -194,7 +212,9 @@ impl CredentialProvider for CredentialCache {
             }
             return Ok(keep_polling(self.clone().renew_early(credential)).await);
         }
-        let renewed = keep_polling(self.clone().renew_expired()).await;
+        let known = || self.unexpired().map(|cached| cached.credential);
+        let renew = || self.clone().renew_expired().map_err(Arc::new).boxed();
+        let renewed = self.awaited.run((), known, renew).await;
         renewed.map_err(|error| {
             let source = Box::new(NoCredentials::new(&error));
             object_store::Error::Unauthenticated {

@@ -13,7 +13,8 @@ use object_store::client::{HttpError, HttpErrorKind};
 
 use crate::runtime::crypto::explain_connection_error;
 use crate::store::{Operation, Source, credentials::NoCredentials, limiter::Unsent};
-use crate::types::error::root_cause;
+use crate::store::{retry_budget::OverBudget, silence::Silent};
+use crate::types::error::{describe, root_cause};
 
 /// Reason for a failed request, complete without the text of the library.
 #[derive(Debug, thiserror::Error)]
@@ -76,8 +77,8 @@ pub(crate) fn explain_denial(bucket: &str, message: Option<&str>, permission: &s
 pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Source {
     let mut cause = error.source();
     while let Some(found) = cause {
-        if found.is::<Unsent>() {
-            return Box::new(Unsent);
+        if let Some(own) = own_cause(found) {
+            return own;
         }
         if found
             .downcast_ref::<HttpError>()
@@ -93,6 +94,22 @@ pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Sourc
         cause = found.source();
     }
     Box::new(error)
+}
+
+/// A copy of the cause, if this process has itself ended the request. Retries depend on the type of such a cause.
+fn own_cause(cause: &(dyn Error + 'static)) -> Option<Source> {
+    if cause.is::<Unsent>() {
+        Some(Box::new(Unsent))
+    } else if let Some(silent) = cause.downcast_ref::<Silent>() {
+        Some(Box::new(*silent))
+    } else {
+        Some(Box::new(*cause.downcast_ref::<OverBudget>()?))
+    }
+}
+
+/// Copies the cause of a store error. Of a foreign type, only the text is kept.
+pub(crate) fn copy_of_source(source: &Source) -> Source {
+    own_cause(&**source).unwrap_or_else(|| Box::new(Reason(describe(&**source))))
 }
 
 /// Returns the reason why a call of the AWS SDK to this server failed.

@@ -46,6 +46,14 @@ pub(crate) fn send_by<F: Future>(deadline: Deadline, step: F) -> impl Future<Out
 #[error("the request was not sent, because the store throttles and too many others were waiting")]
 pub(super) struct Unsent;
 
+impl Unsent {
+    /// Creates the error, and counts the request in the metrics.
+    pub(super) fn counted() -> Self {
+        counter!(STORE_THROTTLED, "outcome" => "unsent").increment(1);
+        Self
+    }
+}
+
 /// Limiter of all requests of a process to one store.
 #[derive(Debug)]
 pub(super) struct Limiter(Arc<Mutex<State>>);
@@ -82,10 +90,8 @@ impl Limiter {
     pub(super) async fn wait(&self) -> Result<(), Unsent> {
         if !self.0.lock().try_send_at_once() {
             Trouble::Throttled.note();
-            let waited = self.wait_in_queue().await;
-            let outcome = if waited.is_ok() { "delayed" } else { "unsent" };
-            counter!(STORE_THROTTLED, "outcome" => outcome).increment(1);
-            waited?;
+            self.wait_in_queue().await?;
+            counter!(STORE_THROTTLED, "outcome" => "delayed").increment(1);
         }
         Priority::admit_task();
         Ok(())
@@ -97,20 +103,24 @@ impl Limiter {
         // Under overload, each turn comes at the end of the wait, so its task needs some more time to wake up. But it
         // must not send the request after a freeze.
         let wake_by = Deadline::after(wait_max * 3 / 2);
-        let priority = Priority::of_task();
-        let mut first_wait = wait_max;
-        if priority == Priority::New {
-            let jitter = Duration::from_millis(random_below(ADMISSION_JITTER_MS));
-            first_wait = wait_max.min(ADMISSION_WAIT_MAX - jitter);
+        let began = monotonic();
+        loop {
+            let priority = Priority::of_task();
+            let mut wait = wait_max.saturating_sub(monotonic() - began);
+            if priority == Priority::New {
+                let jitter = Duration::from_millis(random_below(ADMISSION_JITTER_MS));
+                wait = wait.min(ADMISSION_WAIT_MAX - jitter);
+            }
+            let turn = tokio::select! {
+                biased;
+                turn = self.enqueue(priority, wait) => turn,
+                // Another request of the same operation has had a turn, or a client now waits for this one.
+                () = Priority::rise_above(priority) => continue,
+            };
+            return turn
+                .filter(|()| !wake_by.has_passed())
+                .ok_or_else(Unsent::counted);
         }
-        let mut turn = self.enqueue(priority, first_wait).await;
-        // Another request of the same operation may have had a turn meanwhile.
-        if turn.is_none() && Priority::of_task() != priority {
-            turn = self
-                .enqueue(Priority::Admitted, wait_max - first_wait)
-                .await;
-        }
-        turn.filter(|()| !wake_by.has_passed()).ok_or(Unsent)
     }
 
     /// Adds a request to its queue. The future yields `None` if its turn does not come in time.
@@ -258,6 +268,24 @@ mod tests {
         let began = monotonic();
         let (_, waited) = futures::join!(others, hurried.map(|_| monotonic() - began));
         assert!(waited < Duration::from_millis(50));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queued_request_moves_ahead_when_a_client_waits_for_it() {
+        let limiter = throttled();
+        let others = join_all((0..100).map(|_| Priority::Bulk.scope(limiter.wait())));
+        let shared = [crate::runtime::priority::SharedPriority::new(
+            Priority::Bulk,
+        )];
+        let awaited = async {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let began = monotonic();
+            let request = shared[0].clone().scope(limiter.wait());
+            Priority::lend(&shared, request).await.unwrap();
+            monotonic() - began
+        };
+        let (_, waited) = futures::join!(others, awaited);
+        assert!(waited < Duration::from_millis(50), "{waited:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -31,8 +31,11 @@
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
 //! | `renewing` | new connections and sessions after a freeze |
 //! | `response` | responses of S3 whose status does not tell the outcome |
+//! | `retry_budget` | limit on the retries of a process while S3 keeps refusing |
 //! | `retrying` | wrapper that waits for the end of short outages |
 //! | `secrets` | AWS Secrets Manager |
+//! | `shared_work` | requests that several callers wait for |
+//! | `silence` | timeouts for requests that make no progress |
 //! | `sockets` | the HTTP client of a bucket, which limits handshakes and idle connections |
 //! | `trouble` | why a running request takes long |
 //! | `url` | addresses of stores |
@@ -65,9 +68,12 @@ mod queue;
 mod quirks;
 mod renewing;
 mod response;
+mod retry_budget;
 mod retrying;
 mod s3;
 mod secrets;
+mod shared_work;
+mod silence;
 #[cfg(test)]
 mod simulated_bucket;
 mod sockets;
@@ -86,7 +92,7 @@ pub(crate) use bulk::BulkStore;
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use credentials::{CredentialCache, credentials_expired};
 pub(crate) use delegate::delegate;
-pub(crate) use explain::{explain_denial, explain_sdk_error, xml_element};
+pub(crate) use explain::{copy_of_source, explain_denial, explain_sdk_error, xml_element};
 pub use express::WithExpress;
 pub(crate) use limiter::send_by;
 pub use local::LocalStore;
@@ -102,11 +108,12 @@ pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub(crate) use quirks::Quirks;
 pub(crate) use response::root_element;
-pub(crate) use retrying::write_despite_throttling;
 pub use retrying::{OUTAGE_WAIT, Retrying};
+pub(crate) use retrying::{resent_by_caller, write_despite_throttling};
 pub use s3::S3Options;
 pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
+pub(crate) use shared_work::SharedWork;
 #[cfg(test)]
 pub(crate) use simulated_bucket::{Fault, SimulatedBucket, Traffic};
 pub(crate) use trouble::{Trouble, watched};
@@ -269,7 +276,21 @@ impl Error {
     /// Whether the limiter has given the last attempt up. If a request is not retried, such as [`Store::create`], it
     /// has written nothing.
     pub(crate) fn is_unsent(&self) -> bool {
-        matches!(self, Self::Indefinite { source, .. } if source.is::<limiter::Unsent>())
+        self.cause::<limiter::Unsent>().is_some()
+    }
+
+    /// Whether this process has given the request up, in order to send fewer requests to a store that throttles.
+    pub(crate) fn is_shed(&self) -> bool {
+        let over_budget = self.cause::<retry_budget::OverBudget>();
+        self.is_unsent() || over_budget.is_some_and(|cause| s3::is_throttling(cause.0))
+    }
+
+    /// The cause of an indefinite error, if it has this type.
+    fn cause<C: std::error::Error + 'static>(&self) -> Option<&C> {
+        match self {
+            Self::Indefinite { source, .. } => source.downcast_ref(),
+            Self::Conflict { .. } | Self::Refused { .. } => None,
+        }
     }
 
     /// Whether nothing was written because the disk of a folder is full.

@@ -5,6 +5,9 @@
 //! the commit protocol can recognise. A process that was frozen for long between two attempts sends no further one.
 //!
 //! No client waits for background work, so its requests are retried for much longer if the store throttles.
+//!
+//! A silent attempt has probably lost its connection, so it is given up early. Each retry may be silent for longer,
+//! because the store may be merely slow. No time limit ends a download that makes progress.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,24 +18,66 @@ use bytes::Bytes;
 
 use crate::runtime::priority::Priority;
 use crate::runtime::timeout::until;
+use crate::store::retry_budget::OverBudget;
+use crate::store::silence::{
+    SILENCE_MAX, Silent, limit_silence, silence_limit, time_since_progress,
+};
 use crate::store::{
     DELETED_ONCE, ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store,
-    Trouble, delegate, watched,
+    Trouble, watched,
 };
 use crate::types::time::Deadline;
 
 /// Longest time for which a request waits for the end of an outage. The SDKs of S2 stop waiting for a response after 5 s.
 pub const OUTAGE_WAIT: Duration = Duration::from_secs(4);
 /// Longest time for which background work retries a request that the store keeps refusing with 503.
-const THROTTLING_WAIT: Duration = Duration::from_secs(120);
+pub(super) const THROTTLING_WAIT: Duration = Duration::from_secs(120);
 /// Delay before the first retry. It doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(800);
-/// Slowest connection over which a part of an object can be read, in bytes per second.
+/// Longest silence of the first attempt, and of each retry after a silent attempt.
+const SILENCES: [Duration; 4] = [
+    Duration::from_secs(2),
+    OUTAGE_WAIT,
+    Duration::from_secs(8),
+    SILENCE_MAX,
+];
+/// Longest silence of a client's write that is sent only once. It leaves the operation time to start over.
+const SINGLE_WRITE_SILENCE: Duration = Duration::from_secs(3);
+/// Age of a request from which on a silent attempt is not retried, because the process may have been frozen.
+const SILENT_AGE_MAX: Duration = Duration::from_secs(15 * 60);
+/// Slowest rate at which a part of an object is read from a store that reports no progress, in bytes per second.
 const TRANSFER_RATE_MIN: u64 = 128 * 1024;
 /// Longest time for the transfer of a part.
 const TRANSFER_MAX: Duration = Duration::from_secs(26);
+
+tokio::task_local! {
+    static RESENT_BY_CALLER: ();
+}
+
+/// Runs a request beside which its caller sends a second one if it is slow. Such a request is not given up early, so
+/// that it still succeeds on a store that is merely slow.
+pub(crate) fn resent_by_caller<F: Future>(request: F) -> impl Future<Output = F::Output> {
+    RESENT_BY_CALLER.scope((), request)
+}
+
+fn is_resent_by_caller() -> bool {
+    RESENT_BY_CALLER.try_with(|()| ()).is_ok()
+}
+
+/// Sends a write that must not be retried. If no client waits, a late response is better than an unknown outcome.
+fn send_once<F: Future>(write: F) -> impl Future<Output = F::Output> {
+    let is_hurried = Priority::of_task().serves_client() && !is_resent_by_caller();
+    let silence_max = if is_hurried {
+        SINGLE_WRITE_SILENCE
+    } else {
+        SILENCE_MAX
+    };
+    // `write_despite_throttling` has chosen a limit for each of its attempts.
+    let silence_max = silence_limit().unwrap_or(silence_max);
+    limit_silence(silence_max, write)
+}
 
 /// Store that retries failed reads and unconditional writes of another store for up to [`OUTAGE_WAIT`].
 ///
@@ -68,7 +113,7 @@ impl Retrying {
 const UNLIMITED: Duration = Duration::from_secs(86_400);
 
 /// Retries a request while its outcome is indefinite. A refusal is final. Deletions, copies and conditional writes are
-/// retried only if the store throttles.
+/// retried only if the store throttles or is silent.
 ///
 /// After a timeout, the error of the previous attempt is returned, because it says what is wrong with the store.
 async fn repeat<T, F>(
@@ -89,11 +134,15 @@ where
     let mut last = None;
     let mut pause = PAUSE_MIN;
     loop {
-        match patience.wait_for(send()).await {
+        match limit_silence(patience.silence_max, patience.wait_for(send())).await {
             None => return Err(last.unwrap_or_else(|| Error::unanswered(operation, key))),
             Some(Err(error @ Error::Indefinite { .. })) => {
                 let may_help = waits_for_outage || patience.is_throttled;
-                if !may_help || !patience.try_again(&error, pause) {
+                let is_retried = match error.cause::<Silent>() {
+                    Some(_) => patience.try_after_silence(),
+                    None => may_help && patience.try_again(&error, pause),
+                };
+                if !is_retried {
                     return Err(error);
                 }
                 last = Some(error);
@@ -119,53 +168,87 @@ struct Patience {
     last_retry: Deadline,
     /// A running attempt is given up at this time.
     timeout: Deadline,
-    /// The time to which throttling postpones both; `None` if a client waits.
-    if_throttled: Option<Deadline>,
+    /// The end of the retries if a client waits. One may begin to wait for the shared work of a background task.
+    if_client_waits: Deadline,
+    /// The time to which throttling postpones `last_retry` and `timeout`, unless a client waits.
+    if_throttled: Deadline,
+    /// No silent attempt is retried after this time.
+    if_silent: Deadline,
     is_throttled: bool,
+    has_time_limit: bool,
+    /// Longest silence of the next attempt.
+    silence_max: Duration,
 }
 
 impl Patience {
     fn new(time_limit: Duration) -> Self {
-        let is_background = !Priority::of_task().serves_client();
+        let [short, longer, ..] = SILENCES;
+        let outage_end = Deadline::after(OUTAGE_WAIT);
         Self {
-            last_retry: Deadline::after(OUTAGE_WAIT),
+            last_retry: outage_end,
             timeout: Deadline::after(time_limit),
-            if_throttled: is_background.then(|| Deadline::after(THROTTLING_WAIT)),
+            if_client_waits: outage_end,
+            if_throttled: Deadline::after(THROTTLING_WAIT),
+            if_silent: Deadline::after(SILENT_AGE_MAX),
             is_throttled: false,
+            has_time_limit: time_limit < UNLIMITED,
+            silence_max: if is_resent_by_caller() { longer } else { short },
         }
     }
 
-    /// Waits for an attempt. Returns `None` after the timeout.
+    /// Waits for an attempt. Returns `None` after the timeout, which throttling and progress can postpone.
     async fn wait_for<F: Future>(&mut self, attempt: F) -> Option<F::Output> {
         let mut attempt = pin!(attempt);
-        let (answer, trouble) = watched(until(self.timeout, &mut attempt)).await;
-        if trouble != Trouble::Throttled {
-            return answer;
-        }
-        self.is_throttled = true;
-        let Some(deadline) = self.if_throttled else {
-            return answer;
-        };
-        self.postpone(deadline);
-        match answer {
-            Some(answer) => Some(answer),
-            None => until(self.timeout, attempt).await,
+        loop {
+            let (answer, trouble) = watched(until(self.timeout, &mut attempt)).await;
+            if trouble == Trouble::Throttled {
+                self.is_throttled = true;
+                if !Priority::of_task().serves_client() {
+                    self.postpone(self.if_throttled);
+                }
+            }
+            if answer.is_some() {
+                return answer;
+            }
+            if let Some(time) = time_since_progress() {
+                // The library resumes a download after one silence.
+                let time_left = (self.silence_max * 2).saturating_sub(time);
+                self.timeout = self.timeout.max(Deadline::after(time_left));
+            }
+            if self.timeout.has_passed() {
+                return None;
+            }
         }
     }
 
     /// Decides whether another attempt follows this error after a pause.
     fn try_again(&mut self, error: &Error, pause: Duration) -> bool {
+        if Priority::of_task().serves_client() {
+            // An overloaded process sheds its clients' requests.
+            let is_shed = error.is_unsent() || error.cause::<OverBudget>().is_some();
+            return !is_shed && self.if_client_waits.remaining() > pause;
+        }
         if self.last_retry.remaining() <= pause {
             return false;
         }
         if error.is_unsent() {
-            if self.if_throttled.is_none() {
-                // The process is overloaded, and sheds this client's request.
-                return false;
-            }
             // The request has only yielded to others, which says nothing about the store.
             self.postpone(Deadline::after(THROTTLING_WAIT));
         }
+        true
+    }
+
+    /// Decides whether another attempt follows a silent one, and gives it more time.
+    fn try_after_silence(&mut self) -> bool {
+        let Some(longer) = SILENCES.into_iter().find(|limit| *limit > self.silence_max) else {
+            return false;
+        };
+        let is_hurried = self.has_time_limit || Priority::of_task().serves_client();
+        if self.if_silent.has_passed() || is_hurried && longer > OUTAGE_WAIT {
+            return false;
+        }
+        self.silence_max = longer;
+        self.postpone(Deadline::after(longer));
         true
     }
 
@@ -175,7 +258,7 @@ impl Patience {
     }
 }
 
-/// Replaces the version `base` of an object, or creates it, and sends the same bytes again while the store throttles.
+/// Replaces the version `base` of an object, or creates it, and sends the same bytes again if the store throttles or is silent.
 ///
 /// This is for objects without commit ids. A conflict may be one with an earlier attempt, so the caller must then read
 /// the object. An earlier attempt can also still arrive, so never use this for a catalog entry (I-20).
@@ -195,8 +278,6 @@ pub(crate) async fn write_despite_throttling(
 
 #[async_trait]
 impl Store for Retrying {
-    delegate!(create, replace => self.inner);
-
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         repeat(self.read_timeout, Operation::Get, key, || {
             self.inner.get(key)
@@ -228,13 +309,21 @@ impl Store for Retrying {
         .await
     }
 
+    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
+        send_once(self.inner.create(key, bytes)).await
+    }
+
+    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
+        send_once(self.inner.replace(key, bytes, etag)).await
+    }
+
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         repeat(UNLIMITED, Operation::Copy, to, || self.inner.copy(from, to)).await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
         if key.starts_with(DELETED_ONCE) {
-            return self.inner.delete(key).await;
+            return send_once(self.inner.delete(key)).await;
         }
         repeat(UNLIMITED, Operation::Delete, key, || self.inner.delete(key)).await
     }

@@ -20,14 +20,18 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
+use crate::runtime::priority::Priority;
 use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
 use crate::store::aws::{DEFAULT_REGION, endpoint};
 use crate::store::checksums::ChecksumsOnDemand;
 use crate::store::encryption::ServerSideEncryption;
+use crate::store::limiter::{Limiter, Unsent};
 use crate::store::partition::Partition;
 use crate::store::renewing::{Connections, Sessions};
 use crate::store::response::{RequestKind, correct};
-use crate::store::{Store, credentials::CredentialCache, limiter::Limiter, listing::Listing};
+use crate::store::retry_budget::{OverBudget, RetryBudget};
+use crate::store::silence::SilenceTimeout;
+use crate::store::{Store, credentials::CredentialCache, listing::Listing};
 use crate::store::{pace::Verdict, sockets::Sockets, trouble::Trouble};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, http_date_ms};
@@ -276,9 +280,10 @@ impl HttpConnector for SharedConnector {
             clock.clone().unwrap_or_else(Clock::system),
         )?;
         let client = HttpClient::new(ResponseReader {
-            client,
+            client: SilenceTimeout::around(client),
             clock,
             limiter: Limiter::new(),
+            budget: RetryBudget::default(),
         });
         Ok(self.client.get_or_init(|| client).clone())
     }
@@ -291,27 +296,57 @@ struct ResponseReader {
     client: HttpClient,
     clock: Option<Clock>,
     limiter: Limiter,
+    budget: RetryBudget,
+}
+
+/// Whether a store that responds with this status asks for fewer requests.
+pub(super) fn is_throttling(status: StatusCode) -> bool {
+    matches!(
+        status,
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
+    )
+}
+
+/// An error that the library does not retry.
+fn final_error(cause: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, cause)
+}
+
+impl ResponseReader {
+    /// Tells the limiter and the budget of a response to a request that began with this priority.
+    async fn count(&self, status: StatusCode, priority: Priority) -> Result<(), OverBudget> {
+        if is_throttling(status) {
+            self.limiter.count_response(Verdict::Refused);
+            self.budget.pay(priority, status).await?;
+        } else if status.is_server_error() {
+            Trouble::Failed.note();
+            // Background work does not wait long for a store that fails, so a pause would cost it its retries.
+            if priority.serves_client() && status != StatusCode::NOT_IMPLEMENTED {
+                self.budget.pay(priority, status).await?;
+            }
+        } else {
+            self.limiter.count_response(Verdict::Accepted);
+            self.budget.count_success();
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl HttpService for ResponseReader {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let priority = Priority::of_task();
+        let kind = RequestKind::of(&request);
+        let is_new_write = priority == Priority::New && kind == RequestKind::Put;
+        if is_new_write && self.budget.has_starving_commits() {
+            return Err(final_error(Unsent::counted()));
+        }
         // All requests to a directory bucket wait for its session, so the priority of the first one must not delay it.
         if request.uri().query() != Some("session") {
-            // The library does not retry this kind of error.
-            let turn = self.limiter.wait().await;
-            turn.map_err(|unsent| HttpError::new(HttpErrorKind::Unknown, unsent))?;
+            self.limiter.wait().await.map_err(final_error)?;
         }
         let observe = self.clock.as_ref().map(Clock::expect_date);
-        let kind = RequestKind::of(&request);
         let mut response = correct(kind, self.client.execute(request).await?).await?;
-        match response.status() {
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                self.limiter.count_response(Verdict::Refused);
-            }
-            status if status.is_server_error() => Trouble::Failed.note(),
-            _ => self.limiter.count_response(Verdict::Accepted),
-        }
         let date = response
             .headers()
             .get(http::header::DATE)
@@ -322,6 +357,9 @@ impl HttpService for ResponseReader {
                 observe(ms);
             }
         }
+        self.count(response.status(), priority)
+            .await
+            .map_err(final_error)?;
         Ok(response)
     }
 }
@@ -424,6 +462,7 @@ mod tests {
             client: HttpClient::new(Throttling),
             clock: None,
             limiter: Limiter::new(),
+            budget: RetryBudget::default(),
         };
         let sent = std::cell::Cell::new(0);
         let senders = (0..300).map(|_| async {
@@ -469,6 +508,7 @@ mod tests {
             client,
             clock: Some(clock.clone()),
             limiter: Limiter::new(),
+            budget: RetryBudget::default(),
         };
         for _ in 0..3 {
             client

@@ -20,7 +20,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::sleep;
 
 use crate::store::{S3Options, Store};
-use crate::store::{s3::s3_over, sockets::REQUEST_TIMEOUT};
+use crate::store::{s3::s3_over, silence::SILENCE_MAX as REQUEST_TIMEOUT};
 use crate::types::id::random_below;
 use crate::types::time::{monotonic, rfc3339, wall_ms};
 

@@ -5,14 +5,16 @@
 //! a handshake can last as long as many requests, so a burst would use up the file descriptors of a function.
 //!
 //! So handshakes take turns, one that is still waiting ends with its request, and the idle connections are limited, too.
-//! `object_store` has no setting for handshakes. Otherwise this client is like the one that it would build.
+//! `object_store` has no setting for handshakes. This client also has no timeout for requests: see `silence.rs`.
 
 use std::{io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use http_body_util::BodyExt;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -22,11 +24,12 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Layer, ServiceExt};
 
 use crate::store::aws::POOL_IDLE_TIMEOUT;
+use crate::store::silence::Upload;
 use crate::types::id::random_below;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of one attempt. Long enough to transfer the largest chunk over a slow connection.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size of the parts in which a large body is given to its socket.
+const PART_BYTES: usize = 128 * 1024;
 /// Number of connections that are being opened at the same time.
 const HANDSHAKES_MAX: usize = 64;
 /// Idle connections may have one in this many file descriptors of the process.
@@ -54,7 +57,6 @@ impl HttpConnector for Sockets {
             .no_zstd()
             .no_deflate()
             .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .pool_max_idle_per_host(usize::try_from(files_max() / IDLE_PART).unwrap_or(usize::MAX))
             .dns_resolver(Arc::new(RandomOrder))
@@ -83,12 +85,48 @@ struct Client(reqwest::Client);
 
 #[async_trait]
 impl HttpService for Client {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let ended = CancellationToken::new();
         let _cancel_at_end = ended.clone().drop_guard();
-        let response = HttpService::call(&self.0, request);
+        let response = match request.extensions_mut().remove::<Upload>() {
+            Some(upload) => Box::pin(self.send_in_parts(request, upload)),
+            None => HttpService::call(&self.0, request),
+        };
         REQUEST_ENDED.scope(ended, response).await
     }
+}
+
+impl Client {
+    /// Sends a large request, and reports the progress of its body, which `object_store` does not show.
+    async fn send_in_parts(
+        &self,
+        request: HttpRequest,
+        upload: Upload,
+    ) -> Result<HttpResponse, HttpError> {
+        let (head, body) = request.into_parts();
+        let mut rest = body.collect().await?.to_bytes();
+        let parts = std::iter::from_fn(move || {
+            upload.advance();
+            let part = rest.split_to(rest.len().min(PART_BYTES));
+            (!part.is_empty()).then_some(io::Result::Ok(part))
+        });
+        let request = self
+            .0
+            .request(head.method, head.uri.to_string())
+            .headers(head.headers)
+            .body(reqwest::Body::wrap_stream(futures::stream::iter(parts)));
+        let response = http::Response::from(request.send().await.map_err(upload_error)?);
+        Ok(response.map(|body| HttpResponseBody::new(body.map_err(upload_error))))
+    }
+}
+
+fn upload_error(error: reqwest::Error) -> HttpError {
+    let kind = if error.is_connect() {
+        HttpErrorKind::Connect
+    } else {
+        HttpErrorKind::Interrupted
+    };
+    HttpError::new(kind, error.without_url())
 }
 
 /// Makes the handshakes of a connector take turns.

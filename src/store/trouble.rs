@@ -46,6 +46,13 @@ pin_project_lite::pin_project! {
     }
 }
 
+impl<F> Watched<F> {
+    /// The trouble that the step has met so far.
+    pub(super) fn trouble(&self) -> Trouble {
+        self.trouble
+    }
+}
+
 impl<F: Future> Future for Watched<F> {
     type Output = (F::Output, Trouble);
 

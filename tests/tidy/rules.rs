@@ -129,10 +129,23 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/compat/aws_client.rs",
         ],
     ),
-    ("http_body", &["src/api/*", "src/serve*", "src/lambda*"]),
+    (
+        "http_body",
+        &[
+            "src/api/*",
+            "src/serve*",
+            "src/lambda*",
+            "src/store/silence.rs",
+        ],
+    ),
     (
         "http_body_util",
-        &["src/api/*", "src/serve*", "src/lambda*"],
+        &[
+            "src/api/*",
+            "src/serve*",
+            "src/lambda*",
+            "src/store/sockets.rs",
+        ],
     ),
     (
         "tower",

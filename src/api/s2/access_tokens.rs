@@ -77,7 +77,10 @@ pub(crate) async fn issue(
     }
     let audit =
         Audit::new(&access, Operation::IssueAccessToken.as_str()).detail(new.token.id.to_string());
-    audit.run(service.tokens().issue_access_token(&new)).await?;
+    let issue = service
+        .tokens()
+        .issue_with_retries(new.clone(), access_token);
+    let access_token = audit.run(issue).await?;
     Ok(json(
         StatusCode::CREATED,
         &IssuedAccessToken::new(&new, access_token),

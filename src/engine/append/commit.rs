@@ -173,7 +173,9 @@ impl Committer<'_> {
         if let Some(known) = &known
             && (is_current
                 || start == Start::Current && self.was_just_loaded(&known.doc)
-                || start == Start::Known && !self.needs_upload_after_idleness(&known.doc, group))
+                || start == Start::Known
+                    && !self.versions.may_be_far_behind()
+                    && !self.needs_upload_after_idleness(&known.doc, group))
             && !self.memory.has_failed
         {
             return Ok(Base {

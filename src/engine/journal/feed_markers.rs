@@ -8,46 +8,52 @@
 //! between the two leaves a marker without records, which is harmless.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+
+use futures::FutureExt;
 
 use crate::storage::Error;
 use crate::storage::feed_role::Membership;
 use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
 use crate::storage::format::manifest::Manifest;
-use crate::store::Store;
+use crate::store::{SharedWork, Store};
 use crate::types::id::Incarnation;
 
 /// The feeds that have a marker for one journal.
 #[derive(Debug, Default)]
 pub(crate) struct MarkedFeeds {
-    ids: parking_lot::Mutex<HashSet<Incarnation>>,
-    writing: tokio::sync::Mutex<()>,
+    ids: Arc<parking_lot::Mutex<HashSet<Incarnation>>>,
+    writes: SharedWork<Incarnation, (), Arc<Error>>,
 }
 
 impl MarkedFeeds {
     /// Writes the journal's [`FeedMarker`] for the stream's feed, unless this process has already written it.
     pub(crate) async fn mark(
         &self,
-        store: &dyn Store,
+        store: &Arc<dyn Store>,
         journal: Incarnation,
         stream: &Manifest,
     ) -> Result<(), Error> {
-        let unmarked = || {
-            stream
-                .header
-                .membership()
-                .filter(|member| !self.ids.lock().contains(&member.feed.id))
+        let Some(Membership { feed, .. }) = stream.header.membership() else {
+            return Ok(());
         };
-        if unmarked().is_some() {
-            let _one_at_a_time = self.writing.lock().await;
-            if let Some(Membership { feed, .. }) = unmarked() {
-                let key = MarkerSubject::Journal(journal).key(feed.id);
-                store
-                    .put(&key, FeedMarker::encode(feed, stream.identity.as_ref()))
-                    .await
-                    .map_err(Error::Store)?;
-                self.ids.lock().insert(feed.id);
+        let id = feed.id;
+        let known = || self.ids.lock().contains(&id).then_some(());
+        let write = || {
+            let key = MarkerSubject::Journal(journal).key(id);
+            let marker = FeedMarker::encode(feed, stream.identity.as_ref());
+            let store = store.clone();
+            let ids = self.ids.clone();
+            async move {
+                store.put(&key, marker).await.map_err(Error::Store)?;
+                ids.lock().insert(id);
+                Ok(())
             }
-        }
-        Ok(())
+            .boxed()
+        };
+        self.writes
+            .run(id, known, write)
+            .await
+            .map_err(Error::unshare)
     }
 }

@@ -13,17 +13,17 @@
 //! `docs/design/journals.md`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::freshness::{Freshness, Ticket};
 use crate::engine::journal::known::{LogSummary, Role};
 use crate::engine::objects::cache::ObjectCache;
-use crate::runtime::priority::Priority;
 use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Versioned, load};
@@ -32,7 +32,7 @@ use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::journal_survey::{self, IndexState};
 use crate::storage::{format::salvage::original_frame, key};
-use crate::store::Store;
+use crate::store::{SharedWork, Store};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 use crate::types::time::{Clock, Deadline};
 
@@ -49,6 +49,8 @@ const RELEASE_CHECK_MS: u64 = 200;
 const PATIENCE_PUTS: u32 = 4;
 
 type Result<T> = std::result::Result<T, Error>;
+/// Work on a journal that the tasks of many streams wait for.
+type LogWork = SharedWork<(), (), Arc<Error>>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Resources {
@@ -66,8 +68,13 @@ pub(crate) struct Log {
     object_id: ObjectId,
     shared: Resources,
     freshness: Freshness,
-    reading: tokio::sync::Mutex<()>,
-    releasing: tokio::sync::Mutex<()>,
+    reads: LogWork,
+    gap_checks: LogWork,
+    releases: LogWork,
+    /// Loads of entries, by their number. The error is `None` if the entry does not exist.
+    entries: SharedWork<u64, Bytes, Option<Arc<Error>>>,
+    /// For the tasks of shared work, which can outlive their first caller.
+    this: Weak<Self>,
     known: Mutex<LogSummary>,
     /// The stored index, if this process writes it.
     index: tokio::sync::Mutex<Option<Versioned<Index>>>,
@@ -94,20 +101,27 @@ impl Drop for PendingRelease<'_> {
 }
 
 impl Log {
-    pub(crate) fn new(id: Incarnation, shared: Resources) -> Self {
-        let (freshness, reading, releasing, known, index) = Default::default();
+    pub(crate) fn new(id: Incarnation, shared: Resources) -> Arc<Self> {
+        let (freshness, reads, gap_checks, releases, known, index) = Default::default();
         let object_id =
             ObjectId::from_slice(id.as_bytes()).expect("all ids of objects have the same size");
-        Self {
+        Arc::new_cyclic(|this| Self {
             id,
             object_id,
             shared,
             freshness,
-            reading,
-            releasing,
+            reads,
+            gap_checks,
+            releases,
+            entries: SharedWork::of_immutable(),
+            this: this.clone(),
             known,
             index,
-        }
+        })
+    }
+
+    fn this(&self) -> Arc<Self> {
+        self.this.upgrade().expect("the caller has a reference")
     }
 
     fn known(&self) -> MutexGuard<'_, LogSummary> {
@@ -248,14 +262,12 @@ impl Log {
         let is_done = || {
             self.is_known_since(arrived) || !age.is_zero() && self.freshness.is_known_within(age)
         };
-        if is_done() {
-            return Ok(());
-        }
-        let _one_at_a_time = self.reading.lock().await;
-        if is_done() {
-            return Ok(());
-        }
-        Priority::under_lock(self.read_to_end()).await
+        let read = || {
+            let log = self.this();
+            async move { Ok(log.read_to_end().await?) }.boxed()
+        };
+        let shared_read = self.reads.run((), || is_done().then_some(()), read);
+        shared_read.await.map_err(Error::unshare)
     }
 
     async fn read_to_end(&self) -> Result<()> {
@@ -349,15 +361,14 @@ impl Log {
                 && has_stopped
                 && !known.is_checked_since(self.now_ms().saturating_sub(READ_CHECK_MS))
         };
-        if !needs_check() {
-            return Ok(());
-        }
-        let _one_at_a_time = self.releasing.lock().await;
-        if needs_check() {
-            self.catch_up_checked().await
-        } else {
-            Ok(())
-        }
+        let check = || {
+            let log = self.this();
+            async move { Ok(log.catch_up_checked().await?) }.boxed()
+        };
+        let shared_check = self
+            .gap_checks
+            .run((), || (!needs_check()).then_some(()), check);
+        shared_check.await.map_err(Error::unshare)
     }
 
     /// Checks that the journal can be read up to a number that its owner is known to have reached.
@@ -408,34 +419,42 @@ impl Log {
 
     /// An entry, from memory or from the store. Streams that need the same one at the same time share the request.
     pub(super) async fn entry(&self, number: u64) -> Result<Option<Entry>> {
-        let id = self.entry_id(number);
         let block = usize::try_from(number).unwrap_or(usize::MAX);
-        let key = Entry::key(&id);
-        let decode = |bytes: &Bytes| {
-            Entry::decode(bytes, &id).map_err(|source| Error::damaged(key.clone(), source))
+        let cached = || self.shared.objects.uncounted_block(self.object_id, block);
+        let load = || {
+            let log = self.this();
+            async move {
+                let bytes = log.fetch(number).await.map_err(Arc::new)?.ok_or(None)?;
+                Ok(log.shared.objects.keep_block(log.object_id, block, &bytes))
+            }
+            .boxed()
         };
-        let load = async {
-            let found = self.shared.store.get(&key).await.map_err(Error::Store)?;
-            let bytes = found.ok_or(None)?.bytes;
-            let Err(error) = decode(&bytes) else {
-                return Ok(bytes);
-            };
-            let original = original_frame(&bytes)
-                .filter(|bytes| decode(bytes).is_ok())
-                .ok_or(error)?;
-            tracing::warn!(key, "corrected a flipped bit while reading a journal entry");
-            Ok(original)
-        };
-        match self
-            .shared
-            .objects
-            .load_block::<Option<Error>>(self.object_id, block, load)
-            .await
-        {
-            Ok(bytes) => decode(&bytes).map(Some),
+        match self.entries.run(number, cached, load).await {
+            Ok(bytes) => self.decode(number, &bytes).map(Some),
             Err(None) => Ok(None),
-            Err(Some(error)) => Err(error),
+            Err(Some(error)) => Err(Error::unshare(error)),
         }
+    }
+
+    /// Fetches and checks the stored form of an entry.
+    async fn fetch(&self, number: u64) -> Result<Option<Bytes>> {
+        let key = Entry::key(&self.entry_id(number));
+        let Some(found) = self.shared.store.get(&key).await.map_err(Error::Store)? else {
+            return Ok(None);
+        };
+        let Err(error) = self.decode(number, &found.bytes) else {
+            return Ok(Some(found.bytes));
+        };
+        let original = original_frame(&found.bytes)
+            .filter(|bytes| self.decode(number, bytes).is_ok())
+            .ok_or(error)?;
+        tracing::warn!(key, "corrected a flipped bit while reading a journal entry");
+        Ok(Some(original))
+    }
+
+    fn decode(&self, number: u64, bytes: &Bytes) -> Result<Entry> {
+        let id = self.entry_id(number);
+        Entry::decode(bytes, &id).map_err(|source| Error::damaged(Entry::key(&id), source))
     }
 
     /// The records of a stream in the entries from `from` to `newest`, which is the last that has any.
@@ -467,18 +486,41 @@ impl Log {
     }
 
     /// Makes sure that the owner appends nothing more to a stream that is attached since entry `from`. Reads the journal up to
-    /// there. Tasks that wait for each other release their streams together.
-    ///
-    /// Only the first missing number is the end of the journal. A busy owner often writes it first. Then the release goes
-    /// further ahead, where the owner will meet it.
+    /// there. Tasks that wait for each other release their streams together, in runs that each have `time_limit`.
     pub(crate) async fn release(
         &self,
         hash: &StreamHash,
         from: u64,
         deadline: Deadline,
+        time_limit: Duration,
     ) -> Result<()> {
         let _wanted = PendingRelease::new(self, hash);
-        let _one_at_a_time = self.releasing.lock().await;
+        // After its deadline, a caller starts no run, because it may have been frozen for days.
+        let is_over = || self.has_released(hash, from) || deadline.has_passed();
+        let release = || {
+            let log = self.this();
+            let hash = *hash;
+            let deadline = Deadline::after(time_limit);
+            async move { Ok(log.release_now(&hash, from, deadline).await?) }.boxed()
+        };
+        while !is_over() {
+            let shared_release = self.releases.run((), || is_over().then_some(()), release);
+            shared_release.await.map_err(Error::unshare)?;
+        }
+        if self.has_released(hash, from) {
+            Ok(())
+        } else {
+            Err(Error::Expired {
+                key: key::journal(self.id),
+            })
+        }
+    }
+
+    /// Releases one stream, and with it all others for which tasks wait.
+    ///
+    /// Only the first missing number is the end of the journal. A busy owner often writes it first. Then the release goes
+    /// further ahead, where the owner will meet it.
+    async fn release_now(&self, hash: &StreamHash, from: u64, deadline: Deadline) -> Result<()> {
         if !self.has_released(hash, from) {
             // Check for gaps, unless that was done recently. A release in the place of a lost entry would hide the
             // loss.
@@ -494,7 +536,7 @@ impl Log {
         }
         let mut ahead = 0;
         while !self.has_released(hash, from) {
-            let (next, content) = self.next_release();
+            let (next, content) = self.next_release(hash);
             match self.write(next + ahead, content, deadline).await? {
                 Outcome::Committed(_) if ahead > 0 => {
                     self.wait_for(next + ahead, deadline).await?;
@@ -511,13 +553,17 @@ impl Log {
         Ok(())
     }
 
-    /// The next number, and a release of all streams for which tasks wait. If nobody uses the journal, it ends.
-    fn next_release(&self) -> (u64, Content) {
+    /// The next number, and a release of this stream and all for which tasks wait. If nobody uses the journal, it ends.
+    fn next_release(&self, hash: &StreamHash) -> (u64, Content) {
         let known = self.known();
         let content = if known.is_quiet(self.now_ms()) || known.role == Role::FormerOwner {
             Content::End
         } else {
-            Content::Release(known.wanted.clone())
+            let mut streams = known.wanted.clone();
+            if !streams.contains(hash) {
+                streams.push(*hash);
+            }
+            Content::Release(streams)
         };
         (known.next, content)
     }

@@ -200,13 +200,13 @@ impl Journals {
     /// A new [`Log`] that has read nothing yet, and bypasses the cache of logs.
     pub(super) fn new_log(&self, id: Incarnation) -> Arc<Log> {
         let latency = self.places.latency(key::journal_place(id)).clone();
-        Arc::new(Log::new(
+        Log::new(
             id,
             Resources {
                 latency,
                 ..self.shared.clone()
             },
-        ))
+        )
     }
 
     /// The writer of a journal, if it belongs to this process, and is open.

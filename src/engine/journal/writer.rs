@@ -508,7 +508,7 @@ mod tests {
             latency,
             objects,
         };
-        let log = Arc::new(Log::new(Incarnation::fresh(), resources.clone()));
+        let log = Log::new(Incarnation::fresh(), resources.clone());
         log.create_index(None, deadline).await.unwrap();
         let lane = Lane {
             place: Place::Main,
@@ -627,7 +627,7 @@ mod tests {
             let append = tokio::spawn(append);
             let read = tokio::spawn(read);
             Log::new(id, resources.clone())
-                .release(&hash, 0, deadline)
+                .release(&hash, 0, deadline, deadline.remaining())
                 .await
                 .unwrap();
             append.await.unwrap();

@@ -12,19 +12,46 @@ use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
-use crate::engine::error::{Error, Result};
+use crate::engine::error::Error;
 use crate::runtime::telemetry::count_cache;
-use crate::storage;
 use crate::storage::format::chunk::{Encoded, Footer, open_block};
 use crate::storage::format::index::Page;
 use crate::storage::format::segment::Segment;
 use crate::storage::format::segment_blocks::{Outline, StoredSegment};
+use crate::store::SharedWork;
 use crate::types::id::{Incarnation, ObjectId};
 
 /// Index pages, chunk footers, chunk blocks and segments by object id. An id always stands for the same content, so no entry is
 /// ever stale.
 #[derive(Debug)]
-pub(crate) struct ObjectCache(BoundedCache<(ObjectId, u32), Part, ByBytes>);
+pub(crate) struct ObjectCache {
+    parts: BoundedCache<(ObjectId, u32), Part, ByBytes>,
+    pub(crate) page_loads: SharedWork<ObjectId, Arc<Page>, Error>,
+    pub(crate) footer_loads: SharedWork<ObjectId, Arc<Footer>, Error>,
+    /// Loads of consecutive blocks, by their chunk and the index of the first one.
+    pub(crate) block_loads: SharedWork<(ObjectId, usize), LoadedBlocks, Error>,
+    pub(crate) segment_loads: SharedWork<ObjectId, StoredSegment, SegmentLoadError>,
+    pub(crate) segment_block_loads: SharedWork<ObjectId, Arc<Segment>, SegmentLoadError>,
+}
+
+/// Blocks of a chunk with their indexes, in order. Each can be damaged on its own.
+pub(crate) type LoadedBlocks = Vec<(usize, Result<Bytes, Error>)>;
+
+/// Why a segment was not loaded.
+#[derive(Clone, Debug)]
+pub(crate) enum SegmentLoadError {
+    /// The segment does not exist. Another process may be building it.
+    Absent,
+    /// The segment is damaged, or was already absent a while ago, so it must be built again.
+    Lost,
+    Failed(Error),
+}
+
+impl From<Error> for SegmentLoadError {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
 
 #[derive(Clone, Debug)]
 enum Part {
@@ -97,175 +124,110 @@ pub(crate) fn bounded_cache<K: Eq + Hash, V: Clone, W: Weighter<K, V> + Clone>(
     )
 }
 
-impl Part {
-    /// Copies a block. A slice would keep the whole response in memory, while the cache counted only the block.
-    fn block(run: &[u8]) -> Self {
-        Self::Block(Bytes::copy_from_slice(run))
-    }
-}
-
 impl ObjectCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
-        Self(bounded_cache(
-            bytes_max,
-            16 * 1024,
-            PROTECTED_SHARE,
-            ByBytes,
-        ))
+        Self {
+            parts: bounded_cache(bytes_max, 16 * 1024, PROTECTED_SHARE, ByBytes),
+            page_loads: SharedWork::of_immutable(),
+            footer_loads: SharedWork::of_immutable(),
+            block_loads: SharedWork::of_immutable(),
+            segment_loads: SharedWork::of_immutable(),
+            segment_block_loads: SharedWork::of_immutable(),
+        }
     }
 
-    /// Returns an index page, and loads it if it is not in memory. Others that need it meanwhile wait for the same load.
-    pub(crate) async fn load_page(
-        &self,
-        id: ObjectId,
-        load: impl Future<Output = Result<Page>>,
-    ) -> Result<Arc<Page>> {
-        let mut is_hit = true;
-        let load = async {
-            is_hit = false;
-            load.await.map(|page| Part::Page(Arc::new(page)))
-        };
-        let part = self.0.get_or_insert_async(&(id, WHOLE), load).await;
-        count_cache("page", is_hit);
-        match part? {
-            Part::Page(page) => Ok(page),
-            _ => Err(Error::invariant(
-                "index page",
-                "another part of an object has its key",
-            )),
+    pub(crate) fn page(&self, id: ObjectId) -> Option<Arc<Page>> {
+        match self.parts.get(&(id, WHOLE)) {
+            Some(Part::Page(page)) => Some(page),
+            _ => None,
         }
     }
 
     pub(crate) fn keep_page(&self, id: ObjectId, page: Arc<Page>) {
-        self.0.insert((id, WHOLE), Part::Page(page));
+        self.parts.insert((id, WHOLE), Part::Page(page));
     }
 
     pub(crate) fn footer(&self, id: ObjectId) -> Option<Arc<Footer>> {
-        match self.0.get(&(id, WHOLE)) {
+        match self.parts.get(&(id, WHOLE)) {
             Some(Part::Footer(footer)) => Some(footer),
             _ => None,
         }
     }
 
-    /// Returns a footer, and loads it if it is not in memory. Others that need it meanwhile wait for the same load.
-    pub(crate) async fn load_footer(
-        &self,
-        id: ObjectId,
-        load: impl Future<Output = Result<Arc<Footer>>>,
-    ) -> Result<Arc<Footer>> {
-        let load = async { load.await.map(Part::Footer) };
-        match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
-            Part::Footer(footer) => Ok(footer),
-            _ => Err(Error::invariant(
-                "footer",
-                "another part of an object has its key",
-            )),
-        }
+    pub(crate) fn keep_footer(&self, id: ObjectId, footer: Arc<Footer>) {
+        self.parts.insert((id, WHOLE), Part::Footer(footer));
     }
 
     pub(crate) fn block(&self, id: ObjectId, block: usize) -> Option<Bytes> {
-        let found = match self.0.get(&(id, u32::try_from(block).ok()?)) {
-            Some(Part::Block(run)) => Some(run),
-            _ => None,
-        };
+        let found = self.uncounted_block(id, block);
         count_cache("chunk", found.is_some());
         found
     }
 
-    /// Loads a block of a chunk, from memory or from the store.
-    pub(crate) async fn load_block<E: From<storage::Error>>(
-        &self,
-        id: ObjectId,
-        block: usize,
-        load: impl Future<Output = std::result::Result<Bytes, E>>,
-    ) -> std::result::Result<Bytes, E> {
-        let Ok(block) = u32::try_from(block) else {
-            return load.await;
-        };
-        let load = async { load.await.map(|run| Part::block(&run)) };
-        match self.0.get_or_insert_async(&(id, block), load).await? {
-            Part::Block(run) => Ok(run),
-            _ => {
-                let why = "another part of an object has its key".to_owned();
-                Err(storage::Error::Invariant {
-                    key: "block".to_owned(),
-                    why,
-                }
-                .into())
-            }
+    /// Like [`Self::block`], but the lookup does not count in the metrics of chunks.
+    pub(crate) fn uncounted_block(&self, id: ObjectId, block: usize) -> Option<Bytes> {
+        match self.parts.get(&(id, u32::try_from(block).ok()?)) {
+            Some(Part::Block(run)) => Some(run),
+            _ => None,
         }
     }
 
     pub(crate) fn outline(&self, id: ObjectId) -> Option<Arc<Outline>> {
-        if let Part::Outline(outline) = self.0.get(&(id, OUTLINE))? {
+        if let Part::Outline(outline) = self.parts.get(&(id, OUTLINE))? {
             Some(outline)
         } else {
             None
         }
     }
 
-    /// Returns a segment, and loads it if it is not in memory. Others that need it meanwhile wait for the same load.
-    pub(crate) async fn load_segment<E: From<Error>>(
-        &self,
-        id: ObjectId,
-        load: impl Future<Output = std::result::Result<(StoredSegment, Option<Outline>), E>>,
-    ) -> std::result::Result<StoredSegment, E> {
-        let load = async {
-            let (segment, outline) = load.await?;
-            if let Some(outline) = outline {
-                self.0
-                    .insert((id, OUTLINE), Part::Outline(Arc::new(outline)));
-            }
-            Ok::<_, E>(Part::Segment(segment))
-        };
-        match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
-            Part::Segment(segment) => Ok(segment),
-            _ => Err(Error::invariant("segment", "another part of an object has its key").into()),
+    pub(crate) fn keep_outline(&self, id: ObjectId, outline: Option<Outline>) {
+        if let Some(outline) = outline {
+            self.parts
+                .insert((id, OUTLINE), Part::Outline(Arc::new(outline)));
         }
     }
 
-    /// Returns a block of a segment, and loads it if it is not in memory. Each block has an id of its own.
-    pub(crate) async fn load_segment_block<E: From<Error>>(
-        &self,
-        id: ObjectId,
-        load: impl Future<Output = std::result::Result<Arc<Segment>, E>>,
-    ) -> std::result::Result<Arc<Segment>, E> {
-        let load = async { load.await.map(Part::SegmentBlock) };
-        match self.0.get_or_insert_async(&(id, WHOLE), load).await? {
-            Part::SegmentBlock(block) => Ok(block),
-            _ => Err(Error::invariant("segment", "another part of an object has its key").into()),
+    pub(crate) fn segment(&self, id: ObjectId) -> Option<StoredSegment> {
+        match self.parts.get(&(id, WHOLE)) {
+            Some(Part::Segment(segment)) => Some(segment),
+            _ => None,
         }
     }
 
-    pub(crate) fn keep_segment_block(&self, id: ObjectId, block: Segment) {
-        self.0
-            .insert((id, WHOLE), Part::SegmentBlock(Arc::new(block)));
+    /// A block of a segment. Each block has an id of its own.
+    pub(crate) fn segment_block(&self, id: ObjectId) -> Option<Arc<Segment>> {
+        match self.parts.get(&(id, WHOLE)) {
+            Some(Part::SegmentBlock(block)) => Some(block),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn keep_segment_block(&self, id: ObjectId, block: impl Into<Arc<Segment>>) {
+        self.parts
+            .insert((id, WHOLE), Part::SegmentBlock(block.into()));
     }
 
     pub(crate) fn forget_outline(&self, id: ObjectId) {
-        self.0.remove(&(id, OUTLINE));
+        self.parts.remove(&(id, OUTLINE));
     }
 
     pub(crate) fn forget_segment(&self, id: ObjectId) {
-        self.0.remove(&(id, WHOLE));
+        self.parts.remove(&(id, WHOLE));
     }
 
     pub(crate) fn keep_segment(&self, id: ObjectId, segment: StoredSegment) {
-        self.0.insert((id, WHOLE), Part::Segment(segment));
+        self.parts.insert((id, WHOLE), Part::Segment(segment));
     }
 
     /// Notes that this process has written a segment, and keeps its outline.
     pub(crate) fn note_written(&self, id: ObjectId, outline: Option<Outline>) {
-        if let Some(outline) = outline {
-            self.0
-                .insert((id, OUTLINE), Part::Outline(Arc::new(outline)));
-        }
-        self.0.remove(&(id, ABSENT));
+        self.keep_outline(id, outline);
+        self.parts.remove(&(id, ABSENT));
     }
 
     /// The last time at which the store did not have a segment.
     pub(crate) fn absent_ms(&self, id: ObjectId) -> Option<u64> {
-        if let Part::Absent(at_ms) = self.0.get(&(id, ABSENT))? {
+        if let Part::Absent(at_ms) = self.parts.get(&(id, ABSENT))? {
             Some(at_ms)
         } else {
             None
@@ -273,7 +235,7 @@ impl ObjectCache {
     }
 
     pub(crate) fn note_absent(&self, id: ObjectId, at_ms: u64) {
-        self.0.insert((id, ABSENT), Part::Absent(at_ms));
+        self.parts.insert((id, ABSENT), Part::Absent(at_ms));
     }
 
     /// Keeps the footer and the blocks of a chunk that this process has written.
@@ -297,12 +259,16 @@ impl ObjectCache {
                 self.keep_block(id, index, &run);
             }
         }
-        self.0.insert((id, WHOLE), Part::Footer(Arc::new(footer)));
+        self.keep_footer(id, Arc::new(footer));
     }
 
-    pub(crate) fn keep_block(&self, id: ObjectId, block: usize, run: &[u8]) {
+    /// Keeps and returns a copy of a block. A slice would keep the whole response in memory, while the cache counted
+    /// only the block.
+    pub(crate) fn keep_block(&self, id: ObjectId, block: usize, run: &[u8]) -> Bytes {
+        let copy = Bytes::copy_from_slice(run);
         if let Ok(block) = u32::try_from(block) {
-            self.0.insert((id, block), Part::block(run));
+            self.parts.insert((id, block), Part::Block(copy.clone()));
         }
+        copy
     }
 }

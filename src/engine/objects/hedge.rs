@@ -14,12 +14,13 @@ use crate::runtime::priority::Priority;
 use crate::runtime::timeout::within;
 use crate::storage::cas::commit::PutLatency;
 use crate::store::{
-    ETag, Fetched, ListQuery, Listed, Object, Result, Store, Trouble, delegate, watched,
+    ETag, Fetched, ListQuery, Listed, Object, Result, Store, Trouble, delegate, resent_by_caller,
+    watched,
 };
 
 /// Sends a read again if there is no answer after this time, and yields the first answer.
 pub(crate) async fn hedged<F: Future>(after: Duration, read: impl Fn() -> F) -> F::Output {
-    let mut first = Box::pin(read());
+    let mut first = Box::pin(resent_by_caller(read()));
     match watched(within(after, &mut first)).await {
         (Some(answer), _) => return answer,
         (None, Trouble::Failed | Trouble::Throttled) => return first.await,

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
@@ -15,6 +16,7 @@ use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::hedge::hedged;
 use crate::runtime::priority::Priority;
+use crate::runtime::telemetry::count_cache;
 use crate::storage::format::chunk::Encoded;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::manifest::Manifest;
@@ -140,10 +142,24 @@ pub(crate) async fn load_page_of(
     incarnation: Incarnation,
     page: &Ref,
 ) -> Result<Arc<Page>> {
-    let fetch = || StoredPage::fetch(&*shared.store, hash, incarnation, page);
-    let load = async {
-        let stored = Box::pin(hedged(shared.latency.hedge_after(), fetch)).await?;
-        stored.decode()?.ok_or(Error::Missing(page.id))
+    let cache = &shared.objects;
+    let cached = cache.page(page.id);
+    count_cache("page", cached.is_some());
+    if let Some(cached) = cached {
+        return Ok(cached);
+    }
+    let load = || {
+        let shared = shared.clone();
+        let hash = *hash;
+        let page = *page;
+        async move {
+            let fetch = || StoredPage::fetch(&*shared.store, &hash, incarnation, &page);
+            let stored = hedged(shared.latency.hedge_after(), fetch).await?;
+            let loaded = Arc::new(stored.decode()?.ok_or(Error::Missing(page.id))?);
+            shared.objects.keep_page(page.id, loaded.clone());
+            Ok(loaded)
+        }
+        .boxed()
     };
-    shared.objects.load_page(page.id, load).await
+    Box::pin(cache.page_loads.run(page.id, || cache.page(page.id), load)).await
 }

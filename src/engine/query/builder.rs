@@ -132,7 +132,7 @@ impl<'a> Builder<'a> {
         let Some(_turn) = self.wait_for_turn().await else {
             return Ok(false);
         };
-        let Some(whole) = segments.get(&segments.keys().key(id)).await? else {
+        let Some(whole) = segments.object(id).get().await? else {
             return Ok(true);
         };
         let Some(divided) = segments.divide(id, whole).await else {

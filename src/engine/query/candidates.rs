@@ -7,7 +7,8 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use roaring::RoaringBitmap;
 
-use crate::engine::query::segments::{SegmentLoadError, Segments};
+use crate::engine::objects::cache::SegmentLoadError;
+use crate::engine::query::segments::Segments;
 use crate::storage::event_index::Span;
 use crate::storage::format::segment::Term;
 use crate::types::query::{Pattern, QueryItem};

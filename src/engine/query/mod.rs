@@ -12,6 +12,7 @@
 //! | `indexer` | decides which segments this process builds, in the background |
 //! | `builder` | builds segments from records and from smaller segments |
 //! | `segments` | loads, lists and writes segments |
+//! | `segment_object` | fetches one segment, or some of its blocks |
 //! | `verify` | compares segments with the records |
 //! | `weight` | estimates the size of records, which decides where fine segments exist |
 
@@ -19,6 +20,7 @@ mod builder;
 mod candidates;
 mod indexer;
 mod search;
+mod segment_object;
 mod segments;
 mod verify;
 mod weight;

@@ -19,10 +19,11 @@ use roaring::RoaringBitmap;
 
 use crate::engine::Shared;
 use crate::engine::error::Result;
+use crate::engine::objects::cache::SegmentLoadError;
 use crate::engine::objects::upload::load_page;
 use crate::engine::query::candidates::{Hashes, candidates_in};
 use crate::engine::query::indexer::Indexer;
-use crate::engine::query::segments::{SegmentLoadError, Segments};
+use crate::engine::query::segments::Segments;
 use crate::engine::query::weight::refs_within;
 use crate::engine::read::runs::{Run, RunLoader};
 use crate::engine::versions::ManifestVersion;

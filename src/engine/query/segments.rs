@@ -9,18 +9,18 @@
 //! [`SegmentLoadError`], never an empty result (I-35). See `docs/design/events.md`.
 
 use std::ops::Range;
-use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use metrics::counter;
 use roaring::RoaringBitmap;
 
 use crate::engine::Shared;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
-use crate::engine::objects::hedge::hedged;
-use crate::engine::objects::upload::discard;
+use crate::engine::objects::cache::SegmentLoadError;
+use crate::engine::query::segment_object::SegmentObject;
 use crate::engine::query::weight::weigh;
 use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
@@ -35,25 +35,6 @@ use crate::storage::key::short_hash;
 use crate::store::{ListQuery, Listed, Pages};
 use crate::types::id::ObjectId;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
-
-/// How long the absence of a segment is cached. A running build usually finishes within this time.
-const ABSENT_MS: u64 = 2_000;
-
-/// Why a segment was not loaded.
-#[derive(Debug)]
-pub(crate) enum SegmentLoadError {
-    /// The segment does not exist. Another process may be building it.
-    Absent,
-    /// The segment is damaged, or was already absent a while ago, so it must be built again.
-    Lost,
-    Failed(Error),
-}
-
-impl From<Error> for SegmentLoadError {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
-    }
-}
 
 /// What a segment says about a term. Positions count from the start of its span.
 pub(super) struct Positions {
@@ -238,7 +219,9 @@ impl<'a> Segments<'a> {
         let cache = &self.shared.objects;
         cache.note_absent(self.object_id(id), self.shared.clock.local_ms());
         cache.forget_segment(self.object_id(id));
-        Err(self.discard_damaged(id, "a block is missing or damaged"))
+        Err(self
+            .object(id)
+            .discard_damaged("a block is missing or damaged"))
     }
 
     /// The positions of a term, from its block in the object with this key. `None` if the object does not have that block.
@@ -252,17 +235,14 @@ impl<'a> Segments<'a> {
         let Some(block) = directory.block_with(hash) else {
             return Ok(Some(RoaringBitmap::new()));
         };
-        let load = async {
-            let loaded = self.fetch_blocks(key, id, slice::from_ref(block)).await?;
-            loaded
-                .and_then(|mut all| all.pop())
-                .ok_or(SegmentLoadError::Lost)
+        let block_id = self.block_id(id, block);
+        let load = || {
+            let object = self.object_at(key.to_owned(), id);
+            object.load_block(block_id, block.clone()).boxed()
         };
         let cache = &self.shared.objects;
-        match cache
-            .load_segment_block(self.block_id(id, block), load)
-            .await
-        {
+        let cached = || cache.segment_block(block_id);
+        match cache.segment_block_loads.run(block_id, cached, load).await {
             Ok(loaded) => Ok(Some(loaded.positions(hash))),
             Err(SegmentLoadError::Absent | SegmentLoadError::Lost) => Ok(None),
             Err(SegmentLoadError::Failed(error)) => Err(error),
@@ -279,61 +259,34 @@ impl<'a> Segments<'a> {
             StoredSegment::Whole(segment) => Ok(Some(vec![segment.clone()])),
             StoredSegment::Divided(directory) => {
                 let key = self.keys().blocks_key(directory.id);
-                self.fetch_blocks(&key, directory.id, directory.blocks_with(hashes))
+                self.object_at(key, directory.id)
+                    .fetch_blocks(directory.blocks_with(hashes))
                     .await
             }
         }
     }
 
-    /// Loads consecutive blocks with one request. `None` if one is missing or damaged.
-    async fn fetch_blocks(
-        &self,
-        key: &str,
-        id: SegmentId,
-        blocks: &[Block],
-    ) -> Result<Option<Vec<Arc<Segment>>>> {
-        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
-            return Ok(Some(Vec::new()));
-        };
-        let Shared { store, latency, .. } = &**self.shared;
-        let range = first.bytes.start..last.bytes.end;
-        // The usual hedging delay suits a manifest. Many blocks take longer to load.
-        let part = hedged(latency.hedge_after() * 4, || {
-            store.get_range(key, range.clone())
-        })
-        .await?;
-        let Some(part) = part else { return Ok(None) };
-        let blocks = blocks.to_vec();
-        let part_bytes = part.len();
-        let decode = move || {
-            blocks
-                .iter()
-                .map(|block| block.decode(id, &part, range.start).map(Arc::new))
-                .collect()
-        };
-        Ok(cpu::run(part_bytes, decode).await)
+    /// The object with a whole segment, or with its directory.
+    pub(super) fn object(&self, id: SegmentId) -> SegmentObject {
+        self.object_at(self.keys().key(id), id)
+    }
+
+    fn object_at(&self, key: String, id: SegmentId) -> SegmentObject {
+        SegmentObject {
+            shared: self.shared.clone(),
+            index: self.index,
+            id,
+            key,
+        }
     }
 
     /// Loads a segment, from memory or from the store.
     async fn load(&self, id: SegmentId) -> std::result::Result<StoredSegment, SegmentLoadError> {
         let cache = &self.shared.objects;
         let object_id = self.object_id(id);
-        let load = async {
-            let absent_ms = cache.absent_ms(object_id);
-            if absent_ms
-                .is_some_and(|at_ms| self.shared.clock.local_ms().abs_diff(at_ms) < ABSENT_MS)
-            {
-                return Err(SegmentLoadError::Absent);
-            }
-            let why = match Box::pin(self.fetch(id)).await {
-                Err(SegmentLoadError::Absent) if absent_ms.is_some() => SegmentLoadError::Lost,
-                Err(why @ (SegmentLoadError::Absent | SegmentLoadError::Lost)) => why,
-                loaded => return loaded,
-            };
-            cache.note_absent(object_id, self.shared.clock.local_ms());
-            Err(why)
-        };
-        cache.load_segment(object_id, load).await
+        let load = || self.object(id).load_unless_absent(object_id).boxed();
+        let cached = || cache.segment(object_id);
+        cache.segment_loads.run(object_id, cached, load).await
     }
 
     /// Whether a segment is one of several shards of its span. A merge reads and writes hundreds of shards, so they
@@ -345,57 +298,17 @@ impl<'a> Segments<'a> {
     /// Loads a segment for a merge. It asks the store even if the segment was absent a moment ago.
     pub(super) async fn load_again(&self, id: SegmentId) -> Result<Option<StoredSegment>> {
         let loaded = if self.is_shard(id) {
-            self.fetch(id).await.map(|(segment, _)| segment)
+            self.object(id).fetch().await.map(|(segment, _)| segment)
+        } else if let Some(cached) = self.shared.objects.segment(self.object_id(id)) {
+            Ok(cached)
         } else {
-            self.shared
-                .objects
-                .load_segment(self.object_id(id), self.fetch(id))
-                .await
+            self.object(id).load(self.object_id(id)).await
         };
         match loaded {
             Ok(segment) => Ok(Some(segment)),
             Err(SegmentLoadError::Absent | SegmentLoadError::Lost) => Ok(None),
             Err(SegmentLoadError::Failed(error)) => Err(error),
         }
-    }
-
-    /// Fetches and decodes a segment, without the cache. Deletes the segment if it is damaged.
-    async fn fetch(
-        &self,
-        id: SegmentId,
-    ) -> std::result::Result<(StoredSegment, Option<Outline>), SegmentLoadError> {
-        let key = self.keys().key(id);
-        let index = self.index;
-        let Some(bytes) = self.get(&key).await? else {
-            counter!(INDEX_SEGMENTS, "outcome" => "absent").increment(1);
-            return Err(SegmentLoadError::Absent);
-        };
-        let decoded = cpu::run(bytes.len(), move || {
-            StoredSegment::decode(&bytes, index, id)
-        })
-        .await;
-        decoded.map_err(|why| self.discard_damaged(id, &why.to_string()))
-    }
-
-    /// Removes a damaged segment, so that listings show that it must be built.
-    fn discard_damaged(&self, id: SegmentId, why: &str) -> SegmentLoadError {
-        let key = self.keys().key(id);
-        tracing::warn!(
-            why,
-            key,
-            "a segment of an event index is damaged, and will be built again"
-        );
-        counter!(INDEX_SEGMENTS, "outcome" => "damaged").increment(1);
-        discard(self.shared, key);
-        SegmentLoadError::Lost
-    }
-
-    /// The stored form of a segment.
-    pub(super) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
-        let Shared { store, latency, .. } = &**self.shared;
-        Ok(hedged(latency.hedge_after(), || store.get(key))
-            .await?
-            .map(|object| object.bytes))
     }
 
     /// Writes a segment, in blocks if it is too large.

@@ -72,7 +72,7 @@ pub(crate) async fn verify(segments: Segments<'_>) -> Result<Vec<SegmentFault>> 
         let first_held = held.start;
         async move {
             // The sweeper may have removed the segment since the listing.
-            let Some(bytes) = segments.get(&key).await? else {
+            let Some(bytes) = segments.object(id).get().await? else {
                 return Ok::<_, Error>(None);
             };
             let Ok((segment, _)) = StoredSegment::decode(&bytes, segments.index, id) else {

@@ -6,11 +6,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 
 use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
+use crate::engine::objects::cache::{LoadedBlocks, ObjectCache};
 use crate::engine::objects::hedge::hedged;
 use crate::storage;
 use crate::storage::format::amount::Amount;
@@ -18,7 +21,8 @@ use crate::storage::format::chunk::{Block, Footer, open_block};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Damaged;
-use crate::types::id::Incarnation;
+use crate::store::Store;
+use crate::types::id::{Incarnation, ObjectId};
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 
 /// Chunks up to this size are fetched whole, because a batch may need as much of a larger one.
@@ -109,60 +113,64 @@ impl<'a> ChunkReader<'a> {
         self.manifest.key_of(&self.chunk_ref)
     }
 
-    async fn get(&self, range: Range<u64>) -> Result<Bytes> {
-        let Shared { store, latency, .. } = self.shared;
-        let key = self.key();
-        // A large part takes longer than a manifest.
-        let read = || store.get_range(&key, range.clone());
-        let bytes = hedged(latency.hedge_after() * 4, read)
-            .await
-            .map_err(storage::Error::Store)?
-            .ok_or(Error::Missing(self.chunk_ref.id))?;
-        if bytes.len() as u64 != range.end - range.start {
-            return Err(self.damaged(Damaged::new("chunk", "it is shorter than its ref")));
+    fn stored(&self) -> StoredChunk {
+        StoredChunk {
+            store: self.shared.store.clone(),
+            cache: self.shared.objects.clone(),
+            // A large part takes longer than a manifest.
+            hedge_after: self.shared.latency.hedge_after() * 4,
+            id: self.chunk_ref.id,
+            key: self.key(),
         }
-        Ok(bytes)
-    }
-
-    fn damaged(&self, source: Damaged) -> Error {
-        storage::Error::damaged(self.key(), source).into()
     }
 
     /// Loads the footer, and with it the whole of a small chunk.
     pub(crate) async fn footer(&self) -> Result<Arc<Footer>> {
         let cache = &self.shared.objects;
-        if let Some(footer) = cache.footer(self.chunk_ref.id) {
+        let id = self.chunk_ref.id;
+        if let Some(footer) = cache.footer(id) {
             return Ok(footer);
         }
-        Box::pin(cache.load_footer(self.chunk_ref.id, self.load_footer())).await
+        let load = || self.load_footer().boxed();
+        Box::pin(cache.footer_loads.run(id, || cache.footer(id), load)).await
     }
 
-    async fn load_footer(&self) -> Result<Arc<Footer>> {
-        let is_small = self.bytes <= self.whole_bytes_max;
-        let from = if is_small { 0 } else { self.footer_at };
-        let object = self.get(from..self.bytes).await?;
-        let at = usize::try_from(self.footer_at - from).map_err(|_large| {
-            self.damaged(Damaged::new(
-                "chunk",
-                "it is larger than this machine can address",
-            ))
-        })?;
-        let footer = Footer::decode(&object.slice(at..), self.writer, self.footer_crc);
-        let footer = Arc::new(footer.map_err(|error| self.damaged(error))?);
-        footer
-            .check_covers(self.footer_at, self.first + self.chunk_ref.count)
-            .map_err(|error| self.damaged(error))?;
-        if is_small {
-            for (index, block) in footer.blocks.iter().enumerate() {
-                // A damaged block is an error only for those who need it.
-                if let Ok(run) = self.open(&object, block, 0) {
-                    self.shared
-                        .objects
-                        .keep_block(self.chunk_ref.id, index, &run);
+    fn load_footer(&self) -> impl Future<Output = Result<Arc<Footer>>> + use<> {
+        let Self {
+            footer_at,
+            footer_crc,
+            bytes,
+            writer,
+            ..
+        } = *self;
+        let chunk = self.stored();
+        let records = self.first + self.chunk_ref.count;
+        let is_small = bytes <= self.whole_bytes_max;
+        let from = if is_small { 0 } else { footer_at };
+        async move {
+            let object = chunk.get(from..bytes).await?;
+            let at = usize::try_from(footer_at - from).map_err(|_large| {
+                chunk.damaged(Damaged::new(
+                    "chunk",
+                    "it is larger than this machine can address",
+                ))
+            })?;
+            let footer = Footer::decode(&object.slice(at..), writer, footer_crc);
+            let footer = Arc::new(footer.map_err(|error| chunk.damaged(error))?);
+            footer
+                .check_covers(footer_at, records)
+                .map_err(|error| chunk.damaged(error))?;
+            if is_small {
+                for (index, block) in footer.blocks.iter().enumerate() {
+                    // A damaged block is an error only for those who need it.
+                    if let Ok(run) = chunk.open(&object, block, 0) {
+                        chunk.cache.keep_block(chunk.id, index, &run);
+                    }
                 }
             }
+            chunk.cache.keep_footer(chunk.id, footer.clone());
+            Ok(footer)
         }
-        Ok(footer)
     }
 
     /// Loads consecutive blocks, with one request for those that are not in memory. Each can be damaged on its own.
@@ -187,49 +195,77 @@ impl<'a> ChunkReader<'a> {
         mut runs: Vec<Option<Result<Bytes>>>,
     ) -> Vec<Result<Bytes>> {
         let cache = &self.shared.objects;
-        let missing: Vec<_> = wanted
-            .iter()
-            .zip(&runs)
-            .filter(|(_, run)| run.is_none())
-            .map(|(block, _)| *block)
-            .collect();
-        let (Some((index, first)), Some((_, last))) = (missing.first(), missing.last()) else {
-            return runs.into_iter().flatten().collect();
-        };
-        let from = first.at;
-        let end = last.at + last.len;
-        let mut fetched = None;
-        let load = async {
-            let object = fetched.insert(self.get(from..end).await).clone()?;
-            for (index, block) in missing.iter().skip(1) {
-                if let Ok(run) = self.open(&object, block, from) {
-                    cache.keep_block(self.chunk_ref.id, *index, &run);
+        let id = self.chunk_ref.id;
+        // Each round gets at least the first missing block. The load of another reader may lack the later ones.
+        loop {
+            let missing: Vec<_> = wanted
+                .iter()
+                .zip(&runs)
+                .filter(|(_, run)| run.is_none())
+                .map(|(block, _)| *block)
+                .collect();
+            let Some(&(first, _)) = missing.first() else {
+                return runs.into_iter().flatten().collect();
+            };
+            let cached = || Some(vec![(first, Ok(cache.uncounted_block(id, first)?))]);
+            let load = || self.stored().load_blocks(missing.clone()).boxed();
+            let loaded = cache.block_loads.run((id, first), cached, load).await;
+            for ((index, _), run) in wanted.iter().zip(&mut runs) {
+                if run.is_none() {
+                    *run = match &loaded {
+                        Ok(blocks) => {
+                            let found = blocks.iter().find(|(loaded, _)| loaded == index);
+                            found.map(|(_, run)| run.clone())
+                        }
+                        Err(error) => Some(Err(error.clone())),
+                    };
                 }
             }
-            self.open(&object, first, from)
-        };
-        let mut first = Some(cache.load_block(self.chunk_ref.id, *index, load).await);
-        for ((index, block), run) in wanted
-            .iter()
-            .zip(&mut runs)
-            .filter(|(_, run)| run.is_none())
-        {
-            *run = Some(match (first.take(), &fetched) {
-                (Some(first), _) => first,
-                (None, Some(object)) => object
-                    .clone()
-                    .and_then(|object| self.open(&object, block, from)),
-                (None, None) => match cache.block(self.chunk_ref.id, *index) {
-                    Some(run) => Ok(run),
-                    None => {
-                        let load =
-                            async { self.open(&self.get(block.range()).await?, block, block.at) };
-                        cache.load_block(self.chunk_ref.id, *index, load).await
-                    }
-                },
-            });
         }
-        runs.into_iter().flatten().collect()
+    }
+}
+
+/// A chunk in the store. It borrows nothing, because a shared load can outlive the reader that has begun it.
+struct StoredChunk {
+    store: Arc<dyn Store>,
+    cache: Arc<ObjectCache>,
+    hedge_after: Duration,
+    id: ObjectId,
+    key: String,
+}
+
+impl StoredChunk {
+    async fn get(&self, range: Range<u64>) -> Result<Bytes> {
+        let read = || self.store.get_range(&self.key, range.clone());
+        let bytes = hedged(self.hedge_after, read)
+            .await
+            .map_err(storage::Error::Store)?
+            .ok_or(Error::Missing(self.id))?;
+        if bytes.len() as u64 != range.end - range.start {
+            return Err(self.damaged(Damaged::new("chunk", "it is shorter than its ref")));
+        }
+        Ok(bytes)
+    }
+
+    fn damaged(&self, source: Damaged) -> Error {
+        storage::Error::damaged(&self.key, source).into()
+    }
+
+    /// Loads blocks with one request, and keeps the intact ones in the cache.
+    async fn load_blocks(self, blocks: Vec<(usize, Block)>) -> Result<LoadedBlocks> {
+        let (Some((_, first)), Some((_, last))) = (blocks.first(), blocks.last()) else {
+            return Ok(Vec::new());
+        };
+        let object = self.get(first.at..last.at + last.len).await?;
+        let mut loaded = Vec::with_capacity(blocks.len());
+        for (index, block) in &blocks {
+            let run = self.open(&object, block, first.at);
+            loaded.push((
+                *index,
+                run.map(|run| self.cache.keep_block(self.id, *index, &run)),
+            ));
+        }
+        Ok(loaded)
     }
 
     /// Checks one block of `object`, a part of the chunk that begins at byte `from`.

@@ -61,7 +61,7 @@ pub struct Stream {
     pub identity: Identity,
     /// The stream's share of the memory budget, for its appends and for the data that its followers share.
     pub memory: Share,
-    versions: Versions,
+    versions: Arc<Versions>,
     reorder_buffer: ReorderBuffer,
     queue: Queue,
     poller: SharedPoller,

@@ -58,7 +58,7 @@ impl Destination {
     ) -> StorageResult<()> {
         match self {
             Self::Journal(OwnAttachment { writer, .. }, _) => {
-                writer.feeds.mark(&*shared.store, writer.log.id, next).await
+                writer.feeds.mark(&shared.store, writer.log.id, next).await
             }
             Self::Manifest | Self::ManifestWithOwnJournal(_) | Self::ManifestKeepingJournal => {
                 mark_stream(&*shared.store, next.edit(), at_ms)
@@ -365,7 +365,8 @@ impl StreamJournal {
         let log = self.log(attached);
         // Nobody else appends to the own journal, and this process does not while it commits the stream.
         if self.shared.journals.writer_of(attached.journal).is_none() {
-            Box::pin(log.release(&self.hash, attached.from, deadline))
+            let time_limit = self.shared.options.write_timeout;
+            Box::pin(log.release(&self.hash, attached.from, deadline, time_limit))
                 .await
                 .map_err(|error| match error {
                     // A release changes no records, so the commit has definitely failed even if the release was stored.

@@ -9,6 +9,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use metrics::counter;
 use tokio::sync::MutexGuard;
@@ -112,6 +113,7 @@ impl<'a> CommitLock<'a> {
 
         // After: usage, objects that nothing names any more, and the known version.
         if attempt == CommitOutcome::Committed {
+            versions.is_last_writer.store(true, Ordering::Relaxed);
             let committed = current.as_ref().map_or(&**next, |current| &current.doc);
             match destination {
                 Destination::Journal(..) => shared.meter.count_newest_commit(committed),

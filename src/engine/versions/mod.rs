@@ -28,7 +28,9 @@ mod newest;
 mod ownership;
 mod spare;
 
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -61,7 +63,7 @@ use crate::storage::cas::document::{Reloaded, load, reload};
 use crate::storage::format::identity::Identity;
 use crate::storage::format::{draft::Draft, manifest::Manifest, tail::Tail};
 use crate::storage::key;
-use crate::store::{self, OUTAGE_WAIT, Operation, Trouble, watched};
+use crate::store::{self, OUTAGE_WAIT, Operation, SharedWork, Trouble, watched};
 use crate::types::id::StreamHash;
 use crate::types::time::Deadline;
 
@@ -69,6 +71,10 @@ use crate::types::time::Deadline;
 const VERSIONS_MAX: usize = 16;
 /// Age from which on a stream that other processes change is loaded to find its owner.
 const OWNER_AGE_MAX: Duration = Duration::from_secs(30);
+/// Age of a version, in durations of a PUT, at which other writers may have filled half of the ring of recent commits.
+const FAR_BEHIND_PUTS: u32 = 64;
+/// Shortest such age, for a fast store.
+const FAR_BEHIND_AGE_MIN: Duration = Duration::from_secs(1);
 
 /// Loads and commits the versions of one stream, which need not exist.
 #[derive(Debug)]
@@ -80,19 +86,21 @@ pub(crate) struct Versions {
     journal: StreamJournal,
     copies: CopySaver,
     spare: SpareTail,
-    loading: Mutex<()>,
-    /// Like `loading`. While the store throttles, these loads wait long, and must not hold up those of clients.
-    loading_in_background: Mutex<()>,
+    loads: SharedWork<(), (), Arc<storage::Error>>,
     committing: Mutex<()>,
+    /// Whether this process has committed the stream, and has seen no append of another process since.
+    is_last_writer: AtomicBool,
+    /// For the task of a load, which can outlive its first caller.
+    this: Weak<Self>,
 }
 
 impl Versions {
-    pub(crate) fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Arc<Self> {
         let hash = identity.hash();
         let newest = Newest::new(on_resize);
         let journal = StreamJournal::new(shared.clone(), hash);
-        let (copies, spare, loading, loading_in_background, committing) = Default::default();
-        Self {
+        let (copies, spare, loads, committing, is_last_writer) = Default::default();
+        Arc::new_cyclic(|this| Self {
             shared,
             identity,
             hash,
@@ -100,10 +108,11 @@ impl Versions {
             journal,
             copies,
             spare,
-            loading,
-            loading_in_background,
+            loads,
             committing,
-        }
+            is_last_writer,
+            this: this.clone(),
+        })
     }
 
     /// The newest version that this process has seen. It may be old.
@@ -131,6 +140,16 @@ impl Versions {
     /// Whether the known version was current at most `time` ago.
     pub(crate) fn is_known_within(&self, time: Duration) -> bool {
         self.newest.freshness.is_known_within(time)
+    }
+
+    /// Whether the known version is an old one of another writer, who may have committed often since. The ring of recent
+    /// commits could then not decide a PUT that has no clear response, so a commit should load the stream first.
+    pub(crate) fn may_be_far_behind(&self) -> bool {
+        if self.is_last_writer.load(Ordering::Relaxed) || self.own_journal().is_some() {
+            return false;
+        }
+        let age_max = self.latency().estimate() * FAR_BEHIND_PUTS;
+        !self.newest.is_younger_than(age_max.max(FAR_BEHIND_AGE_MIN))
     }
 
     /// The journal of this process, if it owns the known version: no other process can append without telling this one.
@@ -237,18 +256,26 @@ impl Versions {
     /// Makes the current version known. Calls that meet a load share the next one.
     async fn load(&self) -> StorageResult<()> {
         let arrived = Ticket::take();
-        let priority = Priority::of_task();
-        let is_background = priority >= Priority::Background;
-        let loading = if is_background {
-            &self.loading_in_background
-        } else {
-            &self.loading
+        let known = || (!self.newest.is_in_doubt() && self.is_known_since(arrived)).then_some(());
+        let load = || {
+            let versions = self.this.upgrade().expect("the caller has a reference");
+            async move { versions.load_now().await.map_err(Arc::new) }.boxed()
         };
-        let load = async {
-            let _one_at_a_time = loading.lock().await;
-            if !self.newest.is_in_doubt() && self.is_known_since(arrived) {
-                return Ok(());
-            }
+        let shared_load = Box::pin(self.loads.run((), known, load));
+        // A caller may have to wait for two loads, but a client has only the time of one.
+        let loaded = if Priority::of_task().is_background() {
+            shared_load.await
+        } else {
+            let loaded = within(self.load_time_max(), shared_load).await;
+            loaded.ok_or_else(|| self.unanswered())?
+        };
+        loaded.map_err(storage::Error::unshare)?;
+        self.shared.measure_after_jump(self.load_time_max()).await
+    }
+
+    /// One load, within its own time limit.
+    async fn load_now(&self) -> StorageResult<()> {
+        let mut load = pin!(async {
             let known = self.known();
             match self
                 .shared
@@ -261,22 +288,27 @@ impl Versions {
                 // Start over without the cached version: the current one may no longer need the object that cannot be read.
                 Ok(None) | Err(_) => self.load_from(None).await,
             }
-        };
-        // Shorter than the deadline of an append that waits for it, so that the append usually fails with the reason.
-        let mut longest = self.shared.options.write_timeout * 7 / 8;
-        if priority.serves_client() {
-            longest = longest.min(OUTAGE_WAIT);
-        }
-        let unanswered =
-            || storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()));
-        let mut load = Box::pin(load);
-        match watched(within(longest, &mut load)).await {
-            (Some(loaded), _) => loaded?,
+        });
+        match watched(within(self.load_time_max(), &mut load)).await {
+            (Some(loaded), _) => loaded,
             // The retries of each request have a limit of their own.
-            (None, Trouble::Throttled) if is_background => load.await?,
-            (None, _) => return Err(unanswered()),
+            (None, Trouble::Throttled) if Priority::of_task().is_background() => load.await,
+            (None, _) => Err(self.unanswered()),
         }
-        self.shared.measure_after_jump(longest).await
+    }
+
+    /// Time limit of a load. It is shorter than the deadline of an append, so that the append usually fails with the reason.
+    fn load_time_max(&self) -> Duration {
+        let longest = self.shared.options.write_timeout * 7 / 8;
+        if Priority::of_task().serves_client() {
+            longest.min(OUTAGE_WAIT)
+        } else {
+            longest
+        }
+    }
+
+    fn unanswered(&self) -> storage::Error {
+        storage::Error::Store(store::Error::unanswered(Operation::Get, &self.key()))
     }
 
     /// Reads the journal that a version names, *and then* the manifest (I-21), until both belong together.
@@ -347,6 +379,9 @@ impl Versions {
         // A feed's collector commits only to save its position, and must not count as a competing writer.
         let has_its_records =
             |known: Arc<ManifestVersion>| known.doc.log.next_seq_num >= found.doc.log.next_seq_num;
+        if !self.known().is_some_and(has_its_records) {
+            self.is_last_writer.store(false, Ordering::Relaxed);
+        }
         if found.doc.header.membership().is_none() || !self.known().is_some_and(has_its_records) {
             self.journal.note_change_by_other(&found.doc);
         }
@@ -390,6 +425,9 @@ impl Versions {
         mut start: Start,
         change: impl FnMut(&Manifest) -> Option<Manifest>,
     ) -> Result<Updated> {
+        if Priority::of_task().serves_client() && self.may_be_far_behind() {
+            start = Start::Current;
+        }
         // Background work waits for a throttling store before it takes the lock, and before its deadline begins.
         if start == Start::Current && !Priority::of_task().serves_client() {
             self.load().await?;

@@ -131,6 +131,10 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),
+    (
+        "leat::engine::query::segments",
+        "leat::engine::query::segment_object",
+    ),
     ("leat::engine::versions::journal", "leat::engine::journal"),
     ("leat::engine::versions::places", "leat::engine::places"),
     ("leat::freeze", "leat::runtime::freeze"),

@@ -168,7 +168,7 @@ impl From<Arc<storage::Error>> for Error {
             E::Store(store::Error::Refused { .. }) => {
                 return Self::unavailable("the object store refused a request", error);
             }
-            E::Store(store) if store.is_unsent() => {
+            E::Store(store) if store.is_shed() => {
                 return Self::unavailable("the object store throttles requests; try again", error);
             }
             E::Store(_) => {

@@ -20,6 +20,7 @@ pub(crate) use reader::PageSize;
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use metrics::counter;
 
 use crate::engine::{
@@ -177,32 +178,54 @@ impl Events {
             .0
             .containers
             .stream_in::<BasinRecord>(basin.header.incarnation, name);
-        let create = Box::pin(async {
-            if stream.known_live().is_err() {
-                self.check_never_stored(basin, name).await?;
-                self.0.provision_for_events(basin, &stream, config).await?;
+        let exists = || stream.known_live().ok().map(drop);
+        let create = || {
+            let events = self.clone();
+            let basin = basin.clone();
+            let stream = stream.clone();
+            async move {
+                events
+                    .check_never_stored(&basin, &stream.identity.name)
+                    .await?;
+                events
+                    .0
+                    .provision_for_events(&basin, &stream, config)
+                    .await?;
+                Ok(())
             }
-            Ok(())
-        });
-        let creations = &self.0.lifecycle.creations;
-        creations.run(stream.identity.hash(), config, create).await
+            .boxed()
+        };
+        let key = (stream.identity.hash(), config);
+        self.0.lifecycle.creations.run(key, exists, create).await
     }
 
     /// Prepares a stream for events: it gets an index, and infinite retention unless somebody has chosen another one.
     async fn prepare(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         let (stream, _) = self.0.live_stream(basin, name).await?;
-        let failed = |error| stream_error(name, error);
-        let prepare = Box::pin(async {
-            // Check the latest known version, because a concurrent append may have prepared the stream already.
-            let version = stream.known_live().map_err(failed)?;
-            check_nothing_lost(&self.0.lifecycle, &stream.identity, Some(&version.doc)).await?;
-            if version.doc.header.has_default_retention() {
-                self.0.keep_events(basin, name).await?;
+        let prepare = || {
+            let streams = self.0.clone();
+            let basin = basin.clone();
+            let stream = stream.clone();
+            async move {
+                let name = &stream.identity.name;
+                let failed = |error| stream_error(name, error);
+                // Check the latest known version, because a concurrent append may have prepared the stream already.
+                let version = stream.known_live().map_err(failed)?;
+                check_nothing_lost(&streams.lifecycle, &stream.identity, Some(&version.doc))
+                    .await?;
+                if version.doc.header.has_default_retention() {
+                    streams.keep_events(&basin, name).await?;
+                }
+                StreamIndex(&stream).start().await.map_err(failed)
             }
-            StreamIndex(&stream).start().await.map_err(failed)
-        });
-        let preparations = &self.0.lifecycle.preparations;
-        preparations.run(stream.identity.hash(), (), prepare).await
+            .boxed()
+        };
+        let key = (stream.identity.hash(), ());
+        self.0
+            .lifecycle
+            .preparations
+            .run(key, || None, prepare)
+            .await
     }
 
     /// Fails if a stream that was not found has events that a repair or a running restore would bring back.

@@ -5,24 +5,25 @@
 //! reader notes the number of the next one, and drives steps until the [`Collector`] *covers* that number. A collection
 //! that is already running does not count, because it may have listed the markers too early.
 //!
-//! Each step runs in its own task, so a reader that disconnects does not cancel it. After an error, the collection is
-//! dropped, and the next step begins a new one. Followers share one polling task. See "Reading" in
-//! `docs/design/feeds.md`.
+//! Each step is [`SharedWork`], so it has the priority of its most urgent reader. It is finished even if all readers
+//! disconnect. After an error, the collection is dropped, and the next step begins a new one. Followers share one
+//! polling task. See "Reading" in `docs/design/feeds.md`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::runtime::priority::Priority;
-use crate::service::error::{Cause, Error};
+use crate::runtime::priority::{Priority, SharedPriority};
+use crate::service::error::Error;
 use crate::service::feed::cleanup::{Cleanup, MarkerCount};
 use crate::service::feed::collection::Collection;
 use crate::service::feed::obstacles::{Naming, StepError};
 use crate::service::feed::{Feed, Feeds};
+use crate::store::SharedWork;
 use crate::types::error::describe;
 use crate::types::time::{Deadline, monotonic};
 
@@ -36,7 +37,8 @@ const CLEANUPS_MAX: u32 = 4;
 /// Serialises the collections of one feed in this process, and numbers them from 1.
 #[derive(Debug)]
 pub(super) struct Collector {
-    state: Arc<Mutex<CollectorState>>,
+    steps: SharedWork<(), bool, StepError>,
+    state: Mutex<CollectorState>,
     /// Number of the last collection that has begun.
     begun: AtomicU64,
     /// The known version of the feed has all changes that were acknowledged before the collection with this number began.
@@ -60,12 +62,15 @@ struct CollectorState {
     seen_ms: u64,
     /// Number of the markers that the last finished collection has listed, and that still exist.
     listed: MarkerCount,
+    /// The priorities of the cleanups that may still run.
+    cleanups: Vec<SharedPriority>,
 }
 
 impl Default for Collector {
     fn default() -> Self {
         Self {
-            state: Arc::default(),
+            steps: SharedWork::default(),
+            state: Mutex::default(),
             begun: AtomicU64::new(0),
             covered: AtomicU64::new(0),
             finished_at: parking_lot::Mutex::default(),
@@ -102,16 +107,9 @@ impl Collector {
         feed: &Arc<Feed>,
         is_needed: impl Fn() -> bool,
     ) -> Result<bool, StepError> {
-        let state = feed.collector.state.clone().lock_owned().await;
-        if !is_needed() {
-            return Ok(false);
-        }
-        let step = run_step(feeds.clone(), feed.clone(), state).boxed();
-        let step = feeds.context.tasks.spawn(Priority::inherit(step));
-        step.await.map_err(|error| Error::Unavailable {
-            message: "collecting the feed was interrupted; try again".to_owned(),
-            source: Cause::Other(Arc::new(error)),
-        })?
+        let known = || (!is_needed()).then_some(false);
+        let step = || run_step(feeds.clone(), feed.clone()).boxed();
+        feed.collector.steps.run((), known, step).await
     }
 
     /// Waits for the cleanups that have begun.
@@ -139,12 +137,10 @@ impl Collector {
     }
 }
 
-async fn run_step(
-    feeds: Feeds,
-    feed: Arc<Feed>,
-    mut state: OwnedMutexGuard<CollectorState>,
-) -> Result<bool, StepError> {
+async fn run_step(feeds: Feeds, feed: Arc<Feed>) -> Result<bool, StepError> {
     let collector = &feed.collector;
+    feeds.context.tasks.spawn(collector.steps.keep_running(&()));
+    let mut state = collector.state.lock().await;
     let mut collection = match state.current.take() {
         Some(collection) => collection,
         None => {
@@ -157,9 +153,12 @@ async fn run_step(
         .await
         .map_err(|error| error.noted(&feed))?;
     feed.obstacles.unblock();
-    let permit = collector.cleanups.clone().acquire_owned().await;
+    state.cleanups.retain(SharedPriority::is_in_use);
+    let permit = Priority::lend(&state.cleanups, collector.cleanups.clone().acquire_owned()).await;
+    let priority = SharedPriority::new(Priority::of_task());
+    state.cleanups.push(priority.clone());
     let cleanup = Cleanup::new(&feeds, &feed);
-    feeds.context.tasks.spawn(Priority::inherit(async move {
+    feeds.context.tasks.spawn(priority.scope(async move {
         cleanup.run(pending).boxed().await;
         drop(permit);
     }));

@@ -106,7 +106,7 @@ impl Remedy {
 }
 
 /// Why a step of a collection has failed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum StepError {
     /// A read failure that is already recorded in the feed's [`Obstacles`].
     Obstacle(Arc<Obstacle>),

@@ -4,31 +4,47 @@
 //! condition would pass that should fail. The catalog still lists such a stream, so this check looks there. A success
 //! is cached only for a live incarnation.
 
+use std::sync::Arc;
+
+use futures::FutureExt;
+
 use crate::service::error::{Error, Result};
 use crate::service::lifecycle::Lifecycle;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key;
 use crate::storage::lost_stream::{LostStream, catalog_entries};
+use crate::types::id::Incarnation;
 
 /// Fails if the name of a stream stands for records that a repair or a running restore would bring back. `current` is the manifest
 /// of the name, if it has one. A decision on such a stream would rest on an empty history.
 pub(crate) async fn check_nothing_lost(
-    lifecycle: &Lifecycle,
+    lifecycle: &Arc<Lifecycle>,
     stream: &Identity,
     current: Option<&Manifest>,
 ) -> Result<()> {
     let seen = current.map(|current| (current.header.incarnation, current.header.state));
-    let look = Box::pin(look(lifecycle, stream, current));
-    lifecycle.looks.run(stream.hash(), seen, look).await
+    let known = || {
+        let live = live_incarnation(current)?;
+        lifecycle.without_lost_predecessor.get(&live)
+    };
+    let look = || {
+        let lifecycle = lifecycle.clone();
+        let stream = stream.clone();
+        let current = current.cloned();
+        async move { look(&lifecycle, &stream, current.as_ref()).await }.boxed()
+    };
+    lifecycle
+        .looks
+        .run((stream.hash(), seen), known, look)
+        .await
+}
+
+fn live_incarnation(current: Option<&Manifest>) -> Option<Incarnation> {
+    let header = &current?.header;
+    header.is_live().then_some(header.incarnation)
 }
 
 async fn look(lifecycle: &Lifecycle, stream: &Identity, current: Option<&Manifest>) -> Result<()> {
-    let live = current
-        .filter(|current| current.header.is_live())
-        .map(|live| live.header.incarnation);
-    if live.is_some_and(|live| lifecycle.without_lost_predecessor.contains_key(&live)) {
-        return Ok(());
-    }
     let store = lifecycle.context.engine.hedged_store_of(stream.container);
     let name = &stream.name;
     let entries = catalog_entries(&*store, stream).await?;
@@ -36,7 +52,7 @@ async fn look(lifecycle: &Lifecycle, stream: &Identity, current: Option<&Manifes
         let message = format!("a stream named `{name}` has lost its manifest: run `leat repair`");
         return Err(Error::lost_stream(message, lost));
     }
-    if let Some(live) = live {
+    if let Some(live) = live_incarnation(current) {
         lifecycle.without_lost_predecessor.insert(live, ());
         return Ok(());
     }

@@ -7,7 +7,6 @@
 //! | `container`, `records` | basins and buckets: load, change, find their streams |
 //! | `catalog` | pages of stream names |
 //! | `absence` | checks that a missing or new stream does not hide lost events |
-//! | `joint` | does work on a stream once for all calls that wait for it |
 //! | `protection` | refuses removals in protected basins and buckets |
 //!
 //! A stream exists once its manifest is committed. An interrupted creation can leave behind what it wrote before. The due
@@ -20,7 +19,6 @@ pub(super) mod absence;
 pub(crate) mod catalog;
 pub(crate) mod container;
 pub(crate) mod create;
-pub(crate) mod joint;
 pub(crate) mod protection;
 pub(crate) mod records;
 
@@ -32,7 +30,6 @@ use crate::engine::{self, Attempt, ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
-use crate::service::lifecycle::joint::JointWork;
 use crate::storage::cas::header::State;
 use crate::storage::format::catalog_marker::CatalogMarker;
 use crate::storage::format::feed_position::deletion;
@@ -41,8 +38,9 @@ use crate::storage::key::{self, CatalogEntry};
 use crate::storage::lost_stream::LostStream;
 use crate::storage::unusable_manifest::UnusableManifest;
 use crate::store;
+use crate::store::SharedWork;
 use crate::types::config::StreamConfigLayer;
-use crate::types::id::Incarnation;
+use crate::types::id::{Incarnation, StreamHash};
 
 /// What a catalog entry stands for.
 pub(crate) enum EntryState {
@@ -56,6 +54,9 @@ pub(crate) enum EntryState {
     Lost(LostStream),
 }
 
+/// Work on a stream that the calls with the same input share. If each did it, their commits would conflict.
+type StreamWork<I> = SharedWork<(StreamHash, I), (), Error>;
+
 /// Ends streams, and holds the state that creations share.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
@@ -67,11 +68,11 @@ pub(crate) struct Lifecycle {
     without_lost_predecessor: Cache<Incarnation, ()>,
     /// Searches for lost manifests. Calls share one if they have seen the same incarnation and state under the stream's
     /// name.
-    looks: JointWork<Option<(Incarnation, State)>>,
+    looks: StreamWork<Option<(Incarnation, State)>>,
     /// Creations of streams for their first events, by configuration.
-    pub(super) creations: JointWork<StreamConfigLayer>,
+    pub(super) creations: StreamWork<StreamConfigLayer>,
     /// Preparations of streams for their first events.
-    pub(super) preparations: JointWork<()>,
+    pub(super) preparations: StreamWork<()>,
 }
 
 impl Lifecycle {
@@ -81,9 +82,9 @@ impl Lifecycle {
             containers,
             catalog_markers: Cache::new(CONTAINERS_CACHED_MAX),
             without_lost_predecessor: Cache::new(CONTAINERS_CACHED_MAX),
-            looks: JointWork::default(),
-            creations: JointWork::default(),
-            preparations: JointWork::default(),
+            looks: SharedWork::default(),
+            creations: SharedWork::default(),
+            preparations: SharedWork::default(),
         }
     }
 

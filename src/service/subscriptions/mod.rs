@@ -74,7 +74,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
-use tokio::sync::{OnceCell, Semaphore, SetOnce};
+use tokio::sync::{Semaphore, SetOnce};
 
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
@@ -101,7 +101,7 @@ use crate::service::subscriptions::documents::Listing;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
 use crate::service::subscriptions::secrets::Secrets;
-use crate::service::subscriptions::signing::{FormerKeys, ensure_signing_seed};
+use crate::service::subscriptions::signing::{FormerKeys, SigningSeed};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
 pub(crate) use crate::storage::format::subscription::{
@@ -146,7 +146,7 @@ struct ProcessState {
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
-    signing_seed: OnceCell<Bytes>,
+    signing_seed: SigningSeed,
     former_keys: FormerKeys,
     /// URLs of the queues to which subscriptions may send.
     allowed_queues: OnceLock<Vec<String>>,
@@ -173,7 +173,7 @@ impl ProcessState {
             url_check: OnceLock::new(),
             queue: OnceLock::new(),
             calls_end: SetOnce::new(),
-            signing_seed: OnceCell::new(),
+            signing_seed: SigningSeed::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),
             listings: Cache::new(CONTAINERS_MAX),
@@ -366,10 +366,7 @@ impl Subscriptions {
     }
 
     async fn signing_seed(&self) -> Result<&Bytes> {
-        self.shared
-            .signing_seed
-            .get_or_try_init(|| ensure_signing_seed(&self.context))
-            .await
+        self.shared.signing_seed.ensure(&self.context).await
     }
 
     async fn secrets(&self) -> Result<Secrets> {

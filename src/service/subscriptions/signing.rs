@@ -9,19 +9,22 @@
 //! specifies instead. See "Keys" in `docs/design/subscriptions.md`.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
+use futures::FutureExt;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
-use tokio::sync::Mutex;
 
 use crate::service::context::Context;
 use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::storage::format::subscription::{PUBLIC_KEYS, SIGNING_SEED, Subscription};
-use crate::store;
+use crate::store::{self, SharedWork};
 use crate::types::id::{Incarnation, random};
 use crate::types::{error::describe, secret::SigningKey, subscription::SubscriptionName};
 
@@ -83,9 +86,12 @@ pub(crate) struct Keys {
 
 /// Remembers the public keys in the store, so that a process can publish those whose root token it never had.
 #[derive(Debug, Default)]
-pub(super) struct FormerKeys(Mutex<KeyList>);
+pub(super) struct FormerKeys {
+    list: Arc<Mutex<KeyList>>,
+    updates: SharedWork<(), (), Infallible>,
+}
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct KeyList {
     /// Keys of this process when it loaded the list.
     own: Vec<String>,
@@ -96,30 +102,42 @@ struct KeyList {
 }
 
 impl FormerKeys {
-    pub(super) async fn add_to(&self, keys: &mut Keys, context: &Context) {
-        let mut list = self.0.lock().await;
-        let now_ms = context.now_ms();
+    pub(super) async fn add_to(&self, keys: &mut Keys, context: &Arc<Context>) {
         let own: Vec<_> = keys.all().map(public).collect();
-        if list.own != own || list.loaded_ms.abs_diff(now_ms) > LIST_AGE_MS_MAX {
-            let updated = list.update(&own, context).await;
-            list.own = own;
-            list.loaded_ms = context.now_ms();
-            if let Err(error) = updated {
-                tracing::warn!(
-                    error = describe(&error),
-                    "cannot update the list of signing keys"
-                );
-            }
-        }
+        let known = || {
+            let list = self.list.lock();
+            let is_recent = list.loaded_ms.abs_diff(context.now_ms()) <= LIST_AGE_MS_MAX;
+            (is_recent && list.own == own).then_some(())
+        };
+        let update = || {
+            let update = update_list(self.list.clone(), own.clone(), context.clone());
+            update.map(Ok).boxed()
+        };
+        let Ok(()) = self.updates.run((), known, update).await;
+        let list = self.list.lock();
+        let now_ms = context.now_ms();
         let published = list
             .until_ms
             .iter()
             .filter(|(_, until_ms)| until_ms.is_none_or(|until_ms| until_ms > now_ms));
         keys.former = published
             .map(|(key, _)| key.clone())
-            .filter(|key| !list.own.contains(key))
+            .filter(|key| !own.contains(key))
             .collect();
     }
+}
+
+async fn update_list(cached: Arc<Mutex<KeyList>>, own: Vec<String>, context: Arc<Context>) {
+    let mut list = cached.lock().clone();
+    if let Err(error) = list.update(&own, &context).await {
+        tracing::warn!(
+            error = describe(&error),
+            "cannot update the list of signing keys"
+        );
+    }
+    list.own = own;
+    list.loaded_ms = context.now_ms();
+    *cached.lock() = list;
 }
 
 impl KeyList {
@@ -188,7 +206,33 @@ pub(super) fn short_id(bytes: &[u8]) -> String {
     BASE64.encode(digest(&SHA256, bytes))
 }
 
-pub(super) async fn ensure_signing_seed(context: &Context) -> Result<Bytes> {
+/// The random seed of the store's signing keys, which a process loads once.
+#[derive(Debug)]
+pub(super) struct SigningSeed {
+    known: OnceLock<Bytes>,
+    loads: SharedWork<(), Bytes, Error>,
+}
+
+impl SigningSeed {
+    pub(super) fn new() -> Self {
+        Self {
+            known: OnceLock::new(),
+            loads: SharedWork::of_immutable(),
+        }
+    }
+
+    /// Returns the seed, and creates it if the store has none.
+    pub(super) async fn ensure(&self, context: &Arc<Context>) -> Result<&Bytes> {
+        let load = || ensure_signing_seed(context.clone()).boxed();
+        let seed = self
+            .loads
+            .run((), || self.known.get().cloned(), load)
+            .await?;
+        Ok(self.known.get_or_init(|| seed))
+    }
+}
+
+async fn ensure_signing_seed(context: Arc<Context>) -> Result<Bytes> {
     for _ in 0..3 {
         if let Some(object) = context.store().get(SIGNING_SEED).await? {
             return Ok(object.bytes);

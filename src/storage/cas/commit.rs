@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::runtime::priority::Priority;
 use crate::storage::Error;
 use crate::storage::cas::backoff::Backoff;
 use crate::storage::cas::document::Versioned;
@@ -146,7 +147,8 @@ impl<D: Document> Put<'_, D> {
                 sends.send();
                 continue;
             }
-            let load = tokio::time::timeout(deadline.remaining(), self.store.get(self.key));
+            let load = Priority::Deciding.scope(self.store.get(self.key));
+            let load = tokio::time::timeout(deadline.remaining(), load);
             let found = match sends.during(load).await? {
                 Ok(Ok(found)) => found,
                 Ok(Err(error)) => {

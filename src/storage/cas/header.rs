@@ -68,7 +68,7 @@ pub trait Document: Clone + Send + Sync {
 }
 
 /// State of the basin, bucket or stream that a document describes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
     /// In use.
     Live = 1,

@@ -12,8 +12,9 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use crate::runtime::priority::Priority;
 use crate::runtime::timeout::{until, within};
-use crate::store::{self, ETag, Store, Trouble, send_by, watched};
+use crate::store::{self, ETag, Store, Trouble, resent_by_caller, send_by, watched};
 use crate::types::time::Deadline;
 
 /// Requests of one PUT that may be unanswered at the same time.
@@ -86,7 +87,11 @@ impl<'a> Sends<'a> {
             Some(base) => self.store.replace(self.key, bytes, base),
         };
         let latest = Deadline::after(self.queue_time_max());
-        self.running.push(send_by(latest, request).boxed());
+        let request = send_by(latest, resent_by_caller(request));
+        self.running.push(match self.sent {
+            0 => request.boxed(),
+            _ => Priority::Deciding.scope(request).boxed(),
+        });
         self.sent += 1;
     }
 
