@@ -108,7 +108,7 @@ pub use s3::S3Options;
 pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
 #[cfg(test)]
-pub(crate) use simulated_bucket::{Fault, SimulatedBucket, Traffic};
+pub(crate) use simulated_bucket::{Fault, RequestFault, SimulatedBucket, StoreRequest, Traffic};
 pub(crate) use trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 

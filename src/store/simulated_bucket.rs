@@ -19,13 +19,14 @@ use percent_encoding::percent_decode_str;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::sleep;
 
-use crate::store::{S3Options, Store};
-use crate::store::{s3::s3_over, sockets::REQUEST_TIMEOUT};
+use crate::store::{S3Options, Store, s3::s3_over};
 use crate::types::id::random_below;
 use crate::types::time::{monotonic, rfc3339, wall_ms};
 
 /// A bucket with a rate limit accepts the requests of this time at once.
 const BURST: Duration = Duration::from_millis(200);
+/// Time after which a connection without a response breaks.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// What is wrong with the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +47,26 @@ pub(crate) enum Fault {
     Down,
 }
 
+/// What goes wrong with a single request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+pub(crate) enum RequestFault {
+    /// The bucket answers it with 503.
+    Refused,
+    /// It gets no response, and only [`SimulatedBucket::execute_late_request`] executes it.
+    Silent,
+    /// The bucket executes it, but it gets no response.
+    ResponseLost,
+}
+
+/// Identifies a request in each run of an operation, although keys are random and concurrent requests change places.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoreRequest {
+    /// The method and the first segment of the key, such as `PUT manifest` or `LIST catalog`.
+    pub(crate) kind: String,
+    /// Its number among the requests of this kind, from 1.
+    pub(crate) number: usize,
+}
+
 /// What the bucket has received.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
@@ -59,12 +80,43 @@ pub(crate) struct SimulatedBucket(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    objects: BTreeMap<String, StoredObject>,
-    writes: u64,
+    content: Arc<Mutex<Content>>,
+    latencies: Latencies,
     fault: Fault,
     /// The time until which the accepted requests have used up a limited rate.
     busy_until: Option<Instant>,
     traffic: Traffic,
+    recording: Option<Recording>,
+    /// The request that [`RequestFault::Silent`] has held back.
+    late_request: Option<(Parts, Bytes)>,
+}
+
+/// The shortest latencies. A request takes up to twice as long.
+#[derive(Clone, Copy, Debug)]
+struct Latencies {
+    put_ms: u64,
+    other_ms: u64,
+}
+
+impl Default for Latencies {
+    fn default() -> Self {
+        Self {
+            put_ms: 35,
+            other_ms: 15,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Recording {
+    requests: Vec<StoreRequest>,
+    fault: Option<(StoreRequest, RequestFault)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Content {
+    objects: BTreeMap<String, StoredObject>,
+    writes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -83,6 +135,50 @@ impl SimulatedBucket {
 
     pub(crate) fn set_fault(&self, fault: Fault) {
         self.0.lock().fault = fault;
+    }
+
+    /// Sets the shortest latencies of PUTs and of all other requests.
+    pub(crate) fn set_latencies(&self, put_ms: u64, other_ms: u64) {
+        self.0.lock().latencies = Latencies { put_ms, other_ms };
+    }
+
+    /// The same objects over another network, which has its own faults and traffic.
+    pub(crate) fn over_another_network(&self) -> Self {
+        let state = self.0.lock();
+        Self(Arc::new(Mutex::new(State {
+            content: state.content.clone(),
+            latencies: state.latencies,
+            ..State::default()
+        })))
+    }
+
+    /// A healthy bucket with a copy of the objects and of the late request.
+    pub(crate) fn copy(&self) -> Self {
+        let state = self.0.lock();
+        let content = state.content.lock().clone();
+        Self(Arc::new(Mutex::new(State {
+            content: Arc::new(Mutex::new(content)),
+            late_request: state.late_request.clone(),
+            ..State::default()
+        })))
+    }
+
+    /// Records the requests from now on, and gives at most one of them a fault.
+    pub(crate) fn start_recording(&self, fault: Option<(StoreRequest, RequestFault)>) {
+        let requests = Vec::new();
+        self.0.lock().recording = Some(Recording { requests, fault });
+    }
+
+    pub(crate) fn end_recording(&self) -> Vec<StoreRequest> {
+        self.0.lock().recording.take().unwrap().requests
+    }
+
+    /// Executes the request that [`RequestFault::Silent`] has held back, if there is one.
+    pub(crate) fn execute_late_request(&self) {
+        let mut state = self.0.lock();
+        if let Some((request, body)) = state.late_request.take() {
+            state.content.lock().execute(&request, body);
+        }
     }
 
     /// The traffic since the last call.
@@ -105,41 +201,47 @@ impl HttpService for SimulatedBucket {
         let body = body.collect().await?.to_bytes();
         let fault = self.0.lock().fault;
         let response = self.0.lock().respond(&head, body);
-        let latency_ms = if head.method == Method::PUT { 35 } else { 15 };
+        let Latencies { put_ms, other_ms } = self.0.lock().latencies;
+        let latency_ms = if head.method == Method::PUT {
+            put_ms
+        } else {
+            other_ms
+        };
         sleep(Duration::from_millis(latency_ms + random_below(latency_ms))).await;
-        match fault {
-            Fault::Stalls => {
-                sleep(REQUEST_TIMEOUT).await;
-                let cause = std::io::Error::other("timed out");
-                return Err(HttpError::new(HttpErrorKind::Timeout, cause));
-            }
-            Fault::Delays(time) => sleep(time).await,
-            _ => {}
+        let Some(response) = response else {
+            sleep(SILENCE_MAX).await;
+            let cause = std::io::Error::other("timed out");
+            return Err(HttpError::new(HttpErrorKind::Timeout, cause));
+        };
+        if let Fault::Delays(time) = fault {
+            sleep(time).await;
         }
         Ok(response)
     }
 }
 
 impl State {
-    fn respond(&mut self, request: &Parts, body: Bytes) -> HttpResponse {
+    /// Handles a request, and returns its response if it gets one.
+    fn respond(&mut self, request: &Parts, body: Bytes) -> Option<HttpResponse> {
         self.traffic.requests += 1;
+        let own_fault = self
+            .recording
+            .as_mut()
+            .and_then(|recording| recording.add(request));
         if self.fault == Fault::Down {
-            return error(500, "InternalError");
+            return Some(error(500, "InternalError"));
         }
-        if !self.try_admit() {
+        if own_fault == Some(RequestFault::Refused) || !self.try_admit() {
             self.traffic.refused += 1;
-            return error(503, "SlowDown");
+            return Some(error(503, "SlowDown"));
         }
-        let key = key_of(request.uri.path());
-        match (&request.method, request.uri.query()) {
-            (&Method::GET, Some(query)) => self.list(query),
-            (&Method::PUT, _) => self.put(request, key, body),
-            (&Method::DELETE, _) => {
-                self.objects.remove(&key);
-                finish(status(204), "")
-            }
-            _ => self.get(request, &key),
+        if own_fault == Some(RequestFault::Silent) {
+            self.late_request = Some((request.clone(), body));
+            return None;
         }
+        let response = self.content.lock().execute(request, body);
+        let is_lost = own_fault == Some(RequestFault::ResponseLost) || self.fault == Fault::Stalls;
+        (!is_lost).then_some(response)
     }
 
     fn try_admit(&mut self) -> bool {
@@ -159,6 +261,39 @@ impl State {
                 true
             }
             _ => true,
+        }
+    }
+}
+
+impl Recording {
+    /// Records a request, and returns its fault.
+    fn add(&mut self, request: &Parts) -> Option<RequestFault> {
+        let query = request.uri.query().unwrap_or_default();
+        let prefix = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "prefix");
+        let (method, key) = match prefix {
+            Some((_, prefix)) => ("LIST", prefix.into_owned()),
+            None => (request.method.as_str(), key_of(request.uri.path())),
+        };
+        let kind = format!("{method} {}", key.split('/').next().unwrap());
+        let earlier = self.requests.iter().filter(|other| other.kind == kind);
+        let number = earlier.count() + 1;
+        self.requests.push(StoreRequest { kind, number });
+        let (target, fault) = self.fault.as_ref()?;
+        (self.requests.last() == Some(target)).then_some(*fault)
+    }
+}
+
+impl Content {
+    fn execute(&mut self, request: &Parts, body: Bytes) -> HttpResponse {
+        let key = key_of(request.uri.path());
+        match (&request.method, request.uri.query()) {
+            (&Method::GET, Some(query)) => self.list(query),
+            (&Method::PUT, _) => self.put(request, key, body),
+            (&Method::DELETE, _) => {
+                self.objects.remove(&key);
+                finish(status(204), "")
+            }
+            _ => self.get(request, &key),
         }
     }
 

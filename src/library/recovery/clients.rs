@@ -18,10 +18,16 @@ pub(super) enum Kind {
     /// An append for the subscription.
     Event,
     Read,
+    /// An append of an event that no [`Kind::Query`] matches.
+    TaggedEvent,
+    /// A search for the events with a tag.
+    Query,
+    FeedTail,
 }
 
 impl Kind {
-    fn random() -> Self {
+    /// The usual mix of requests.
+    pub(super) fn random() -> Self {
         match random_below(100) {
             0..58 => Self::SmallAppend,
             58..66 => Self::LargeAppend,
@@ -41,6 +47,16 @@ impl Kind {
                 ("POST", "streams/orders/events".to_owned(), body.to_owned())
             }
             Self::Read => ("GET", format!("{records}/tail"), String::new()),
+            Self::TaggedEvent => {
+                let body = r#"{"events":[{"type":"paid","tags":["order:1"]}]}"#;
+                ("POST", format!("streams/{stream}/events"), body.to_owned())
+            }
+            Self::Query => (
+                "GET",
+                format!("streams/{stream}/events?tag=order:0"),
+                String::new(),
+            ),
+            Self::FeedTail => ("GET", "streams/$all/records/tail".to_owned(), String::new()),
         };
         let sent = monotonic();
         let (status, _) = server.request(method, &path, body).await;
@@ -64,7 +80,12 @@ pub(super) struct Response {
 }
 
 pub(super) struct Clients {
-    pub(super) server: Server,
+    /// Each request goes to a random one.
+    pub(super) servers: Vec<Server>,
+    /// Chooses the kind of each request.
+    pub(super) mix: fn() -> Kind,
+    /// Whether a further client reads the tail of the feed once a second.
+    pub(super) has_feed_reader: bool,
     pub(super) requests_per_sec: u32,
     /// The streams take turns, so that requests seldom share a commit or a load.
     pub(super) streams: std::iter::Cycle<std::ops::Range<u32>>,
@@ -75,12 +96,15 @@ impl Clients {
     pub(super) async fn send_for(&mut self, secs: u32) -> Vec<JoinHandle<Response>> {
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / self.requests_per_sec);
         let mut requests = Vec::new();
-        for _ in 0..secs * self.requests_per_sec {
+        for number in 0..secs * self.requests_per_sec {
             ticks.tick().await;
             let stream = self.streams.next().unwrap();
-            requests.push(tokio::spawn(
-                Kind::random().send(self.server.clone(), stream),
-            ));
+            let chosen = random_below(self.servers.len() as u64);
+            let server = &self.servers[usize::try_from(chosen).unwrap()];
+            requests.push(tokio::spawn((self.mix)().send(server.clone(), stream)));
+            if self.has_feed_reader && number.is_multiple_of(self.requests_per_sec) {
+                requests.push(tokio::spawn(Kind::FeedTail.send(server.clone(), stream)));
+            }
         }
         requests
     }

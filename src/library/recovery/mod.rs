@@ -2,14 +2,22 @@
 //!
 //! The simulation asks whether anything was lost. These tests ask for progress, with the real S3 store in simulated
 //! time. Each function states the goal during one fault, and [`Scenario::run`] checks the recovery from it. See
-//! `docs/design/throttling.md`.
+//! `docs/design/progress-tests.md`.
 
 #[cfg(test)]
 mod clients;
 #[cfg(test)]
+mod fleet;
+#[cfg(test)]
+mod hot_spots;
+#[cfg(test)]
 mod scenario;
 #[cfg(test)]
 mod server;
+#[cfg(test)]
+mod simulated_time;
+#[cfg(test)]
+mod table;
 
 use std::time::Duration;
 
@@ -23,6 +31,7 @@ const SHORT: Scenario = Scenario {
     streams: 60,
     has_journal: true,
     has_feed: false,
+    has_feed_reader: false,
     fault_secs: 6,
     recovery_secs: 6,
 };
@@ -83,6 +92,28 @@ fn half_the_rate_with_a_feed(scenario: Scenario) {
     outcome.assert_complete_sweep();
 }
 
+fn with_a_feed_reader(scenario: Scenario) -> Scenario {
+    Scenario {
+        has_feed: true,
+        has_feed_reader: true,
+        ..scenario
+    }
+}
+
+fn half_the_rate_with_a_feed_reader(scenario: Scenario) {
+    let outcome = with_a_feed_reader(scenario).run(|needed| Fault::AllowsRate(needed / 2));
+    let appends = outcome.responses.success_share(Kind::SmallAppend);
+    let reads = outcome.responses.success_share(Kind::FeedTail);
+    println!(
+        "{:.0} % of the appends and {:.0} % of the reads of the feed succeeded",
+        appends * 100.0,
+        reads * 100.0
+    );
+    assert!(appends >= 0.35, "appends starve");
+    assert!(reads >= 0.7 * appends, "reads of the feed starve");
+    assert!(outcome.delivered_events > 0, "the feed has stopped");
+}
+
 fn outage(scenario: Scenario, fault: Fault) {
     let outcome = scenario.run(|_| fault);
     assert!(outcome.traffic.requests < 14 * outcome.usual_requests);
@@ -129,6 +160,17 @@ fn half_of_the_needed_rate_mostly_serves_requests_that_succeed() {
 }
 
 #[test]
+fn reads_of_a_throttled_feed_succeed_about_as_often_as_appends() {
+    half_the_rate_with_a_feed_reader(Scenario {
+        streams: 20,
+        has_journal: false,
+        fault_secs: 15,
+        recovery_secs: 10,
+        ..SHORT
+    });
+}
+
+#[test]
 fn a_sweep_gets_only_the_rate_that_clients_leave() {
     little_spare_rate(Scenario {
         recovery_secs: 3,
@@ -163,6 +205,7 @@ fn at_full_size(requests_per_sec: u32, fault_secs: u32, tests: &[fn(Scenario)]) 
                 streams,
                 has_journal,
                 has_feed: false,
+                has_feed_reader: false,
                 fault_secs,
                 recovery_secs: 30,
             });
@@ -186,6 +229,20 @@ fn at_full_size_a_limited_rate_is_used_well() {
 #[ignore = "takes minutes"]
 fn at_full_size_a_feed_goes_on_at_a_limited_rate() {
     at_full_size(150, 60, &[half_the_rate_with_a_feed]);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn at_full_size_a_feed_can_be_read_at_a_limited_rate() {
+    at_full_size(150, 60, &[half_the_rate_with_a_feed_reader]);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn at_full_size_a_feed_comes_back_after_outages() {
+    let stalls = |scenario| outage(with_a_feed_reader(scenario), Fault::Stalls);
+    let down = |scenario| outage(with_a_feed_reader(scenario), Fault::Down);
+    at_full_size(60, 10, &[stalls, down]);
 }
 
 #[test]

@@ -1,19 +1,15 @@
 //! One run of a recovery test: a healthy store, a fault, and the time after it.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
+use std::time::Duration;
 
 use crate::engine::JournalOptions;
 use crate::library::recovery::clients::{Clients, Kind, Response, Responses};
 use crate::library::recovery::server::{
     CHUNKS_PER_SWEPT_STREAM, FEED_RECEIVER, ORDERS_RECEIVER, SWEPT_STREAMS, Server,
 };
+use crate::library::recovery::simulated_time;
 use crate::store::{Fault, SimulatedBucket, Traffic};
 use crate::sweeper::{self, Report};
-use crate::types::machine::{Machine, simulate};
-use crate::types::time::monotonic;
 
 /// Length of the warm-up, and of the measurements before and after the fault.
 const MEASURED_SECS: u32 = 2;
@@ -25,6 +21,8 @@ pub(super) struct Scenario {
     pub(super) streams: u32,
     pub(super) has_journal: bool,
     pub(super) has_feed: bool,
+    /// Whether a further client reads the tail of the feed once a second.
+    pub(super) has_feed_reader: bool,
     pub(super) fault_secs: u32,
     /// Time after the fault from which on the server must work as before.
     pub(super) recovery_secs: u32,
@@ -59,17 +57,8 @@ impl Outcome {
 impl Scenario {
     /// Runs the scenario in simulated time, and checks that the server recovers. `fault` gets the store requests per
     /// second that the load needs.
-    #[allow(clippy::disallowed_methods, reason = "replaces the clock")]
     pub(super) fn run(self, fault: impl Fn(u32) -> Fault) -> Outcome {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().start_paused(true).build().unwrap();
-        let machine = SimulatedMachine {
-            started: runtime.block_on(async { monotonic() }),
-            random: Mutex::new(fastrand::Rng::with_seed(self.seed)),
-        };
-        simulate(Arc::new(machine), || {
-            runtime.block_on(Box::pin(self.run_phases(&fault)))
-        })
+        simulated_time::run(self.seed, Box::pin(self.run_phases(&fault)))
     }
 
     async fn run_phases(self, fault: &dyn Fn(u32) -> Fault) -> Outcome {
@@ -83,7 +72,9 @@ impl Scenario {
             ("orders", ORDERS_RECEIVER)
         };
         let mut clients = Clients {
-            server: server.clone(),
+            servers: vec![server.clone()],
+            mix: Kind::random,
+            has_feed_reader: self.has_feed_reader,
             requests_per_sec: self.requests_per_sec,
             streams: (0..self.streams).cycle(),
         };
@@ -141,8 +132,13 @@ impl Scenario {
 }
 
 /// Checks that each stream has its acknowledged appends, and no others but those with an unknown outcome.
-async fn assert_truthful(server: &Server, mut appends: Vec<&Response>) {
-    appends.retain(|response| matches!(response.kind, Kind::SmallAppend | Kind::LargeAppend));
+pub(super) async fn assert_truthful(server: &Server, mut appends: Vec<&Response>) {
+    appends.retain(|response| {
+        matches!(
+            response.kind,
+            Kind::SmallAppend | Kind::LargeAppend | Kind::TaggedEvent
+        )
+    });
     appends.sort_by_key(|append| append.stream);
     for appends in appends.chunk_by(|one, other| one.stream == other.stream) {
         let count = |status| {
@@ -157,22 +153,5 @@ async fn assert_truthful(server: &Server, mut appends: Vec<&Response>) {
             possible.contains(&stored),
             "{stored} records after {appends:?}"
         );
-    }
-}
-
-/// A machine whose wall clock follows the paused clock of Tokio.
-struct SimulatedMachine {
-    started: Instant,
-    random: Mutex<fastrand::Rng>,
-}
-
-impl Machine for SimulatedMachine {
-    fn wall_ms(&self) -> u64 {
-        let elapsed = monotonic() - self.started;
-        1_790_000_000_000 + u64::try_from(elapsed.as_millis()).unwrap()
-    }
-
-    fn fill(&self, bytes: &mut [u8]) {
-        self.random.lock().fill(bytes);
     }
 }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tower::ServiceExt;
 
+use crate::api::{ApiOptions, Auth};
 use crate::config::{ExpressStore, Stores};
 use crate::engine::JournalOptions;
 use crate::library::{Leat, Process};
@@ -21,7 +22,11 @@ use crate::store::SimulatedBucket;
 use crate::sweeper::{self, Report, Sweeper};
 use crate::types::{record::Record, secret::SigningKey, time::Clock};
 
-const BASIN: &str = "recovery";
+pub(super) const BASIN: &str = "recovery";
+/// A server that sweeps only when a test tells it to.
+pub(super) const SERVER: Process = Process::Server {
+    sweep_interval: None,
+};
 pub(super) const ORDERS_RECEIVER: &str = "https://mailer.invalid/";
 pub(super) const FEED_RECEIVER: &str = "https://archive.invalid/";
 /// A record of this size gets a chunk of its own.
@@ -38,11 +43,12 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts a server with the streams `0`, `1` and so on, and a subscription to the stream `orders`.
-    pub(super) async fn start(
+    /// Starts a process with empty caches.
+    pub(super) fn open(
         bucket: &SimulatedBucket,
+        process: Process,
         journal: Option<JournalOptions>,
-        streams: u32,
+        auth: Auth,
     ) -> Self {
         let stores = Stores {
             main: "s3://bucket".parse().unwrap(),
@@ -50,21 +56,38 @@ impl Server {
         };
         let mut options = Options::default();
         options.engine.journal = journal;
-        let process = Process::Server {
-            sweep_interval: None,
-        };
         let leat = Leat::start(bucket.store(), &stores, Clock::system(), options, process);
         let receiver = Arc::<Receiver>::default();
         leat.service()
             .subscriptions()
             .set_webhooks(receiver.clone());
-        let router = crate::api::router(leat.service().clone(), leat.api_options());
-        let server = Self {
+        let options = ApiOptions {
+            auth,
+            ..leat.api_options()
+        };
+        let router = crate::api::router(leat.service().clone(), options);
+        Self {
             leat,
             router,
             receiver,
-        };
+        }
+    }
 
+    /// Creates the basin, and the streams `0`, `1` and so on with one record each.
+    pub(super) async fn create_streams(&self, streams: u32) {
+        self.set_up("POST", "basins", json!({"basin": BASIN})).await;
+        for number in 0..streams {
+            self.create(&number.to_string(), for_ever(), &[10]).await;
+        }
+    }
+
+    /// Starts a server with the streams `0`, `1` and so on, and a subscription to the stream `orders`.
+    pub(super) async fn start(
+        bucket: &SimulatedBucket,
+        journal: Option<JournalOptions>,
+        streams: u32,
+    ) -> Self {
+        let server = Self::open(bucket, SERVER, journal, Auth::Open);
         server
             .set_up("POST", "basins", json!({"basin": BASIN}))
             .await;
@@ -136,10 +159,15 @@ impl Server {
             .header("s2-basin", BASIN)
             .header("content-type", "application/json")
             .body(Body::from(body));
-        let Ok(response) = self.router.clone().oneshot(request.unwrap()).await;
+        let response = self.respond(request.unwrap()).await;
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
         (status, body.unwrap())
+    }
+
+    pub(super) async fn respond(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let Ok(response) = self.router.clone().oneshot(request).await;
+        response
     }
 
     /// The number of records in a stream.
@@ -178,7 +206,7 @@ struct Receiver {
 #[async_trait]
 impl Webhooks for Receiver {
     async fn root_keys(&self) -> Vec<SigningKey> {
-        Vec::new()
+        vec![Auth::Open.signing_key()]
     }
 
     async fn check(&self, _url: &str) -> Result<(), String> {
