@@ -115,7 +115,7 @@ pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
 pub(crate) use shared_work::SharedWork;
 #[cfg(test)]
-pub(crate) use simulated_bucket::{Fault, SimulatedBucket, Traffic};
+pub(crate) use simulated_bucket::{Fault, RequestFault, SimulatedBucket, StoreRequest, Traffic};
 pub(crate) use trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 
