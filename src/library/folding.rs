@@ -340,7 +340,7 @@ impl<'a> Folding<'a> {
 
     /// The first page of a read; `None` if its position does not fit the stream any more.
     ///
-    /// Each page needs a read of its own. The later pages of a read keep its edition, although they can show a later erasure.
+    /// Each page needs a read of its own. A later page of a read can show an erasure by another process before its edition does.
     async fn first_page(
         &self,
         read: EventRead,

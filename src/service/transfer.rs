@@ -155,7 +155,7 @@ pub(crate) fn read_version(
         wait_secs: Some(0),
     };
     let reader = Reader::new(stream, version, from);
-    Ok(ReadSession::new(reader, cipher, request))
+    Ok(ReadSession::new(reader, cipher, request).with_fixed_version())
 }
 
 /// Finds the records of a version that match a query. Unlike events, they have their headers as they are stored.

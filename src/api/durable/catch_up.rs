@@ -11,11 +11,12 @@
 //!   An error, a trim or a deletion aborts the response, so the client never takes its offset for reached.
 //! - **Buffered.** All pages are loaded before the response begins, within limits of memory and time. This is for
 //!   functions and HTTP/1.0, where an aborted response can look complete, and for feeds, whose end is not known yet.
+//!   A server sends such a body of a feed in parts, and aborts it after an erasure or a deletion.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use axum::{body::Body, response::Response};
+use axum::{BoxError, body::Body, response::Response};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use http::{HeaderMap, StatusCode, Version, header};
@@ -38,6 +39,8 @@ use crate::types::{error::describe, time::Deadline};
 
 /// A buffered response takes at most one of this many parts of the memory budget.
 const BUDGET_PARTS: usize = 4;
+/// Size of the parts in which a server sends a buffered response.
+const PART_BYTES: usize = 1024 * 1024;
 /// Time after which a buffered response is sent with the pages that it has.
 const LOADING_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a response that has all stored events of a feed waits for the feed to collect further ones.
@@ -131,6 +134,11 @@ impl CatchUp<'_> {
         }
     }
 
+    /// Whether the client can tell an aborted response from a complete one.
+    fn can_abort(&self) -> bool {
+        self.gateway.is_none() && self.version >= Version::HTTP_11
+    }
+
     /// Continues a read whose first page has not reached the tail.
     async fn read_on(&self, reader: StreamReader, first: Page) -> Result<Content> {
         let messages_max = if reader.known_properties()?.content_type.is_json() {
@@ -138,8 +146,7 @@ impl CatchUp<'_> {
         } else {
             usize::MAX
         };
-        let can_abort = self.gateway.is_none() && self.version >= Version::HTTP_11;
-        if !can_abort || reader.is_feed() {
+        if !self.can_abort() || reader.is_feed() {
             return self.buffered(reader, first, messages_max).await;
         }
         let start = first.offsets.start;
@@ -198,6 +205,7 @@ impl CatchUp<'_> {
         let mut bytes_left = bytes_max.saturating_sub(first.metered_bytes());
         let deadline = Deadline::after(self.loading_time());
         let start = first.offsets.start;
+        let epoch = reader.edition_epoch();
         // The body counts for the connection. Further pages get their own share, so that they do not wait for the body.
         let mut held = match first.held.take() {
             Some(held) => held,
@@ -228,12 +236,17 @@ impl CatchUp<'_> {
         let coding = encoder.coding();
         body.extend_from_slice(&encoder.finish());
         body.shrink_to_fit();
+        let body = held.keep(body.into());
         Ok(Content {
-            body: held.keep(body.into()).into(),
             offsets: start..reader.next(),
             reach: reach(&reader.known_properties()?, &reader),
             coding,
             has_timed_out: !reader.is_at_tail() && deadline.has_passed(),
+            body: if self.can_abort() && body.len() > PART_BYTES {
+                until_erasure(body, reader, epoch)
+            } else {
+                body.into()
+            },
         })
     }
 
@@ -269,6 +282,32 @@ async fn fitting_page(
     Ok(page)
 }
 
+/// Sends a loaded body in parts, and aborts it if its stream is deleted, or leaves the edition epoch in which the body was read.
+fn until_erasure(body: Bytes, reader: StreamReader, epoch: u64) -> Body {
+    let parts = stream::try_unfold((body, reader), move |(mut rest, mut reader)| async move {
+        if rest.is_empty() {
+            return Ok(None);
+        }
+        Box::pin(reader.adopt_recent_version()).await?;
+        if reader.edition_epoch() != epoch {
+            return Err(BoxError::from(
+                "messages may have been erased since they were loaded",
+            ));
+        }
+        let part = rest.split_to(rest.len().min(PART_BYTES));
+        Ok(Some((part, (rest, reader))))
+    });
+    let span = Span::current();
+    Body::from_stream(parts.inspect_err(move |error| span.in_scope(|| log_abort(&**error))))
+}
+
+fn log_abort(error: &(dyn std::error::Error + 'static)) {
+    tracing::warn!(
+        error = describe(error),
+        "a read failed after its response had begun, so the response was aborted"
+    );
+}
+
 /// What a streamed response has yet to send.
 struct Remainder {
     reader: StreamReader,
@@ -279,7 +318,6 @@ struct Remainder {
 
 impl Remainder {
     async fn next_page(&mut self) -> DurableResult<Page> {
-        self.reader.adopt_known_version().await?;
         let mut page = Page::read(&mut self.reader, DURABLE_PAGE_BYTES_MAX).await?;
         let left = self.end.saturating_sub(page.offsets.start);
         page.truncate(usize::try_from(left).unwrap_or(usize::MAX));
@@ -295,12 +333,10 @@ async fn next_part(rest: Option<Remainder>) -> DurableResult<Option<(Bytes, Opti
     if rest.reader.next() >= rest.end {
         return Ok(Some((rest.encoder.finish(), None)));
     }
-    let page = rest.next_page().await.inspect_err(|error| {
-        tracing::warn!(
-            error = describe(error),
-            "a read failed after its response had begun, so the response was aborted"
-        );
-    })?;
+    let page = rest
+        .next_page()
+        .await
+        .inspect_err(|error| log_abort(error))?;
     let part = rest.encoder.encode(page).await;
     Ok(Some((part, Some(rest))))
 }

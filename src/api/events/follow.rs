@@ -200,6 +200,7 @@ impl Follower {
                 return Ok(self.send(page));
             }
             if is_done {
+                self.pages.check_end().await?;
                 return Ok(Step::Done);
             }
             if heartbeat_at.has_passed() {

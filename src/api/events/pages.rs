@@ -234,6 +234,14 @@ impl Pages {
         Ok(())
     }
 
+    /// Fails if the stream was deleted or has got another history, unless the read has reached its own bound before.
+    pub(super) async fn check_end(&mut self) -> Result<()> {
+        if !self.is_complete() {
+            self.reader.adopt_recent_version().await??;
+        }
+        Ok(())
+    }
+
     /// Waits for the next page of a long poll; `None` if the stream has not changed until the deadline.
     pub(super) async fn next_of_long_poll(
         &mut self,

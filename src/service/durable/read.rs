@@ -44,6 +44,8 @@ pub struct StreamReader {
     feed: Option<Box<FeedReading>>,
     /// Whether the next messages are the oldest that the feed has left, wherever that is by then.
     is_at_oldest: bool,
+    /// Whether a page was read. The first one uses the version on which the conditions of the request were checked.
+    has_read_page: bool,
     /// The part of the memory budget that the most recently returned messages take.
     held: Option<Held>,
 }
@@ -102,6 +104,7 @@ pub(crate) async fn new_reader(
         reader,
         feed,
         is_at_oldest: false,
+        has_read_page: false,
         held: None,
     }
 }
@@ -163,6 +166,11 @@ impl StreamReader {
         self.reader.manifest().collection_epoch
     }
 
+    /// Like [`Self::collection_epoch`], but the removal of unused objects does not change it.
+    pub(crate) fn edition_epoch(&self) -> u64 {
+        self.reader.manifest().edition_epoch()
+    }
+
     pub(crate) fn is_feed(&self) -> bool {
         self.feed.is_some()
     }
@@ -180,21 +188,17 @@ impl StreamReader {
         read.map(drop).map_err(|error| self.stream_error(error))
     }
 
-    /// Continues with the newest version that this process knows, so that a long read notices a trim, and renews the
-    /// lifetime of the stream. Fails if the stream was deleted, has expired, or has other messages at its offsets.
-    pub(crate) async fn adopt_known_version(&mut self) -> Result<()> {
+    /// Continues with a [recent version](Reader::adopt_recent_version) and its tail, and renews the lifetime of the stream.
+    /// Fails if the stream was deleted, has expired, or has other messages at its offsets.
+    pub(crate) async fn adopt_recent_version(&mut self) -> Result<()> {
+        let adopted = self.reader.adopt_recent_version().await;
+        adopted.map_err(|error| self.stream_error(error))?;
+        // If the version is closed, an earlier tail would look like the end of the stream.
+        self.reader.extend_tail();
         let stream = self.reader.stream();
-        let known = stream
-            .known_live()
-            .map_err(|error| self.stream_error(error))?;
-        let former = self.reader.manifest();
-        if known.doc.header.history() != former.header.history()
-            || known.doc.log.next_seq_num < former.log.next_seq_num
-        {
-            return Err(self.stream_error(engine::Error::NoStream));
-        }
-        self.durable.check_usable(stream, &known)?;
-        let renewed = self.durable.renew(stream, known).await;
+        let recent = self.reader.version().clone();
+        self.durable.check_usable(stream, &recent)?;
+        let renewed = self.durable.renew(stream, recent).await;
         self.reader.set_version(renewed);
         Ok(())
     }
@@ -226,6 +230,9 @@ impl StreamReader {
     /// Reads messages of up to `bytes_max` bytes in all, but at least one if there is any. If the future is dropped, some
     /// messages may be skipped: see [`StreamReader::return_to`].
     pub(crate) async fn read_messages(&mut self, bytes_max: u64) -> Result<Vec<SequencedRecord>> {
+        if std::mem::replace(&mut self.has_read_page, true) && !self.is_at_tail() {
+            Box::pin(self.adopt_recent_version()).await?;
+        }
         loop {
             match self.next_messages(bytes_max).await {
                 Err(Error::Trimmed { start }) if self.is_at_oldest && start > self.next() => {

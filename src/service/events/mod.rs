@@ -322,7 +322,7 @@ impl Events {
             check_no_stream(&read.query).map_err(|Invalid(why)| Error::Invalid(why))?;
         }
         Ok(StreamCallOutcome::Done(OpenStream {
-            reader: Reader::new(stream, version, 0),
+            reader: Reader::new(stream, version, 0).with_max_age(read.max_age),
             feed,
             sees_all: self.0.feeds.view().has_streams(),
             effort: Effort::Usual,

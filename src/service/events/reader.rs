@@ -4,6 +4,8 @@
 //! declines to continue if its position belongs to another history, lies beyond the end, or is followed by events that
 //! are gone. Each page reports how far the search has got, which the client uses in its next append condition.
 //!
+//! Each page comes from a recent version of the stream, but only a wait moves the end of the read.
+//!
 //! An erasure can commit during a search. A page therefore has the [`Mark`] and the [`Edition`] of the version with
 //! which it began, so the next page reports that erasure. The first page can start from a saved state (a snapshot) of
 //! the same edition. A feed is collected only when the stored events do not fill the page. See `docs/design/events.md`
@@ -67,6 +69,7 @@ pub struct EventReader {
     missing: Option<MissingStream>,
     page_bytes_max: u64,
     may_begin_beyond_end: bool,
+    has_read_page: bool,
     /// The stream's edition when the last page was read. A wait ends if it changes, because the client's states are
     /// then invalid.
     edition: Option<Edition>,
@@ -105,6 +108,7 @@ impl EventReader {
             missing: None,
             page_bytes_max: BATCH_METERED_BYTES_MAX,
             may_begin_beyond_end: false,
+            has_read_page: false,
             edition: None,
             mark: None,
         }
@@ -155,7 +159,7 @@ impl EventReader {
         if opened.feed.as_ref().is_some_and(|feed| feed.is_behind()) {
             return None;
         }
-        opened.reader.manifest().log.next_seq_num.checked_sub(1)
+        opened.reader.tail().seq_num.checked_sub(1)
     }
 
     /// Leaves the erasures that this page reports out of later pages.
@@ -219,6 +223,35 @@ impl EventReader {
         }
     }
 
+    /// Whether the next page could otherwise have outdated events. A read that has just begun has a recent version, and
+    /// a follower at the tail must outlast an outage.
+    fn needs_recent_version(&self) -> bool {
+        self.opened
+            .as_ref()
+            .is_some_and(|OpenStream { reader, .. }| {
+                self.read.first_position() < reader.tail().seq_num
+                    && (self.has_read_page || reader.is_age_check_due())
+            })
+    }
+
+    /// Calls [`Reader::adopt_recent_version`]. The inner error says why the read cannot continue in that version.
+    pub(crate) async fn adopt_recent_version(
+        &mut self,
+    ) -> Result<std::result::Result<(), Declined>> {
+        let Some(OpenStream { reader, .. }) = &mut self.opened else {
+            return Ok(Ok(()));
+        };
+        let adopted = reader.adopt_recent_version().await;
+        // A saved state can lie anywhere below the tail of the version (I-43).
+        if self.read.state.is_some() {
+            reader.extend_tail();
+        }
+        match (adopted, self.check_position()) {
+            (Err(error), Ok(())) => Err(stream_error(&self.target.name, error)),
+            (_, checked) => Ok(checked),
+        }
+    }
+
     /// Like [`EventReader::read_page`]. The inner error says why the read cannot continue without a gap.
     pub(crate) async fn try_next_page(
         &mut self,
@@ -236,7 +269,12 @@ impl EventReader {
         &mut self,
         size: PageSize,
     ) -> Result<std::result::Result<EventPage, Declined>> {
-        if let Err(declined) = self.check_position() {
+        let checked = if self.needs_recent_version() {
+            self.adopt_recent_version().await?
+        } else {
+            self.check_position()
+        };
+        if let Err(declined) = checked {
             return Ok(Err(declined));
         }
         let mut page = None;
@@ -254,6 +292,7 @@ impl EventReader {
             }
         };
         self.read.state = None;
+        self.has_read_page = true;
         if let Ok(page) = &page {
             self.edition = page.edition;
             self.mark = page.mark;
@@ -355,7 +394,7 @@ impl EventReader {
         if read.since.is_some() && erased.is_none() {
             return Ok(Err(Declined::UnknownMark));
         }
-        let end = range.end.min(manifest.log.next_seq_num);
+        let end = range.end.min(opened.reader.tail().seq_num);
         let (head, next) = match read.direction {
             Direction::Forwards => {
                 let head = if rest.is_empty() { end } else { rest.start }.checked_sub(1);
@@ -430,9 +469,9 @@ impl EventReader {
     /// Ends a wait that has seen no event: see [`WaitKind::confirm_tail`]. Returns whether the stream has changed after all.
     pub(crate) async fn confirm_tail(&mut self, kind: WaitKind) -> Result<bool> {
         if let Some(OpenStream { reader, feed, .. }) = &mut self.opened {
-            let revision = reader.manifest().revision();
+            let revision = reader.revision();
             kind.confirm_tail(reader, feed.as_deref_mut()).await?;
-            return Ok(reader.manifest().revision() != revision);
+            return Ok(reader.revision() != revision);
         }
         match (&self.missing, kind.poll_age_max()) {
             (Some(missing), Some(max_age)) if missing.is_confirmed_within(max_age) => {}
@@ -514,11 +553,12 @@ impl OpenStream {
     ) -> Result<(MatchPage, bool)> {
         let deadline = Deadline::after(COLLECT_TIME_MAX);
         loop {
-            let page = Box::pin(self.search_stored(read, range, limit)).await;
+            let tail = self.reader.tail().seq_num;
+            let stored = range.start..range.end.min(tail);
+            let page = Box::pin(self.search_stored(read, &stored, limit)).await;
             let reader = &mut self.reader;
             let mut page =
                 page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
-            let tail = reader.manifest().log.next_seq_num;
             let Some(feed) = self
                 .feed
                 .as_mut()
@@ -542,7 +582,7 @@ impl OpenStream {
             match advanced {
                 Err(_) if is_forwards && !page.records.is_empty() => return Ok((page, true)),
                 Err(error) => return Err(error),
-                Ok(()) if !feed.is_behind() && reader.manifest().log.next_seq_num == tail => {
+                Ok(()) if !feed.is_behind() && reader.tail().seq_num == tail => {
                     return Ok((page, false));
                 }
                 Ok(()) => {}

@@ -145,10 +145,7 @@ impl Selection {
             let kept_from = first.map_or(batch.next_seq_num, |first| first.seq_num);
             if kept_from > reader.next_seq_num() {
                 if is_first {
-                    let timestamp = first
-                        .map_or(reader.manifest().tail_position().timestamp, |first| {
-                            first.timestamp
-                        });
+                    let timestamp = first.map_or(reader.tail().timestamp, |first| first.timestamp);
                     found.scanned.notice = Some(Notice::Expired(timestamp));
                     found.scanned.batch.next_seq_num = kept_from;
                 }

@@ -140,7 +140,7 @@ impl FeedReading {
         self.number = self.feed.collector.next_number();
         self.is_behind = true;
         self.wait_until = None;
-        let tail = reader.manifest().log.next_seq_num;
+        let tail = reader.tail().seq_num;
         reader.set_version(self.collect(tail, ReadLimits::default()).await?);
         Ok(())
     }

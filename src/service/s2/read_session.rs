@@ -1,7 +1,7 @@
 //! Read sessions: batches of a stream, then heartbeats while it is followed.
 //!
 //! A [`ReadSession`] adds the S2 API's limits and idle timeout, decryption, and the filter of a feed to the engine's
-//! reader. Each batch takes its memory from the budget first.
+//! reader. Each batch takes its memory from the budget first, and then comes from a recent version of the stream.
 //!
 //! Callers race a session against deadlines, so its futures must be cancel-safe: the position advances only after the
 //! last `await` of a batch. An error ends the session, and a client resumes with a new one at its next sequence number.
@@ -36,6 +36,8 @@ pub enum ReadEvent {
 #[derive(Debug)]
 pub struct ReadSession {
     reader: Reader,
+    /// Whether the session ignores the changes of its stream.
+    has_fixed_version: bool,
     /// The state of reading a feed, if the stream is one.
     feed: Option<Box<FeedReading>>,
     /// Cipher of the stream, if it is encrypted.
@@ -79,6 +81,7 @@ impl ReadSession {
         Self {
             relative_start: is_relative.then(|| reader.next_seq_num()),
             reader,
+            has_fixed_version: false,
             feed: None,
             cipher,
             last_batch: None,
@@ -98,6 +101,12 @@ impl ReadSession {
 
     pub(crate) fn of_feed(self, feed: Option<Box<FeedReading>>) -> Self {
         Self { feed, ..self }
+    }
+
+    /// Keeps the reader's version, for a caller that needs the stream as it was at one moment.
+    pub(crate) fn with_fixed_version(mut self) -> Self {
+        self.has_fixed_version = true;
+        self
     }
 
     /// The sequence number at which the session began, if the same request could begin further on next time.
@@ -229,6 +238,8 @@ impl ReadSession {
         } else if !self.reader.is_at_tail() {
             return self.read_batch().await;
         } else if self.idle_timeout == Some(Duration::ZERO) || self.is_tail_confirmed {
+            // The stream may have been deleted while the client took the last batch.
+            self.adopt_recent_version().await?;
             self.is_done = true;
         } else if !self.reader.is_following() {
             self.reader.follow();
@@ -237,9 +248,7 @@ impl ReadSession {
             }
             self.idle_until
                 .get_or_insert(idle_deadline(self.idle_timeout));
-            return Ok(Some(ReadEvent::Heartbeat(
-                self.reader.manifest().tail_position(),
-            )));
+            return Ok(Some(ReadEvent::Heartbeat(self.reader.tail())));
         } else if self.idle_until.is_some_and(|until| until.has_passed()) {
             let feed = self.feed.as_deref_mut();
             self.wait_kind.confirm_tail(&mut self.reader, feed).await?;
@@ -250,6 +259,14 @@ impl ReadSession {
         Ok(None)
     }
 
+    async fn adopt_recent_version(&mut self) -> Result<()> {
+        if self.has_fixed_version {
+            return Ok(());
+        }
+        let adopted = self.reader.adopt_recent_version().await;
+        adopted.map_err(|error| self.stream_error(error))
+    }
+
     async fn read_batch(&mut self) -> Result<Option<ReadEvent>> {
         self.held = None;
         let held = self
@@ -257,6 +274,7 @@ impl ReadSession {
             .hold_batch(self.batch_bytes_max, RECORD_METERED_BYTES_MAX)
             .await;
         self.held = Some(held.map_err(|error| self.stream_error(error))?);
+        self.adopt_recent_version().await?;
         let read = self.read().await;
         let FilteredBatch { batch, notice } = read.map_err(|error| self.stream_error(error))?;
         let mut batch = self.decrypt(batch).await?;
@@ -281,7 +299,7 @@ impl ReadSession {
 
     /// The position of the tail, if the session has read up to it.
     fn reached_tail(&self) -> Option<StreamPosition> {
-        let tail = self.reader.covering_version().ok()?.doc.tail_position();
+        let tail = self.reader.covering_tail().ok()?;
         let is_behind = self.feed.as_deref().is_some_and(FeedReading::is_behind);
         (tail.seq_num == self.reader.next_seq_num() && !is_behind).then_some(tail)
     }
@@ -339,9 +357,7 @@ impl ReadSession {
         if has_changed.map_err(|error| self.stream_error(error))? || until_end <= until_heartbeat {
             return Ok(None);
         }
-        Ok(Some(ReadEvent::Heartbeat(
-            self.reader.manifest().tail_position(),
-        )))
+        Ok(Some(ReadEvent::Heartbeat(self.reader.tail())))
     }
 
     fn stream_error(&self, error: engine::Error) -> Error {

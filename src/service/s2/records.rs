@@ -364,7 +364,8 @@ impl Records {
             } else {
                 stream.resolve_start(&version, &request).await?
             };
-            let session = ReadSession::new(Reader::new(stream, version, start), cipher, request);
+            let reader = Reader::new(stream, version, start).with_max_age(max_age);
+            let session = ReadSession::new(reader, cipher, request);
             Ok(Ok(session.of_feed(feed)))
         };
         self.call_or_create(target, Use::Read, open).await?

@@ -349,7 +349,7 @@ impl Manifest {
 
     /// The collection epoch without the increments that only removed orphans. Those happen weekly for most active
     /// streams, and must not change the edition. Any other increment may be an erasure.
-    fn edition_epoch(&self) -> u64 {
+    pub(crate) fn edition_epoch(&self) -> u64 {
         self.collection_epoch
             .wrapping_sub(self.header.orphan_epochs())
     }
