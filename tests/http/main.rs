@@ -52,6 +52,7 @@ mod openapi;
 mod other_servers;
 mod protection;
 mod records;
+mod running_reads;
 mod soak;
 mod streams;
 mod subscriptions;

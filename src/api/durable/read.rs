@@ -19,6 +19,7 @@ use crate::api::http::uri::{Query, echo};
 use crate::api::http::{access::Access, foreign_names, gateway::GatewayLimits};
 use crate::api::outage::check_briefly;
 use crate::api::state::Api;
+use crate::service::WaitKind;
 use crate::service::durable::{ReadFrom, StreamReader};
 use crate::types::limits::{
     DURABLE_PAGE_BYTES_MAX, DURABLE_READ_BYTES_MAX, DURABLE_READ_JSON_MESSAGES_MAX,
@@ -190,7 +191,9 @@ async fn wait_for_messages(
     let wait = async {
         let has_changed = reader.wait_for_messages(until.remaining()).await?;
         if !has_changed {
-            reader.confirm_tail(api.options.long_poll).await?;
+            reader
+                .confirm_tail(WaitKind::LongPoll(api.options.long_poll))
+                .await?;
         }
         Ok(has_changed)
     };
@@ -199,7 +202,8 @@ async fn wait_for_messages(
         () = api.end_of_wait(gateway) => {}
         has_changed = wait => return has_changed,
     }
-    check_briefly(reader.confirm_tail(api.options.long_poll)).await??;
+    let waited = api.options.long_poll.saturating_sub(until.remaining());
+    check_briefly(reader.confirm_tail(WaitKind::CutShort(waited))).await??;
     Ok(false)
 }
 

@@ -29,7 +29,7 @@ use crate::api::outage::{self, COMMENT, DURATION_MIN, OpenOutcome};
 use crate::api::state::Api;
 use crate::runtime::memory::Share;
 use crate::service::durable::{DurableRef, Precondition, ReadFrom, StreamReader};
-use crate::service::{DurableError, DurableResult, Service, ServiceError};
+use crate::service::{DurableError, DurableResult, Service, ServiceError, WaitKind};
 use crate::types::{record::SequencedRecord, time::Deadline};
 
 /// Duration of a connection.
@@ -375,7 +375,8 @@ impl Connection {
 
     /// Returns the last event after a wait. It says that the client is up to date only if the store confirms that.
     async fn last_at_tail(&mut self) -> Result<Bytes> {
-        let check = self.reader.confirm_tail(CONNECTION_DURATION);
+        // A failed check is no error here, so it gets the tolerance of the shortest wait.
+        let check = self.reader.confirm_tail(WaitKind::CutShort(Duration::ZERO));
         if matches!(outage::check_briefly(check).await, Ok(Ok(()))) {
             return self.last();
         }

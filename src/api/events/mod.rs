@@ -222,6 +222,7 @@ async fn respond(api: Api, mut request: PagesRequest, headers: &HeaderMap) -> Re
         let later = tokio::select! {
             biased;
             () = api.end_of_wait(request.gateway) => {
+                let kind = WaitKind::CutShort(wait.saturating_sub(until.remaining()));
                 check_briefly(pages.confirm_tail(kind)).await??;
                 None
             }

@@ -34,12 +34,13 @@ use crate::api::v1::error::{Code, Error, Result, TailResponse};
 use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
 use crate::api::v1::headers::{self, BodyKind, ResponseKind};
 use crate::runtime::memory::{Held, Share, keep_until_sent};
-use crate::service::Service;
 use crate::service::s2::{ReadSession, StreamRef};
+use crate::service::{Service, WaitKind};
 use crate::types::access::Operation;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::record::{self, ReadRequest};
+use crate::types::time::monotonic;
 
 /// Header with advice about a request that is valid, but probably not what the client wanted.
 pub(crate) const HINT: HeaderName = HeaderName::from_static("leat-hint");
@@ -320,13 +321,15 @@ pub(crate) async fn first_batch(
     if !may_wait {
         return Ok((session.read_first_batch().await?, session.take_held()));
     }
+    let began = monotonic();
     let mut draining = api.options.draining.clone();
     let batch = tokio::select! {
         biased;
         batch = session.read_first_batch() => batch?,
         () = drained(&mut draining) => return Err(HttpError::draining().into()),
         () = wait_deadline(gateway) => {
-            check_briefly(session.confirm_tail()).await??;
+            let waited = monotonic().saturating_duration_since(began);
+            check_briefly(session.confirm_tail(WaitKind::CutShort(waited))).await??;
             session.take_progress()
         }
     };

@@ -9,7 +9,7 @@
 //! from the newest one.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -46,6 +46,8 @@ pub(super) struct SharedPoller {
     running: Mutex<Weak<Poller>>,
     /// Outlives the poller, so that a follower that reconnects does not return to the shortest interval.
     last_seen: Mutex<LastSeen>,
+    /// When the last successful poll has ended.
+    succeeded_at: Mutex<Option<Instant>>,
 }
 
 /// The newest revision that a poller has seen, and how many polls have found it unchanged.
@@ -56,6 +58,12 @@ struct LastSeen {
 }
 
 impl SharedPoller {
+    pub(super) fn has_succeeded_within(&self, time: Duration) -> bool {
+        self.succeeded_at
+            .lock()
+            .is_some_and(|at| monotonic().saturating_duration_since(at) < time)
+    }
+
     pub(super) fn follow(&self, stream: &Arc<Stream>) -> Follow {
         let mut shared = self.running.lock();
         let poller = if let Some(running) = shared.upgrade() {
@@ -123,6 +131,7 @@ async fn poll(stream: Weak<Stream>) {
         let began = monotonic();
         pause = match stream.versions.poll(pause / 2).await {
             Ok(_) => {
+                *stream.poller.succeeded_at.lock() = Some(monotonic());
                 let mut last_seen = stream.poller.last_seen.lock();
                 last_seen.unchanged = last_seen.unchanged.saturating_add(1);
                 (monotonic().saturating_duration_since(began) * PAUSE_PER_POLL).min(PAUSE_MAX)

@@ -111,6 +111,11 @@ impl Stream {
         self.versions.is_known_within(time)
     }
 
+    /// Whether the store has responded to a poll, a load or a commit of this stream at most `time` ago.
+    pub(crate) fn is_polled_within(&self, time: Duration) -> bool {
+        self.is_known_within(time) || self.poller.has_succeeded_within(time)
+    }
+
     /// Loads the current version, or `None` if the stream was never created, by a request sent after this call (I-7).
     pub async fn refresh(&self) -> Result<Option<Arc<ManifestVersion>>> {
         self.versions.refresh().await

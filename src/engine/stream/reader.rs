@@ -10,7 +10,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::engine::error::{Error, Result};
 use crate::engine::read::ahead::{ReadAhead, Unread};
@@ -26,6 +26,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::types::event::History;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::{ReadLimits, StreamPosition};
+use crate::types::time::monotonic;
 
 /// Longest time for which a read waits for memory.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +49,8 @@ pub struct Reader {
     /// The history to which `next_seq_num` belongs.
     history: History,
     follow: Option<Follow>,
+    /// When a wait has last ended with new records.
+    grown_at: Option<Instant>,
     /// Memory for batches.
     memory: Share,
     ahead: Arc<ReadAhead>,
@@ -67,6 +70,7 @@ impl Reader {
             version,
             next_seq_num,
             follow: None,
+            grown_at: None,
             memory,
             ahead: Arc::new(ReadAhead::up_to(u64::MAX)),
         }
@@ -83,6 +87,7 @@ impl Reader {
             next_seq_num: self.next_seq_num,
             history: self.history,
             follow: None,
+            grown_at: None,
             memory: self.memory.clone(),
             ahead: self.ahead.clone(),
         }
@@ -290,8 +295,17 @@ impl Reader {
         let Ok(newer) = tokio::time::timeout(longest, follow.after(revision)).await else {
             return Ok(false);
         };
+        if newer.doc.log.next_seq_num > self.tail().seq_num {
+            self.grown_at = Some(monotonic());
+        }
         self.adopt(newer)?;
         Ok(true)
+    }
+
+    /// Whether a wait has ended with new records less than `time` ago.
+    pub(crate) fn has_grown_within(&self, time: Duration) -> bool {
+        self.grown_at
+            .is_some_and(|at| monotonic().saturating_duration_since(at) < time)
     }
 
     /// Continues with a version that was current less than `max_age` ago, and loads one if necessary.

@@ -370,12 +370,9 @@ impl StreamReader {
     }
 
     /// Ends a wait that has seen no message: see [`WaitKind::confirm_tail`]. The reader may then have messages.
-    pub(crate) async fn confirm_tail(&mut self, wait: Duration) -> Result<()> {
+    pub(crate) async fn confirm_tail(&mut self, kind: WaitKind) -> Result<()> {
         let feed = self.feed.as_deref_mut();
-        match WaitKind::LongPoll(wait)
-            .confirm_tail(&mut self.reader, feed)
-            .await
-        {
+        match kind.confirm_tail(&mut self.reader, feed).await {
             Err(ServiceError::StreamNotFound(name)) => return Err(Error::StreamNotFound(name)),
             confirmed => confirmed?,
         }

@@ -45,7 +45,7 @@ impl MissingStream {
 
     /// Whether the store has shown at most `max_age` ago that the stream is missing.
     pub(super) fn is_confirmed_within(&self, max_age: Duration) -> bool {
-        self.stream.is_known_within(max_age) && self.stream.known_live().is_err()
+        self.stream.is_polled_within(max_age) && self.stream.known_live().is_err()
     }
 
     /// Completes when the stream exists, or its basin has changed. The future may be dropped at any time.

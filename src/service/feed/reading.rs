@@ -137,11 +137,12 @@ impl FeedReading {
 
     /// Collects for a reader at the tail, as if its read began now. The future may be dropped at any time.
     pub(super) async fn collect_again(&mut self, reader: &mut Reader) -> Result<()> {
-        self.number = self.feed.collector.next_number();
-        self.is_behind = true;
-        self.wait_until = None;
+        // A dropped call must not leave this read behind, or its last page would collect beyond a function's deadline.
+        let mut again = Self::new(&self.feeds, self.feed.clone());
         let tail = reader.tail().seq_num;
-        reader.set_version(self.collect(tail, ReadLimits::default()).await?);
+        reader.set_version(again.collect(tail, ReadLimits::default()).await?);
+        again.follow = self.follow.take();
+        *self = again;
         Ok(())
     }
 

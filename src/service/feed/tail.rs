@@ -12,6 +12,10 @@ use crate::service::feed::reading::FeedReading;
 
 /// How long a successful poll vouches for the tail at the end of a long poll. It exceeds the longest default interval.
 const POLL_AGE_MAX: Duration = Duration::from_secs(2);
+/// Time without a successful poll after which a wait that is cut short suspects an outage. A slow store is polled less often.
+const POLL_GAP_MAX: Duration = Duration::from_secs(4);
+/// The same for the collections of a feed, each of which needs many requests.
+const COLLECTION_GAP_MAX: Duration = Duration::from_secs(8);
 
 /// What a client concludes from a wait without records, which decides how recent the check of the tail must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,15 +25,29 @@ pub(crate) enum WaitKind {
     /// The client has waited this long, and asks again at the same position. So a recent poll from the second half of
     /// that wait is enough, which saves a request for each client.
     LongPoll(Duration),
+    /// The wait must end after this time, for example at a function's time limit, and the client asks again. Even a
+    /// healthy store may be too slow for a check now, so there is one only if the polls or collections have stopped.
+    CutShort(Duration),
 }
 
 impl WaitKind {
-    /// The greatest age of a poll or collection that can replace the check. `None` if none can.
+    /// The greatest age of a poll that can replace the check. `None` if none can.
     pub(crate) fn poll_age_max(self) -> Option<Duration> {
         match self {
             Self::Session => None,
             Self::LongPoll(wait) => Some(POLL_AGE_MAX.min(wait / 2)),
+            Self::CutShort(waited) => Some((waited / 2).clamp(POLL_AGE_MAX, POLL_GAP_MAX)),
         }
+    }
+
+    /// Whether a feed was collected so recently that the check needs no collection.
+    fn is_collected(self, reader: &Reader, feed: &FeedReading) -> bool {
+        let Self::CutShort(waited) = self else {
+            return feed.is_collected_within(self.poll_age_max().unwrap_or_default());
+        };
+        let max_age = (waited / 2).clamp(POLL_AGE_MAX, COLLECTION_GAP_MAX);
+        // A process skips its own collections while those of others let the feed grow.
+        feed.is_collected_within(max_age) || reader.has_grown_within(max_age)
     }
 
     /// Gives the reader a version with the records that its wait has missed, or fails. The future may be dropped at any
@@ -41,9 +59,12 @@ impl WaitKind {
     ) -> Result<()> {
         let max_age = self.poll_age_max().unwrap_or_default();
         if let Some(feed) = feed
-            && !feed.is_collected_within(max_age)
+            && !self.is_collected(reader, feed)
         {
             return Box::pin(feed.collect_again(reader)).await;
+        }
+        if matches!(self, Self::CutShort(_)) && reader.stream().is_polled_within(max_age) {
+            return Ok(());
         }
         let refreshed = Box::pin(reader.refresh(max_age)).await;
         refreshed.map_err(|error| stream_error(&reader.stream().identity.name, error))

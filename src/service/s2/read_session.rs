@@ -158,7 +158,7 @@ impl ReadSession {
     pub(crate) async fn read_first_batch(&mut self) -> Result<ReadBatch> {
         // An empty batch has no position, so a client that starts at the tail could not ask for what it has missed.
         if self.relative_start.is_none() {
-            self.wait_kind = self.as_long_poll();
+            self.wait_kind = WaitKind::LongPoll(self.idle_timeout.unwrap_or_default());
         }
         loop {
             match self.next_event().await {
@@ -177,14 +177,9 @@ impl ReadSession {
     }
 
     /// Fails unless the store has answered recently, for a [`Self::read_first_batch`] that was dropped.
-    pub(crate) async fn confirm_tail(&mut self) -> Result<()> {
-        let kind = self.as_long_poll();
+    pub(crate) async fn confirm_tail(&mut self, kind: WaitKind) -> Result<()> {
         kind.confirm_tail(&mut self.reader, self.feed.as_deref_mut())
             .await
-    }
-
-    fn as_long_poll(&self) -> WaitKind {
-        WaitKind::LongPoll(self.idle_timeout.unwrap_or_default())
     }
 
     /// Charges the session's batches to this share of the memory budget, for example that of its connection.

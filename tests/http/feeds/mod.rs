@@ -2,6 +2,7 @@
 
 mod access;
 mod filters;
+mod long_polls;
 mod obstacles;
 mod settings;
 
