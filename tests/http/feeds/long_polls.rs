@@ -10,7 +10,7 @@ use crate::faulty::Fault;
 
 const OF_FEEDS: [&str; 3] = [
     "/v1/streams/$all/events?type=rare&wait=60",
-    "/v1/streams/$all/records?seq_num=0&prefix=rare&wait=60",
+    "/v1/streams/$all/records?tail_offset=0&prefix=rare&wait=60",
     "/ds/test-basin/$all?offset=now&prefix=rare&live=long-poll",
 ];
 const OF_STREAMS: [&str; 4] = [
@@ -55,11 +55,13 @@ async fn a_long_poll_ends_empty_while_other_processes_collect_its_feed() {
     // The second limit interrupts the check at the regular end of a Durable Stream's long poll.
     let regular_ms = ApiOptions::default().long_poll.as_millis() as u64;
     let limits = OF_FEEDS.map(|path| (path, 9_000));
-    for (path, wait_ms) in limits.into_iter().chain([(OF_FEEDS[2], regular_ms + 800)]) {
+    for (path, wait_ms) in limits.into_iter().chain([(OF_FEEDS[2], regular_ms + 200)]) {
         let (store, [server, _]) = with_feeds(json!({})).await;
-        let slow = delayed(&store, Operation::List, 600);
+        let slow = Faulty::over(Arc::new(store));
         let collect = async {
             sleep(Duration::from_secs(2)).await;
+            // The function skips most of its own collections, and the others must not decide the test.
+            slow.hold(Operation::List, "");
             loop {
                 write(&server, "busy", &["x"]).await;
                 server.tail("$all").await;
