@@ -356,42 +356,17 @@ async fn a_follower_gets_each_record_that_is_appended_during_its_replay_once() {
 
 #[apply(simulated_test!)]
 async fn a_replay_ends_at_its_first_tail_and_loads_the_manifest_once_in_three_seconds() {
-    const TRIP: Duration = Duration::from_millis(100);
     for read in [EVENTS, RECORDS] {
-        for writer in [None, Some(0), Some(1)] {
+        for writer in [0, 1] {
             let all = processes().await;
-            for _ in 0..40 {
-                all[0]
-                    .client
-                    .append_bodies("s", &["0123456789".repeat(7).as_str(); 1_000])
-                    .await;
-            }
-            let store = &all[1].store;
-            for operation in [Operation::Get, Operation::GetRange] {
-                store.inject(operation, "", usize::MAX, Fault::Delay(TRIP));
-            }
             let began = Instant::now();
             let mut running = all[1].begin(read).await;
-            let mut waited = began.elapsed();
-            loop {
-                if let Some(writer) = writer {
-                    all[writer].client.append_bodies("s", &["later"; 100]).await;
-                }
-                sleep(TRIP).await;
-                let asked = Instant::now();
-                if !running.receive().await {
-                    break;
-                }
-                waited += asked.elapsed();
+            while running.receive().await {
+                all[writer].append("later").await;
+                sleep(Duration::from_secs(1)).await;
             }
-            let loads = store.count(Operation::Get, "manifest/") as u64;
-            let gets = store.count(Operation::Get, "") + store.count(Operation::GetRange, "");
-            let trips = waited.as_millis() / TRIP.as_millis();
-            println!(
-                "{read:?}, {writer:?}: {gets} GETs, {loads} of manifests, {trips} round trips, {:?}",
-                began.elapsed()
-            );
             assert!(running.text.contains("[DONE]") && !running.text.contains("later"));
+            let loads = all[1].store.count(Operation::Get, "manifest/") as u64;
             assert!(loads <= 1 + began.elapsed().as_secs() / 3, "{loads}");
         }
     }

@@ -66,7 +66,7 @@ async fn a_long_poll_ends_empty_while_other_processes_collect_its_feed() {
                 write(&server, "busy", &["x"]).await;
                 server.tail("$all").await;
                 read_durable(&server, "offset=now").await;
-                sleep(Duration::from_millis(150)).await;
+                sleep(Duration::from_millis(1_500)).await;
             }
         };
         tokio::select! {
