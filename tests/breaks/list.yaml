@@ -425,7 +425,7 @@
   description: A commit to a journal leaves no marker for its feed.
   edits:
     - file: src/engine/versions/attachment.rs
-      old: writer.feeds.mark(&*shared.store, writer.log.id, next).await
+      old: writer.feeds.mark(&shared.store, writer.log.id, next).await
       new: Ok(())
 
 - name: feed-marker-removed-early
