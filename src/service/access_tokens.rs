@@ -387,3 +387,47 @@ fn write_error(error: store::Error) -> Error {
 fn decode(key: &str, bytes: &bytes::Bytes) -> Result<StoredToken> {
     Ok(StoredToken::decode(bytes).map_err(|source| storage::Error::damaged(key, source))?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{Options, Service};
+    use crate::store::{RequestFault, Retrying, SimulatedBucket, StoreRequest};
+    use crate::types::access::{AccessToken, IssuedToken};
+    use crate::types::time::Clock;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_put_that_arrives_after_the_revocation_does_not_make_the_token_valid_again() {
+        let bucket = SimulatedBucket::default();
+        let store = Arc::new(Retrying::new(bucket.store()));
+        let service = Service::new(store, Clock::system(), Options::default());
+        let tokens = service.tokens();
+        let id = TokenId::try_from("reader").unwrap();
+        let key_of = |text: &str| SigningKey::of_token(text.as_bytes()).public_key();
+        let stored_key = async || {
+            let stored = tokens.access_token(&id, Duration::ZERO).await.unwrap();
+            stored.unwrap().public_key
+        };
+        let text = new_token(&id);
+        let new = IssuedToken {
+            token: AccessToken {
+                id: id.clone(),
+                expires_at_ns: None,
+                auto_prefix_streams: false,
+                scope: Default::default(),
+            },
+            public_key: key_of(&text),
+        };
+        let first_put = StoreRequest {
+            kind: "PUT tokens".to_owned(),
+            number: 1,
+        };
+        bucket.start_recording(Some((first_put, RequestFault::Silent)));
+        let issued = tokens.issue_with_retries(new.into(), text).await.unwrap();
+        assert_eq!(stored_key().await, key_of(&issued));
+
+        assert!(tokens.revoke_access_token(&id).await.unwrap());
+        bucket.execute_late_request();
+        assert_ne!(stored_key().await, key_of(&issued));
+    }
+}

@@ -20,7 +20,8 @@ use crate::runtime::priority::Priority;
 use crate::runtime::timeout::until;
 use crate::store::retry_budget::OverBudget;
 use crate::store::silence::{
-    SILENCE_MAX, Silent, limit_silence, silence_limit, time_since_progress,
+    CLIENT_SILENCE_MAX, SILENCE_MAX, SILENCE_MIN, Silent, limit_silence, silence_limit,
+    time_since_progress,
 };
 use crate::store::{
     DELETED_ONCE, ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store,
@@ -38,9 +39,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(800);
 /// Longest silence of the first attempt, and of each retry after a silent attempt.
 const SILENCES: [Duration; 4] = [
-    Duration::from_secs(2),
-    OUTAGE_WAIT,
-    Duration::from_secs(8),
+    SILENCE_MIN,
+    CLIENT_SILENCE_MAX,
+    Duration::from_secs(15),
     SILENCE_MAX,
 ];
 /// Longest silence of a client's write that is sent only once. It leaves the operation time to start over.
@@ -131,6 +132,10 @@ where
     );
     let waits_for_outage = is_read || operation == Operation::Put;
     let mut patience = Patience::new(time_limit);
+    if !is_read && key.starts_with(DELETED_ONCE) {
+        // A silent PUT may be under way. If its retry succeeded, it could still arrive after the token's revocation.
+        patience.silence_max = SILENCE_MAX;
+    }
     let mut last = None;
     let mut pause = PAUSE_MIN;
     loop {
@@ -182,7 +187,6 @@ struct Patience {
 
 impl Patience {
     fn new(time_limit: Duration) -> Self {
-        let [short, longer, ..] = SILENCES;
         let outage_end = Deadline::after(OUTAGE_WAIT);
         Self {
             last_retry: outage_end,
@@ -192,7 +196,11 @@ impl Patience {
             if_silent: Deadline::after(SILENT_AGE_MAX),
             is_throttled: false,
             has_time_limit: time_limit < UNLIMITED,
-            silence_max: if is_resent_by_caller() { longer } else { short },
+            silence_max: if is_resent_by_caller() {
+                CLIENT_SILENCE_MAX
+            } else {
+                SILENCE_MIN
+            },
         }
     }
 
@@ -244,11 +252,11 @@ impl Patience {
             return false;
         };
         let is_hurried = self.has_time_limit || Priority::of_task().serves_client();
-        if self.if_silent.has_passed() || is_hurried && longer > OUTAGE_WAIT {
+        if self.if_silent.has_passed() || is_hurried && longer > CLIENT_SILENCE_MAX {
             return false;
         }
         self.silence_max = longer;
-        self.postpone(Deadline::after(longer));
+        self.postpone(Deadline::after(OUTAGE_WAIT));
         true
     }
 

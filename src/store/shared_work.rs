@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use crate::runtime::beside::beside;
 use crate::runtime::priority::{Priority, SharedPriority};
 use crate::runtime::task::keep_polling;
+use crate::store::Purpose;
 use crate::store::retrying::THROTTLING_WAIT;
 use crate::store::trouble::{Trouble, watched};
 use crate::types::time::Deadline;
@@ -164,7 +165,8 @@ impl<T: Clone + Send + Sync + 'static, E: Clone + Send + Sync + 'static> Run<T, 
     fn new(work: BoxFuture<'static, Result<T, E>>) -> Self {
         let priority = SharedPriority::new(Priority::of_task());
         let (report, trouble) = watch::channel(Trouble::None);
-        let mut work = watched(work);
+        // A deletion on a full disk may have to write the release of its stream from a journal.
+        let mut work = watched(Box::pin(Purpose::of_task().scope(work)));
         let work = poll_fn(move |context| {
             let polled = work.poll_unpin(context);
             let is_new = work.trouble() != *report.borrow();
@@ -199,8 +201,9 @@ impl<T: Clone + Send + Sync + 'static, E: Clone + Send + Sync + 'static> Run<T, 
 
     /// Whether the caller is background work, and the run has met throttling while it served a more urgent waiter.
     fn was_throttled_for_others(&self) -> bool {
-        Priority::of_task().is_background()
-            && !self.priority.get().is_background()
+        let own = Priority::of_task();
+        !own.serves_client()
+            && self.priority.get() < own.min(Priority::Background)
             && *self.trouble.borrow() == Trouble::Throttled
     }
 }
@@ -289,6 +292,14 @@ mod tests {
             sleep(ms(50)).then(|()| Priority::Admitted.scope(outer.run((), || None, work))),
         );
         assert_eq!(of_sweeper, Ok((0, Priority::Admitted)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_run_of_a_deletion_may_use_the_reserve_of_a_full_disk() {
+        let shared = SharedWork::<(), _, ()>::default();
+        let work = || sleep(ms(1)).map(|()| Ok(Purpose::of_task())).boxed();
+        let purpose = Purpose::Reclaim.scope(shared.run((), || None, work)).await;
+        assert_eq!(purpose, Ok(Purpose::Reclaim));
     }
 
     #[tokio::test(start_paused = true)]

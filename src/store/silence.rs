@@ -23,9 +23,12 @@ use object_store::client::{
 use parking_lot::Mutex;
 
 use crate::runtime::priority::Priority;
-use crate::store::OUTAGE_WAIT;
 use crate::types::time::{Deadline, monotonic};
 
+/// The limit of a first attempt that can be retried.
+pub(super) const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// The longest limit of a client's retry. Some stores need seconds for the listing of a large bucket.
+pub(super) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(7);
 /// The longest limit, which also applies if the caller has chosen none.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Unit in which silence is counted. A freeze of the process thus counts as one tick.
@@ -111,7 +114,7 @@ impl HttpService for SilenceTimeout {
         };
         let is_success = response.status().is_success();
         if !response.status().is_server_error() {
-            self.line.note_wait(began);
+            self.line.note_wait(monotonic() - began);
         }
         Ok(response.map(|body| {
             HttpResponseBody::new(Download {
@@ -134,8 +137,11 @@ struct Line {
 }
 
 impl Line {
-    fn note_wait(&self, began: Instant) {
-        let wait = monotonic().saturating_duration_since(began);
+    fn note_wait(&self, wait: Duration) {
+        // A longer wait has spanned a freeze or a large upload, and says nothing about the next request.
+        if wait > SILENCE_MAX {
+            return;
+        }
         // A similar wait replaces the longest one, so that a line which stays slow is never forgotten.
         if wait > TICK && wait > self.slowest_wait() * 3 / 4 {
             *self.slowest.lock() = Some((wait, Deadline::after(SLOWNESS_KEPT.max(wait * 2))));
@@ -151,7 +157,8 @@ impl Line {
 
     /// Completes when the current task's request has been silent for too long.
     async fn time_out(self: Arc<Self>, upload: Upload) -> HttpError {
-        let limit = silence_limit().unwrap_or(SILENCE_MAX);
+        let mut limit = silence_limit().unwrap_or(SILENCE_MAX);
+        let was_background = Priority::of_task().is_background();
         let _running = (upload.buffered_bytes > 0).then(|| self.uploads.clone());
         let mut buffered_bytes = upload.buffered_bytes;
         let mut silence = Duration::ZERO;
@@ -162,10 +169,17 @@ impl Line {
                 buffered_bytes = upload.buffered_bytes;
                 silence = TICK;
             }
-            // A client cannot wait for a congested line, so only background work allows for one.
+            if silence == SILENCE_MIN && limit >= CLIENT_SILENCE_MAX {
+                // A retry or hedge has not helped, so the store is slow. Its caller may leave before the response shows that.
+                self.note_wait(silence);
+            }
             let serves_client = Priority::of_task().serves_client();
+            if was_background && serves_client {
+                limit = limit.min(CLIENT_SILENCE_MAX);
+            }
+            // A client cannot wait for a congested line, so only background work allows for one.
             let (uploads, longest) = if serves_client {
-                (1, OUTAGE_WAIT)
+                (1, CLIENT_SILENCE_MAX)
             } else {
                 (Arc::strong_count(&self.uploads) - 1, SILENCE_MAX)
             };
@@ -223,7 +237,7 @@ impl Body for Download {
             if this.is_success && matches!(frame, Some(Ok(_))) {
                 note_progress();
                 if let Some((began, _)) = waiting {
-                    this.line.note_wait(began);
+                    this.line.note_wait(monotonic() - began);
                 }
             }
             return Poll::Ready(frame);
@@ -369,9 +383,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_slow_store_is_noticed_although_the_caller_leaves_before_the_response() {
+        let (store, _) = store(|_| SECOND * 3, none).await;
+        let put = || tokio::time::timeout(SECOND * 9 / 2, store.put("key", Bytes::new()));
+        put().await.unwrap_err();
+        put().await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn only_the_first_request_to_a_slow_store_is_given_up() {
         let cases: [(Priority, Delay, usize); 2] = [
-            (Priority::New, |_| SECOND * 3, 1),
+            (Priority::New, |_| SECOND * 5, 1),
             (Priority::Background, |_| SECOND * 20, 3),
         ];
         for (priority, head, given_up) in cases {

@@ -41,7 +41,7 @@ impl Purpose {
         PURPOSE.scope(self, work)
     }
 
-    pub(super) fn of_task() -> Self {
+    pub(in crate::store) fn of_task() -> Self {
         PURPOSE.try_get().unwrap_or(Self::Ordinary)
     }
 }
