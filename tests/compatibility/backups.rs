@@ -39,9 +39,11 @@ pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
     // These basins have a subscription, but no feed.
     let mut without_feed =
         count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN) + count_of(HANDLERS_BASIN);
-    // The stream of the subscription with a warning.
-    let mut answers = store.fixture.answers.iter();
-    without_feed += u64::from(answers.any(|answer| answer.path.contains("/streams/reminders")));
+    // The streams of the subscriptions with a warning, and with expired leases.
+    for path in ["/streams/reminders", "/streams/guests"] {
+        let mut answers = store.fixture.answers.iter();
+        without_feed += u64::from(answers.any(|answer| answer.path.contains(path)));
+    }
     assert_eq!(
         (report.feeds, report.subscriptions, report.problems.count),
         (count, count + without_feed, 0),

@@ -44,6 +44,8 @@ pub(crate) const ADDRESS: &str = "ann@example.com";
 pub(crate) const HANDLERS_BASIN: &str = "handlers-basin";
 /// A subscription for a handler in the process. The second of two events waits for that handler.
 pub(crate) const WELCOMES: &str = "/v1/basins/handlers-basin/subscriptions/welcomes";
+/// A subscription of the stream `guests`, whose first event has crashed two processes.
+pub(crate) const BADGES: &str = "/v1/basins/handlers-basin/subscriptions/badges";
 /// Subscription that wakes a worker for the bucket `chats`.
 pub(crate) const WAKES: &str = "/v1/stream/__ds/subscriptions/agents";
 /// Each is also the name of a basin that uses it.

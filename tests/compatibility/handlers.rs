@@ -10,17 +10,43 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use crate::fixture::{HANDLERS_BASIN, WELCOMES};
-use crate::upgrade::{DAY_MS, releases_with_handlers};
+use crate::upgrade::{DAY_MS, Upgraded, releases_with_expired_leases, releases_with_handlers};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum ClubEvent {
+pub(crate) enum ClubEvent {
     Joined { member: u64 },
 }
 
 impl DomainEvent for ClubEvent {
     fn tags(&self) -> Vec<String> {
         Vec::new()
+    }
+}
+
+/// Starts a handler of the subscription `badges`, and returns its first event. The reaction never ends.
+pub(crate) async fn first_guest(leat: &Leat) -> ClubEvent {
+    let guests = EventStream::<ClubEvent>::new(leat, HANDLERS_BASIN, "guests").unwrap();
+    let (sender, mut received) = mpsc::channel(2);
+    let handler = Handler::new(&guests).on("badges", move |event, _| {
+        let sender = sender.clone();
+        async move {
+            let _ = sender.try_send(event.data?);
+            std::future::pending().await
+        }
+    });
+    handler.start().await.unwrap();
+    let first = tokio::time::timeout(Duration::from_secs(60), received.recv()).await;
+    first.unwrap().unwrap()
+}
+
+#[apply(simulated_test!)]
+async fn an_event_that_has_crashed_two_processes_of_a_release_is_parked() {
+    for release in releases_with_expired_leases() {
+        let store = Upgraded::open(release).await;
+        store.sweep(DAY_MS).await;
+        let first = first_guest(&Leat::over(store.service())).await;
+        assert_eq!(first, ClubEvent::Joined { member: 2 }, "{release}");
     }
 }
 

@@ -4,17 +4,20 @@ use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::future::join_all;
+use leat::Leat;
+use leat::service::{Options, Service};
 use leat::store::{self, S3Options, list_all};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
-use crate::fixture::{ADDRESS, HANDLERS_BASIN, HASTY, RENEWALS, TIMERS_BASIN, WELCOMES};
+use crate::fixture::{ADDRESS, BADGES, HANDLERS_BASIN, HASTY, RENEWALS, TIMERS_BASIN, WELCOMES};
 use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
 use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, note, produce};
 use crate::fixture::{DELAYED, LARGE_EVENTS, Limited, OWN_BALANCE, WALLETS_BASIN};
 use crate::fixture::{ERASED, EVENTS, EVENTS_BASIN, PARKING};
+use crate::handlers::first_guest;
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
 use crate::support::process::{Process, free_port, wait_for};
 use crate::support::s3::S3;
@@ -147,6 +150,19 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
             }
             if !WITHOUT_HANDLERS.contains(&release) {
                 recorder.subscribe_handler().await;
+                // Only the library runs handlers, so this needs the source of the release.
+                let version = without_settings(binary.to_str().unwrap())
+                    .arg("--version")
+                    .output()
+                    .unwrap();
+                let version = String::from_utf8(version.stdout).unwrap();
+                if version.split_whitespace().nth(1) == Some(env!("CARGO_PKG_VERSION")) {
+                    let url = match kind {
+                        Kind::Bucket => BUCKET_URL.to_owned(),
+                        Kind::Folder => format!("file://{}/store", folder.path().display()),
+                    };
+                    recorder.crash_handlers(&s3, &url).await;
+                }
             }
         }
         recorder.write_feeds().await;
@@ -615,6 +631,32 @@ impl Recorder {
         let settings = json!({"url": "leat:handler", "stream": "club", "format": "events"});
         send(call("PUT", WELCOMES).json(&settings)).await;
         join(2).await;
+    }
+
+    /// Lets two instances of the library crash at the first of two events. The second one has stored the expired lease.
+    async fn crash_handlers(&self, s3: &S3, url: &str) {
+        let call = |method, path| in_basin(self.client.root(method, path), HANDLERS_BASIN);
+        let events = [1, 2].map(|member| json!({"type": "joined", "data": {"member": member}}));
+        send(call("POST", "/v1/streams/guests/events").json(&json!({"events": events}))).await;
+        let settings = json!({"url": "leat:handler", "stream": "guests", "format": "events", "position": 0, "park_after": 1, "timeout_ms": 2_000});
+        send(call("PUT", BADGES).json(&settings)).await;
+        for _ in 0..2 {
+            let options = S3Options::at(&format!("http://{}", s3.address), "test", "test");
+            let url = url.parse().unwrap();
+            // The end of its runtime stops all tasks of the instance.
+            let instance = move || {
+                let runtime = tokio::runtime::Runtime::new().unwrap();
+                let leat = runtime.block_on(async {
+                    let store = store::open(&url, &options).unwrap();
+                    Leat::over(Service::new(store, Clock::system(), Options::default()))
+                });
+                runtime.block_on(first_guest(&leat));
+                drop(runtime);
+            };
+            tokio::task::spawn_blocking(instance).await.unwrap();
+        }
+        let status = send(call("GET", BADGES)).await;
+        assert!(status.contains("expired without an outcome"), "{status}");
     }
 
     /// Leaves the subscription `mailer` at the end of the feed, `paused` before the second of three records, and one of two messages for a worker.

@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 18] = [
+const RELEASES: [&str; 20] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -40,6 +40,8 @@ const RELEASES: [&str; 18] = [
     "ae76cd5e-folder",
     "a63531e8",
     "a63531e8-folder",
+    "5e423c38",
+    "5e423c38-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -86,6 +88,11 @@ pub(crate) fn releases_with_warnings() -> &'static [&'static str] {
 /// The fixtures that also have a subscription for a handler in the process.
 pub(crate) fn releases_with_handlers() -> &'static [&'static str] {
     &RELEASES[16..]
+}
+
+/// The fixtures that also have an event at which the leases of a handler have expired.
+pub(crate) fn releases_with_expired_leases() -> &'static [&'static str] {
+    &RELEASES[18..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
