@@ -267,7 +267,7 @@ impl Function {
     /// Does the work that a response does not promise. A freeze or a kill may interrupt it at any point.
     async fn tidy_up(self, Invocation { deadlines, renewal }: Invocation) {
         // The write begins only now, because it would take the warm connection from the request.
-        self.service.metering().writer().try_write_usage_if_due();
+        self.service.metering().writer().write_usage_if_due();
         let renew = OptionFuture::from(renewal.map(Renewal::run));
         let background = async {
             if !self.keeps_running() {
@@ -296,7 +296,7 @@ impl Function {
                         .service
                         .metering()
                         .writer()
-                        .try_write_usage_if_due();
+                        .write_usage_if_due();
                     function
                         .options
                         .metrics

@@ -11,7 +11,7 @@ use leat::storage::cas::document::load;
 use leat::storage::format::manifest::Manifest;
 use leat::storage::format::usage::UsageStream;
 use leat::storage::key;
-use leat::store::Counts;
+use leat::store::{Counts, Operation};
 use leat::sweeper;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 use leat::types::durable::ContentType;
@@ -110,6 +110,62 @@ async fn a_killed_process_loses_only_what_it_has_not_written() {
     drop(one);
     other.service.write_usage().await;
     assert_eq!(appends(&cluster.process()).await, 8);
+}
+
+/// A process that has written the usage of one append, and has that of two more in memory.
+async fn with_pending_usage(cluster: &Cluster) -> Process {
+    let process = cluster.process_with_basin().await;
+    append(&process, 1).await;
+    process.service.write_usage().await;
+    append(&process, 2).await;
+    process
+}
+
+#[apply(simulated_test!)]
+async fn a_query_beside_a_write_counts_everything_once() {
+    let time = Duration::from_millis(100);
+    for operation in [Operation::Get, Operation::Replace] {
+        for fault in [Fault::Delay(time), Fault::AnswerLate(time)] {
+            for query_after in [Duration::ZERO, time / 2] {
+                let process = with_pending_usage(&Cluster::timed()).await;
+                process.faults.inject(operation, "manifest/", 1, fault);
+                let query = async {
+                    tokio::time::sleep(query_after).await;
+                    appends(&process).await
+                };
+                let write = async {
+                    tokio::time::sleep(time / 4).await;
+                    process.service.write_usage().await;
+                };
+                assert_eq!(tokio::join!(query, write).0, 3, "{operation:?} {fault:?}");
+            }
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_query_does_not_wait_for_the_end_of_a_slow_write() {
+    let process = with_pending_usage(&Cluster::timed()).await;
+    process.faults.hold(Operation::Replace, "manifest/");
+    tokio::select! {
+        biased;
+        () = process.service.write_usage() => panic!("the write has ended first"),
+        counted = appends(&process) => assert_eq!(counted, 1),
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_write_does_not_wait_for_a_slow_query() {
+    let cluster = Cluster::timed();
+    let process = with_pending_usage(&cluster).await;
+    process.faults.hold(Operation::Get, "manifest/");
+    tokio::select! {
+        biased;
+        _ = history(&process, Interval::Hour) => panic!("the query has ended first"),
+        () = process.service.write_usage() => {}
+        () = tokio::time::sleep(Duration::from_secs(1)) => panic!("the write waits"),
+    }
+    assert_eq!(appends(&cluster.process()).await, 3);
 }
 
 /// Usage by hour that several processes have written, and that nobody has summed up.

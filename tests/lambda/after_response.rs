@@ -134,7 +134,7 @@ async fn an_append_is_announced_before_its_response_and_a_late_commit_before_the
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_that_loses_a_race_is_left_to_the_last_write() {
+async fn usage_that_loses_a_race_is_written_once_before_the_next_event() {
     let mut first = Function::new("usage-race", &[]).await;
     store(&first, "s", "x").await;
     let end = |function: &mut Function| {
@@ -158,7 +158,7 @@ async fn usage_that_loses_a_race_is_left_to_the_last_write() {
     winner.runtime.wait_until_idle().await;
     loser.proxy.release();
     loser.runtime.wait_until_idle().await;
-    assert_eq!(appends_seen_by(&winner.runtime).await, 2.0);
+    assert_eq!(appends_seen_by(&winner.runtime).await, 3.0);
     winner.runtime.wait_until_idle().await;
     end(&mut loser);
     assert_eq!(appends_seen_by(&winner.runtime).await, 3.0);

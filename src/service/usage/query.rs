@@ -13,13 +13,13 @@ use crate::service::feed::View;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::live_version;
 use crate::service::usage::history::{History, Scope};
-use crate::service::usage::streams::{RecordAt, read_usage};
+use crate::service::usage::streams::{RecordAt, UsageReader, read_usage};
 use crate::service::usage::write::{LATE_SECS_MAX, UsageWriter};
 use crate::storage::format::arrivals::{Arrivals, size_known_since_ms};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::usage::{Usage, UsageRecord, UsageStream};
+use crate::storage::format::usage::{UsageRecord, UsageStream};
 use crate::types::name::{BasinName, BucketName, StreamName};
 use crate::types::record::ReadLimits;
 use crate::types::usage::Interval;
@@ -42,16 +42,14 @@ impl UsageQuery<'_> {
     ) -> Result<History> {
         let mut history = History::new(scope, &period, interval);
         let read = async {
-            // Block this process's usage writer during the query. Counts that moved from memory to the stream meanwhile
-            // would be missed or counted twice.
-            let _not_writing = self.writer.writing.read().await;
             let from = match interval {
                 Interval::Minute => None,
                 Interval::Hour | Interval::Day => self.add_hours(&mut history).await?,
             };
-            self.add_minutes(from, &mut history).await?;
-            let mut pending: Usage = self.context.engine.meter().pending();
-            self.writer.name_containers(&mut pending);
+            let (minutes, pending) = self.writer.written_and_pending().await?;
+            if let Some(minutes) = minutes {
+                Self::add_minutes(&minutes, from, &mut history).await?;
+            }
             history.add(self.context.now_ms() / 1_000, pending);
             Ok(())
         };
@@ -86,10 +84,11 @@ impl UsageQuery<'_> {
     }
 
     /// Adds usage by minute, from a record on or from the start of the period.
-    async fn add_minutes(self, from: Option<u64>, history: &mut History) -> engine::Result<()> {
-        let Some(minutes) = read_usage(self.context, UsageStream::Minutes).await? else {
-            return Ok(());
-        };
+    async fn add_minutes(
+        minutes: &UsageReader,
+        from: Option<u64>,
+        history: &mut History,
+    ) -> engine::Result<()> {
         let from = match from {
             Some(from) => from,
             None => minutes.first_since(history.period().start).await?,

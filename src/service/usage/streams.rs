@@ -59,14 +59,6 @@ pub(crate) async fn append_usage(
         body: record.encode(),
     };
     let input = AppendInput::internal(record, expected.map(|at| at.seq_num));
-    append_input(context, to, input).await
-}
-
-async fn append_input(
-    context: &Context,
-    to: UsageStream,
-    input: AppendInput,
-) -> engine::Result<()> {
     let stream = context.engine.stream(&to.identity());
     let input = Arc::new(input);
     match stream.append(input.clone(), None).await {
@@ -76,26 +68,6 @@ async fn append_input(
         }
         outcome => outcome.map(drop),
     }
-}
-
-/// Appends a record to `minutes` on the current version, and does not retry if another process comes first. That is
-/// [`engine::Error::Rejected`].
-pub(crate) async fn try_append_minute(
-    context: &Context,
-    record: &UsageRecord,
-) -> engine::Result<()> {
-    let current = read_usage(context, UsageStream::Minutes).await?;
-    let tail = current.as_ref().map_or(0, UsageReader::end);
-    let record = Record {
-        body: record.encode(),
-        ..Record::default()
-    };
-    append_input(
-        context,
-        UsageStream::Minutes,
-        AppendInput::internal(record, Some(tail)),
-    )
-    .await
 }
 
 /// Creates a usage stream, unless another process does.

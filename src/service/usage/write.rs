@@ -2,6 +2,9 @@
 //!
 //! A server writes at intervals, and a function in an invocation. After a definite failure, the counts are kept for the
 //! next write. After an indefinite one they are dropped, because a retry could count them twice.
+//!
+//! The processes of a burst write at the same time. Their appends are unconditional, so that they can share a commit
+//! through the stream's inbox.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,13 +13,14 @@ use std::time::Duration;
 use tokio::sync::RwLock;
 
 use crate::engine;
+use crate::runtime::{priority::Priority, timeout::until};
 use crate::service::context::Context;
 use crate::service::lifecycle::container::Containers;
-use crate::service::usage::streams::{append_usage, try_append_minute};
+use crate::service::usage::streams::{UsageReader, append_usage, read_usage};
 use crate::storage::format::usage::{CONTAINERS_MAX, Usage, UsageRecord, UsageStream};
 use crate::types::error::describe;
 use crate::types::id::random_below;
-use crate::types::record::Rejection;
+use crate::types::time::Deadline;
 
 /// Greatest age of the counts in a record. Older ones are moved up to this age, so a query knows how far beyond its
 /// period it must read. A process that has counted only store requests waits this long before it writes.
@@ -27,13 +31,6 @@ const WRITING_PART: u64 = 60;
 /// Longest pause after a slow write. A write that spans the freeze of a function can seem to take hours.
 const PAUSE_MS_MAX: u64 = 10 * 60 * 1_000;
 
-/// What a write does if another process appends its usage first.
-#[derive(Clone, Copy, Debug)]
-enum OnConflict {
-    Retry,
-    KeepCounts,
-}
-
 /// Writes the usage of this process when that is due.
 #[derive(Debug)]
 pub(crate) struct UsageWriter {
@@ -41,8 +38,8 @@ pub(crate) struct UsageWriter {
     containers: Arc<Containers>,
     interval_ms: u64,
     next_ms: AtomicU64,
-    /// Locked while usage is written. Readers share it, so that usage is either pending or in the stream.
-    pub(super) writing: RwLock<()>,
+    /// The number of writes so far. A write holds the lock until it ends.
+    writes: RwLock<u64>,
 }
 
 impl UsageWriter {
@@ -58,19 +55,22 @@ impl UsageWriter {
             containers,
             interval_ms,
             next_ms,
-            writing: RwLock::default(),
+            writes: RwLock::default(),
         }
     }
 
     /// Writes the usage of this process regularly, forever.
-    pub(crate) async fn write_usage_regularly(&self) {
+    pub(crate) async fn write_usage_regularly(self: &Arc<Self>) {
         // A random first pause keeps servers that started together from writing at the same time.
         let mut pause_ms = random_below(self.interval_ms);
         loop {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             let late_secs = self.late_secs();
             if self.context.engine.meter().is_worth_writing(late_secs) {
-                self.write_usage().await;
+                // A shutdown cancels this loop, which must not drop the counts of a running write.
+                let writer = self.clone();
+                let write = async move { writer.write_usage().await };
+                let _ = tokio::spawn(Priority::Background.scope(write)).await;
             } else {
                 self.context.engine.meter().move_late(late_secs);
             }
@@ -84,16 +84,6 @@ impl UsageWriter {
     /// Writes the usage of this process beside the current request, if that is due. For functions, in which nothing runs
     /// between requests.
     pub(crate) fn write_usage_if_due(self: &Arc<Self>) {
-        self.spawn_if_due(OnConflict::Retry);
-    }
-
-    /// Like [`Self::write_usage_if_due`], but leaves the counts to the next write after a conflict. The API function
-    /// takes no request while it writes, and its environments often write at the same time.
-    pub(crate) fn try_write_usage_if_due(self: &Arc<Self>) {
-        self.spawn_if_due(OnConflict::KeepCounts);
-    }
-
-    fn spawn_if_due(self: &Arc<Self>, on_conflict: OnConflict) {
         let is_due = self.context.now_ms() >= self.next_ms.load(Ordering::Relaxed);
         if is_due
             && self
@@ -105,7 +95,7 @@ impl UsageWriter {
             let writer = self.clone();
             self.context
                 .tasks
-                .spawn(async move { writer.write(on_conflict).await });
+                .spawn(async move { writer.write_usage().await });
         }
     }
 
@@ -115,11 +105,7 @@ impl UsageWriter {
 
     /// Writes the usage of this process, if there is any. If that fails, it is written later.
     pub(crate) async fn write_usage(&self) {
-        self.write(OnConflict::Retry).await;
-    }
-
-    async fn write(&self, on_conflict: OnConflict) {
-        let _writing = self.writing.write().await;
+        let mut writes = self.writes.write().await;
         let meter = self.context.engine.meter();
         let began_ms = self.context.now_ms();
         if !meter.is_worth_writing(began_ms / 1_000) {
@@ -127,6 +113,7 @@ impl UsageWriter {
         }
         self.next_ms
             .store(began_ms.saturating_add(self.interval_ms), Ordering::Relaxed);
+        *writes += 1;
         let mut usage = meter.take();
         usage.move_late(self.late_secs());
         self.name_containers(&mut usage);
@@ -135,17 +122,8 @@ impl UsageWriter {
             usage,
             ..UsageRecord::default()
         };
-        let appended = match on_conflict {
-            OnConflict::Retry => {
-                append_usage(&self.context, UsageStream::Minutes, &record, None).await
-            }
-            OnConflict::KeepCounts => Box::pin(try_append_minute(&self.context, &record)).await,
-        };
-        match appended {
+        match append_usage(&self.context, UsageStream::Minutes, &record, None).await {
             Ok(()) => {}
-            Err(engine::Error::Rejected(Rejection::SeqNumMismatch { .. })) => {
-                meter.put_back(record.usage);
-            }
             Err(error @ engine::Error::Indefinite { .. }) => {
                 tracing::warn!(error = %describe(&error), "some usage of this process may be missing in metrics");
             }
@@ -162,8 +140,29 @@ impl UsageWriter {
         );
     }
 
+    /// Returns the stream `minutes`, and the counts of this process that are not in that version.
+    ///
+    /// The counts are copied after the stream is loaded, so none appears twice. Those of a concurrent write could be in
+    /// neither, so this waits for the write and tries again. If the write is slow, the result may lack its counts, like
+    /// the unwritten ones of other processes. A write never waits for the store requests of this call.
+    pub(super) async fn written_and_pending(&self) -> engine::Result<(Option<UsageReader>, Usage)> {
+        let deadline = Deadline::after(self.context.engine.options().write_timeout / 2);
+        loop {
+            let before = until(deadline, self.writes.read())
+                .await
+                .map(|writes| *writes);
+            let written = read_usage(&self.context, UsageStream::Minutes).await?;
+            let mut pending = self.context.engine.meter().pending();
+            let after = self.writes.try_read().ok().map(|writes| *writes);
+            if before == after || deadline.has_passed() {
+                self.name_containers(&mut pending);
+                return Ok((written, pending));
+            }
+        }
+    }
+
     /// Adds the names of the basins and buckets that this process knows.
-    pub(crate) fn name_containers(&self, usage: &mut Usage) {
+    fn name_containers(&self, usage: &mut Usage) {
         for (name, incarnation) in self.containers.all_cached() {
             if let Some(container) = usage.0.get_mut(&incarnation) {
                 container.name = Some(name);
