@@ -7,9 +7,9 @@ use std::{io, os::fd::AsFd};
 
 use tokio::{io::Interest, net::unix::pipe};
 
+use crate::commands::signals::Signals;
 use crate::config::stores::BoxError;
 use crate::config::tools::events::{Action, EventsConfig};
-use crate::serve;
 use crate::tools::events::read::{self, Mode, ResumePoint};
 use crate::tools::events::{append::Append, client::Client, erase, states, timers};
 use crate::types::display::printable;
@@ -42,20 +42,20 @@ async fn run_action(config: &EventsConfig, reached: &mut ResumePoint) -> Result<
         }
         Action::Read { args, .. } => read::run(client, args, Mode::Forwards, reached).await,
         Action::Follow(args) => {
-            let mut signals = serve::signals()?;
+            let signals = Signals::for_command()?;
             tokio::select! {
                 outcome = read::run(client, args, Mode::Follow, reached) => outcome,
-                _ = signals.recv() => Ok(()),
+                () = signals.first() => Ok(()),
                 Ok(()) = closed_stdout() => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
             }
         }
         Action::Append(args) => {
             let append = Append::new(args)?;
             append.check_versions(client).await?;
-            let mut signals = serve::signals()?;
+            let signals = Signals::for_command()?;
             tokio::select! {
                 outcome = append.send(client) => outcome,
-                _ = signals.recv() => Err(append.unknown(INTERRUPTED)),
+                () = signals.first() => Err(append.unknown(INTERRUPTED)),
             }
         }
         Action::DropStates(_) => states::drop_all(client).await,
@@ -65,10 +65,10 @@ async fn run_action(config: &EventsConfig, reached: &mut ResumePoint) -> Result<
             if args.dry_run {
                 return Ok(());
             }
-            let mut signals = serve::signals()?;
+            let signals = Signals::for_command()?;
             tokio::select! {
                 outcome = erase::run(client, args) => outcome,
-                _ = signals.recv() => Err(erase::unknown(INTERRUPTED)),
+                () = signals.first() => Err(erase::unknown(INTERRUPTED)),
             }
         }
     }

@@ -37,9 +37,13 @@ pub(super) async fn run(
         responses: config.responses,
         concurrency_max: config.concurrency_max,
         metrics,
-        traces,
+        traces: traces.clone(),
     };
-    lambda::run(app, service, clock, options).await?;
+    let outcome = lambda::run(app, service, clock, options).await;
+    if let Some(traces) = traces {
+        traces.flush().await;
+    }
+    outcome?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -13,22 +13,27 @@ mod repair;
 mod retention;
 mod server;
 mod setup;
+mod signals;
 mod sweep;
 mod transfer;
 mod web_function;
 
-use std::{io::Write, process::ExitCode};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::{io::Write, process::ExitCode, time::Duration};
 
 use crate::commands::output::{Stdout, fail, usage};
 use crate::config::stores::BoxError;
 use crate::config::subscriptions::SubscriptionConfig;
-use crate::config::tools::{Tool, advice};
+use crate::config::tools::{Tool, advice, backup::Action};
 use crate::config::{Command, Invocation, LogConfig, Role, Stores, UsageError, environment};
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::{self, traces::Traces};
 use crate::serve;
 use crate::tools::inspect::Listing;
 use crate::types::error::describe;
+
+/// How long a server that has stopped waits for its threads, which a disk or a lookup of a host name can block.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command that the arguments and variables of this process select.
 #[must_use]
@@ -46,14 +51,40 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return usage(&error),
     };
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        run_in_runtime(config).unwrap_or_else(|error| fail(&describe(&*error)))
+    }));
+    // This follows the end of the runtime, because cancelled requests write their audit lines when they are dropped.
+    telemetry::output::finish();
+    outcome.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+fn run_in_runtime(config: Invocation) -> Result<ExitCode, BoxError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .build();
-    let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(run(config)),
-        Err(error) => Err(error.into()),
-    };
-    outcome.unwrap_or_else(|error| fail(&describe(&*error)))
+        .build()?;
+    let is_service = is_server_or_function(&config.command);
+    if is_service {
+        telemetry::output::start_queues()?;
+    }
+    let outcome = runtime.block_on(run(config));
+    if is_service {
+        runtime.shutdown_timeout(THREADS_TIMEOUT);
+    }
+    outcome
+}
+
+fn is_server_or_function(command: &Command) -> bool {
+    match command {
+        Command::Role(role) => matches!(
+            **role,
+            Role::Serve(_) | Role::Lambda(_) | Role::SweepFunction(_)
+        ),
+        Command::Tool(tool) => {
+            matches!(&**tool, Tool::Backup(backup) if matches!(backup.action, Action::Function(_)))
+        }
+        Command::WebFunction(_) => true,
+    }
 }
 
 async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
@@ -69,10 +100,10 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     }
     let stores = &config.stores;
     let subscriptions = config.subscriptions;
-    let outcome = match config.command {
+    match config.command {
         Command::Role(role) => {
             let serves_clients = matches!(*role, Role::Serve(_) | Role::Lambda(_));
-            let run = Box::pin(run_role(*role, stores, subscriptions, traces.clone()));
+            let run = Box::pin(run_role(*role, stores, subscriptions, traces));
             if serves_clients {
                 run.await
             } else {
@@ -85,13 +116,9 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
                 .await
         }
         Command::WebFunction(function) => {
-            Box::pin(web_function::run(*function, stores, &subscriptions)).await
+            Box::pin(web_function::run(*function, stores, &subscriptions, traces)).await
         }
-    };
-    if let Some(traces) = traces {
-        traces.flush().await;
     }
-    outcome
 }
 
 async fn run_role(
@@ -101,7 +128,7 @@ async fn run_role(
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     match role {
-        Role::Serve(serve) => server::run(serve, stores, subscriptions.receivers).await,
+        Role::Serve(serve) => server::run(serve, stores, subscriptions.receivers, traces).await,
         Role::Lambda(lambda) => {
             Box::pin(function::run(lambda, stores, subscriptions, traces)).await
         }

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use crate::config::UsageError;
-use crate::runtime::telemetry::OutputFormat;
+use crate::runtime::telemetry::{OutputFormat, output};
 
 pub(super) fn exit_code(is_successful: bool) -> ExitCode {
     if is_successful {
@@ -54,6 +54,6 @@ pub(super) fn usage(error: &UsageError) -> ExitCode {
 }
 
 pub(super) fn fail(line: &str) -> ExitCode {
-    let _ = writeln!(io::stderr(), "error: {line}");
+    output::print_error(line);
     ExitCode::FAILURE
 }

@@ -4,18 +4,19 @@
 //! background work, and then hands its deliveries and its journal over. A second signal or a crash skips those steps,
 //! which loses no acknowledged record but can duplicate deliveries.
 
-use std::{io::Write, net::SocketAddr, process::ExitCode, time::Duration};
+use std::{net::SocketAddr, process::ExitCode, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::task::JoinHandle;
 
 use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, Loopback};
-use crate::commands::output::{Stdout, fail};
+use crate::commands::output::fail;
 use crate::commands::place;
+use crate::commands::signals::Signals;
 use crate::config::stores::{self, BoxError, open};
 use crate::config::{ServeConfig, Stores, root_token};
 use crate::library::{Leat, Process};
-use crate::runtime::telemetry;
+use crate::runtime::telemetry::{self, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::types::time::{Clock, Deadline};
 
@@ -26,30 +27,35 @@ pub(super) async fn run(
     config: ServeConfig,
     stores: &Stores,
     receivers: Vec<String>,
+    traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     let mut limits = serve::Limits::of_process();
     let metrics = telemetry::start_metrics()?;
-    let signals = serve::signals()?;
-    // A second listener for the same signals, for the shutdown work after the last request.
-    let mut later_signals = serve::signals()?;
+    let signals = Signals::for_server()?;
     let token = config.service.auth.in_shell();
-    let auth = root_token::load(config.service.auth).await?;
-
     let clock = Clock::system();
-    let certificate = config
-        .tls
-        .map(|files| Certificate::load(files.cert, files.key, clock.clone()));
-    let certificate = certificate.transpose()?;
+    let process = Process::Server {
+        sweep_interval: config.sweep_interval,
+    };
+    let start = async {
+        let auth = root_token::load(config.service.auth).await?;
+        let certificate = config
+            .tls
+            .map(|files| Certificate::load(files.cert, files.key, clock.clone()));
+        let certificate = certificate.transpose()?;
+        let (store, opened) = open(stores, process.open_mode(), &clock).await?;
+        place::warn_if_copied(&*store, stores).await;
+        let listener = serve::listen(&config.listen).await?;
+        Ok::<_, BoxError>((auth, certificate, store, opened, listener))
+    };
+    let Some(started) = signals.during_start(Box::pin(start)).await else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let (auth, certificate, store, opened, listener) = started?;
     let tls = certificate
         .as_ref()
         .map(Certificate::acceptor)
         .transpose()?;
-    let process = Process::Server {
-        sweep_interval: config.sweep_interval,
-    };
-    let (store, opened) = open(stores, process.open_mode(), &clock).await?;
-    place::warn_if_copied(&*store, stores).await;
-    let listener = serve::listen(&config.listen).await?;
     let own_address = listener.local_addr()?;
     let mut options = config.service.options;
     if let Some(journal) = &mut options.engine.journal
@@ -94,31 +100,38 @@ pub(super) async fn run(
     let app = api::router(service.clone(), options);
     let url = format!("{scheme}://{own_address}");
     let data = stores::describe(stores, opened.is_new());
-    // A server without a working stdout still serves requests.
-    let _ = Stdout.write_all(serve::banner(&url, &data, &auth, &token).as_bytes());
+    // The warnings of the start belong before the banner.
+    output::flush().await;
+    output::print(&serve::banner(&url, &data, &auth, &token));
 
     let metrics_task = tokio::spawn(maintain_metrics(metrics));
     let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));
     let token_task = tokio::spawn(root_token::maintain(auth));
     let shutdown = Shutdown {
-        signals,
+        signals: signals.channel(),
         draining: leat.draining().clone(),
         drain_timeout: config.drain_timeout,
     };
     limits.memory = service.memory().clone();
     let drain_end = async {
-        later_signals.recv().await;
+        signals.first().await;
         leat.limit_deliveries(config.drain_timeout);
         Deadline::after(config.drain_timeout)
     };
     let (mut ended, drain_end) =
         tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
     others.iter().for_each(JoinHandle::abort);
-    leat.stop(config.drain_timeout).await;
+    let finish = async {
+        leat.stop(config.drain_timeout).await;
+        leat.hand_over(drain_end.remaining()).await;
+        if let Some(traces) = traces {
+            traces.flush().await;
+        }
+    };
     if !matches!(ended, Ended::Interrupted(_)) {
         tokio::select! {
-            () = leat.hand_over(drain_end.remaining()) => {}
-            Some(()) = later_signals.recv() => ended = Ended::Interrupted(0),
+            () = finish => {}
+            () = signals.second() => ended = Ended::Interrupted(0),
         }
     }
     [metrics_task, token_task]

@@ -8,12 +8,12 @@ use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
 use std::{process::ExitCode, sync::Arc};
 
 use crate::commands::output::Stdout;
+use crate::commands::signals::Signals;
 use crate::config::Stores;
 use crate::config::stores::{BoxError, for_command, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};
 use crate::library::USAGE_TIMEOUT;
 use crate::runtime::progress::Progress;
-use crate::serve;
 use crate::service::Service;
 use crate::storage::startup::OpenMode;
 use crate::store::Retrying;
@@ -72,7 +72,7 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
     let exported = match &config.scope.stream {
         Some(stream) if config.follow => {
             export
-                .follow(stream, &mut out, progress, serve::signals()?.recv())
+                .follow(stream, &mut out, progress, Signals::for_command()?.first())
                 .await
         }
         _ => export.run(&mut out, progress).await,

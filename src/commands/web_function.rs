@@ -6,14 +6,16 @@
 
 use std::{process::ExitCode, time::Duration};
 
+use futures::future::OptionFuture;
 use tokio::sync::mpsc;
 
 use crate::api;
-use crate::commands::{function::start_function, output::exit_code};
+use crate::commands::{function::start_function, output::exit_code, signals::Signals};
 use crate::config::{Stores, subscriptions::SubscriptionConfig, web_function::WebFunctionConfig};
 use crate::config::{root_token, stores::BoxError};
 use crate::lambda::{EmbeddedMetrics, WebFunction};
 use crate::library::Process;
+use crate::runtime::{telemetry::traces::Traces, timeout::until};
 use crate::serve::{self, Ended, Limits, Peers, Shutdown};
 use crate::store::credentials_expired;
 use crate::types::time::Deadline;
@@ -37,10 +39,15 @@ pub(super) async fn run(
     config: WebFunctionConfig,
     stores: &Stores,
     subscriptions: &SubscriptionConfig,
+    traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
+    let signals = Signals::for_server()?;
     let metrics = EmbeddedMetrics::start(config.name)?;
     let start = start_function(config.service, stores, subscriptions, Process::WebFunction);
-    let (leat, options) = Box::pin(start).await?;
+    let Some(started) = signals.during_start(Box::pin(start)).await else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let (leat, options) = started?;
     tokio::spawn(root_token::maintain(options.auth.clone()));
     let service = leat.service();
     let function = WebFunction {
@@ -54,7 +61,6 @@ pub(super) async fn run(
         memory: service.memory().clone(),
         ..Limits::default()
     };
-    let signals = serve::signals()?;
     // Listen only when everything is ready, because AWS sends requests as soon as the port accepts a connection.
     let listener = serve::listen(&config.listen).await?;
     tracing::info!(
@@ -73,7 +79,7 @@ pub(super) async fn run(
     };
     let serving = serve::run_for(Peers::Proxy, listener, app, None, limits, shutdown);
     let stopping = async {
-        let cause = wait_for_cause(signals).await;
+        let cause = wait_for_cause(&signals).await;
         let _ = stop.send(()).await;
         (cause, Deadline::after(STOP_TIMEOUT))
     };
@@ -81,15 +87,16 @@ pub(super) async fn run(
     if let Ended::TimedOut(connections) = ended {
         tracing::error!(connections, "some requests did not finish in time");
     }
-    function.finish(deadline).await;
+    let send_traces = OptionFuture::from(traces.as_ref().map(Traces::flush));
+    tokio::join!(function.finish(deadline), until(deadline, send_traces));
     Ok(exit_code(cause == Cause::Signal && ended == Ended::Drained))
 }
 
 /// Waits for a signal, or for the credentials to expire. They are in environment variables, so only a new process gets
 /// new ones.
-async fn wait_for_cause(mut signals: mpsc::Receiver<()>) -> Cause {
+async fn wait_for_cause(signals: &Signals) -> Cause {
     tokio::select! {
-        _ = signals.recv() => Cause::Signal,
+        () = signals.first() => Cause::Signal,
         code = credentials_expired() => {
             tracing::error!(code, "the AWS credentials have expired, so this process ends and AWS starts another one");
             Cause::ExpiredCredentials

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use lambda_runtime::{Diagnostic, LambdaEvent, service_fn};
+use lambda_runtime::{Diagnostic, LambdaEvent};
 use parking_lot::Mutex;
 
 use crate::lambda::delivery_message::{Batch, Message, Pace, Polls, Reminders};
-use crate::lambda::{EmbeddedMetrics, Error, runtime::diagnostic, scheduled::deadline};
+use crate::lambda::runtime::{diagnostic, run_json};
+use crate::lambda::{EmbeddedMetrics, Error, scheduled::deadline};
 use crate::service::Service;
 use crate::service::subscriptions::{DeliveryQueue, Remaining, Topic, deliver_topic};
 use crate::storage::format::subscription::{ENTRIES, Entry};
@@ -105,14 +106,12 @@ pub(crate) async fn run_deliveries(
         polls: Mutex::default(),
         markers: Mutex::new(Pace::new()),
     };
-    let handler = service_fn(|event| async move {
+    let handler = |event| async move {
         let outcome = Box::pin(function.handle(event)).await;
         metrics.write_store_cost();
         outcome
-    });
-    lambda_runtime::run(handler)
-        .await
-        .map_err(Error::RuntimeApi)
+    };
+    run_json(handler).await.map_err(Error::RuntimeApi)
 }
 
 struct Delivery {

@@ -13,7 +13,6 @@
 //! The field `StoreDollars` is the price of the store requests. The template adds it up over all functions, for its cost alarm.
 //! The functions that have no clients write only this field.
 
-use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,7 +23,7 @@ use metrics::{
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
-use crate::runtime::telemetry::{COMMITS, STORE_REQUEST_DURATION, STORE_REQUESTS};
+use crate::runtime::telemetry::{COMMITS, STORE_REQUEST_DURATION, STORE_REQUESTS, output};
 use crate::service::usage::Prices;
 use crate::store::Operation;
 use crate::types::sample::Sample;
@@ -154,11 +153,7 @@ impl EmbeddedMetrics {
 /// Writes an entry to stdout with one write, so that it stays one log line. Errors are ignored, because they must not
 /// stop the function.
 fn write_entry(entry: &Value) {
-    drop(
-        io::stdout()
-            .lock()
-            .write_all(format!("{entry}\n").as_bytes()),
-    );
+    output::print(&format!("{entry}\n"));
 }
 
 impl Recorder for EmbeddedMetrics {

@@ -260,7 +260,9 @@ impl Function {
         if let Some(traces) = &self.options.traces
             && !self.keeps_running()
         {
-            traces.flush().await;
+            traces
+                .flush_unless_slow(&self.clock, deadlines.background)
+                .await;
         }
     }
 
@@ -292,11 +294,7 @@ impl Function {
             let mut body: BodyDataStream = body?;
             match AssertUnwindSafe(body.next()).catch_unwind().await {
                 Ok(Some(Ok(chunk))) => {
-                    function
-                        .service
-                        .metering()
-                        .writer()
-                        .write_usage_if_due();
+                    function.service.metering().writer().write_usage_if_due();
                     function
                         .options
                         .metrics

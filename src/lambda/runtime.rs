@@ -18,9 +18,11 @@ use lambda_runtime::{
     Diagnostic, LambdaEvent, LambdaInvocation, MetadataPrelude, Runtime, service_fn,
 };
 use lambda_runtime_api_client::{BoxError, PooledClient, body::Body, build_request};
-use tower::layer::layer_fn;
+use serde::{Serialize, de::DeserializeOwned};
+use tower::{layer::layer_fn, util::ThenLayer};
 
 use crate::lambda::answer::Answer;
+use crate::runtime::telemetry::output;
 
 /// Header of an invocation that its response must repeat.
 const INVOCATION_ID: &str = "lambda-runtime-invocation-id";
@@ -88,8 +90,29 @@ where
     }));
     let runtime = runtime
         .layer(layer_fn(move |_handler| respond.clone()))
-        .layer(TracingLayer::new());
+        .layer(TracingLayer::new())
+        .layer(ThenLayer::new(flush_output));
     runtime.run_concurrent().await
+}
+
+/// Like [`run`], for a function whose events and results are plain JSON, and which takes one event at a time.
+pub(super) async fn run_json<E, T, F>(handle: impl Fn(LambdaEvent<E>) -> F) -> Result<(), BoxError>
+where
+    E: DeserializeOwned,
+    T: Serialize,
+    F: Future<Output = Result<T, Diagnostic>>,
+{
+    Runtime::new(service_fn(handle))
+        .layer(TracingLayer::new())
+        .layer(ThenLayer::new(flush_output))
+        .run()
+        .await
+}
+
+/// Writes the queued log of an invocation before the request for the next event, at which AWS freezes the process.
+async fn flush_output(outcome: Result<(), BoxError>) -> Result<(), BoxError> {
+    output::flush().await;
+    outcome
 }
 
 fn connector() -> HttpConnector {
@@ -150,6 +173,7 @@ async fn send(client: &PooledClient, request: Request<Body>) -> Result<(), BoxEr
 
 #[cfg(test)]
 mod tests {
+    use serde::{Serialize, de::DeserializeOwned};
     use tower::ServiceExt;
 
     use super::*;

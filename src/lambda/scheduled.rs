@@ -4,12 +4,13 @@
 //! killed invocation is made up for by the next one. Failures become errors of the invocation, because nobody reads its
 //! result and only an error triggers the alarm.
 
-use lambda_runtime::{self, Diagnostic, LambdaEvent, service_fn};
+use lambda_runtime::{Diagnostic, LambdaEvent};
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::backup::Summary;
-use crate::lambda::{EmbeddedMetrics, Error, MARGIN_PART, TIME_MAX, runtime::diagnostic};
+use crate::lambda::runtime::{diagnostic, run_json};
+use crate::lambda::{EmbeddedMetrics, Error, MARGIN_PART, TIME_MAX};
 use crate::store::Source;
 use crate::sweeper::{Report, Sweeper};
 use crate::types::error::describe;
@@ -53,14 +54,12 @@ async fn run_scheduled<T: Serialize>(
     // Starting the metrics fails if an embedding program has installed its own recorder, which is fine.
     let work = &work;
     let metrics = &EmbeddedMetrics::start(String::new()).ok();
-    let handler = service_fn(|event: LambdaEvent<Value>| async move {
+    let handler = |event: LambdaEvent<Value>| async move {
         let outcome = work(deadline(event.context.deadline)).await;
         metrics.iter().for_each(EmbeddedMetrics::write_store_cost);
         outcome
-    });
-    lambda_runtime::run(handler)
-        .await
-        .map_err(Error::RuntimeApi)
+    };
+    run_json(handler).await.map_err(Error::RuntimeApi)
 }
 
 /// Deadline for the work of an invocation. The margin lets the current stream finish; otherwise the next invocation repeats it.

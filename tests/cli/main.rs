@@ -23,6 +23,7 @@ mod retention;
 mod serve;
 mod settings;
 mod setup;
+mod signals_and_pipes;
 mod store_access;
 mod sweep_and_inspect;
 mod templates;

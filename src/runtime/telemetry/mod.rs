@@ -28,8 +28,11 @@
 //! | `leat_sweep_failures_total` | counter | | streams that a sweep could not process; the next sweep retries them |
 //! | `leat_memory_held_bytes` | gauge | | memory held for clients: request bodies, queued appends, responses |
 //! | `leat_cache_requests_total` | counter | `cache`, `result` | `manifest`, `container`, `page`, `chunk`; `hit` or `miss` |
+//! | `leat_log_lines_dropped_total` | counter | `kind` | lines that a slow or failed log has lost: `audit` or `other` |
 
 pub(crate) mod frequent;
+mod line_queue;
+pub(crate) mod output;
 pub mod traces;
 
 use std::io;
@@ -65,6 +68,7 @@ pub(crate) const SWEEP_OBJECTS_REMOVED: &str = "leat_sweep_objects_removed_total
 pub(crate) const SWEEP_FAILURES: &str = "leat_sweep_failures_total";
 pub(crate) const MEMORY_HELD: &str = "leat_memory_held_bytes";
 pub(crate) const CACHE_REQUESTS: &str = "leat_cache_requests_total";
+const LOG_LINES_DROPPED: &str = "leat_log_lines_dropped_total";
 
 /// Target of the log of deletions and changes.
 pub(crate) const AUDIT: &str = "leat::audit";
@@ -228,10 +232,9 @@ pub fn start_log(
         source,
     };
     let filter = parse_filter(filter).ok_or_else(|| failed("the filter is invalid".into()))?;
-    // By default, the layer reports a failed write (a full disk, a closed pipe) on stderr, and panics when that fails,
-    // too.
+    // By default, the layer reports its own errors directly on stderr, which can block or panic.
     let layer = fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(output::Log)
         .log_internal_errors(false);
     let layer = match format {
         OutputFormat::Text => layer

@@ -6,6 +6,8 @@
 //! Spans are exported in batches, in the background. A collector that fails causes a warning and loses spans, but fails
 //! no request. A process must call [`Traces::flush`] before it ends or is frozen.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -23,18 +25,26 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, Registry, filter::Targets, registry::LookupSpan};
 
 use crate::runtime::freeze::RenewableClient;
-use crate::types::time::Clock;
+use crate::types::time::{Clock, Deadline};
 
 /// Target of the spans. The log does not contain them.
 pub(super) const TARGET: &str = "leat::traces";
 /// Time limit for sending spans to the collector.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// A collector that keeps a function waiting for this time is slow.
+const SLOW_MS: u64 = 1_000;
+/// Time for which a function does not wait for a slow collector again.
+const SLOW_PAUSE_MS: u64 = 60_000;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sends finished spans to a collector.
 #[derive(Clone, Debug)]
-pub struct Traces(SdkTracerProvider);
+pub struct Traces {
+    provider: SdkTracerProvider,
+    /// Until when the collector counts as slow.
+    slow_until_ms: Arc<AtomicU64>,
+}
 
 impl Traces {
     /// Starts to send spans to the collector with this URL. Must be called in a Tokio runtime.
@@ -56,16 +66,18 @@ impl Traces {
             .with_service_name("leat")
             .with_detector(Box::new(EnvResourceDetector::new()))
             .build();
-        Ok(Self(
-            SdkTracerProvider::builder()
-                .with_resource(resource)
-                .with_batch_exporter(exporter)
-                .build(),
-        ))
+        let provider = SdkTracerProvider::builder()
+            .with_resource(resource)
+            .with_batch_exporter(exporter)
+            .build();
+        Ok(Self {
+            provider,
+            slow_until_ms: Arc::default(),
+        })
     }
 
     pub(super) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(&self) -> impl Layer<S> + use<S> {
-        let layer = tracing_opentelemetry::layer().with_tracer(self.0.tracer("leat"));
+        let layer = tracing_opentelemetry::layer().with_tracer(self.provider.tracer("leat"));
         let layer = layer
             .with_location(false)
             .with_threads(false)
@@ -75,12 +87,27 @@ impl Traces {
 
     /// Waits until all finished spans are sent, for a limited time.
     pub async fn flush(&self) {
-        let provider = self.0.clone();
+        let provider = self.provider.clone();
         // Errors were logged when they occurred.
         let sent = tokio::task::spawn_blocking(move || {
             let _ = provider.force_flush();
         });
         let _ = tokio::time::timeout(TIMEOUT, sent).await;
+    }
+
+    /// Like [`Self::flush`], for each invocation of a function. A slow collector delays only one invocation a minute, and
+    /// the spans of the others stay queued.
+    pub(crate) async fn flush_unless_slow(&self, clock: &Clock, deadline: Deadline) {
+        let began_ms = clock.local_ms();
+        if began_ms < self.slow_until_ms.load(Ordering::Relaxed) {
+            return;
+        }
+        let _ = tokio::time::timeout(deadline.remaining(), self.flush()).await;
+        let now_ms = clock.local_ms();
+        if now_ms.saturating_sub(began_ms) >= SLOW_MS {
+            self.slow_until_ms
+                .store(now_ms + SLOW_PAUSE_MS, Ordering::Relaxed);
+        }
     }
 }
 
