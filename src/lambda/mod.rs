@@ -260,14 +260,16 @@ impl Function {
         if let Some(traces) = &self.options.traces
             && !self.keeps_running()
         {
-            traces.flush().await;
+            traces
+                .flush_unless_slow(&self.clock, deadlines.background)
+                .await;
         }
     }
 
     /// Does the work that a response does not promise. A freeze or a kill may interrupt it at any point.
     async fn tidy_up(self, Invocation { deadlines, renewal }: Invocation) {
         // The write begins only now, because it would take the warm connection from the request.
-        self.service.metering().writer().try_write_usage_if_due();
+        self.service.metering().writer().write_usage_if_due();
         let renew = OptionFuture::from(renewal.map(Renewal::run));
         let background = async {
             if !self.keeps_running() {
@@ -292,11 +294,7 @@ impl Function {
             let mut body: BodyDataStream = body?;
             match AssertUnwindSafe(body.next()).catch_unwind().await {
                 Ok(Some(Ok(chunk))) => {
-                    function
-                        .service
-                        .metering()
-                        .writer()
-                        .try_write_usage_if_due();
+                    function.service.metering().writer().write_usage_if_due();
                     function
                         .options
                         .metrics
