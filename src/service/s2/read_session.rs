@@ -264,11 +264,17 @@ impl ReadSession {
 
     async fn read_batch(&mut self) -> Result<Option<ReadEvent>> {
         self.held = None;
+        // A session that waits at the tail gets the newer records anyway. They count for the memory of the batch.
+        if self.idle_timeout != Some(Duration::ZERO) {
+            self.adopt_recent_version().await?;
+            self.reader.extend_tail();
+        }
         let held = self
             .reader
             .hold_batch(self.batch_bytes_max, RECORD_METERED_BYTES_MAX)
             .await;
         self.held = Some(held.map_err(|error| self.stream_error(error))?);
+        // The wait for memory may have taken seconds.
         self.adopt_recent_version().await?;
         let read = self.read().await;
         let FilteredBatch { batch, notice } = read.map_err(|error| self.stream_error(error))?;

@@ -9,24 +9,23 @@ use crate::support::client::{records, seq_nums};
 
 #[apply(simulated_test!)]
 async fn after_a_merge_no_tail_is_before_a_delivered_record() {
-    let fleet = Fleet::start().await;
-    for _ in 0..40 {
-        fleet
-            .writer
-            .append_bodies("s", &[&"x".repeat(CHUNK_BYTES)])
-            .await;
+    // The second read learns of the newer version only from a missing chunk.
+    for query in ["seq_num=0", "seq_num=0&max_age_ms=3600000"] {
+        let fleet = Fleet::start().await;
+        for _ in 0..40 {
+            fleet
+                .writer
+                .append_bodies("s", &[&"x".repeat(CHUNK_BYTES)])
+                .await;
+        }
+        let mut paused = fleet.node(Host::Server).client.follow("s", query).await;
+        fleet.writer.append_bodies("s", &["new"; 3]).await;
+        assert!(fleet.sweep().await.chunks_merged > 0);
+        let batch = paused.next().await.unwrap().json();
+        assert_eq!(seq_nums(&batch), Vec::from_iter(0..43));
+        assert_eq!(batch["tail"]["seq_num"], 43);
+        assert_eq!(paused.next().await.unwrap().json()["tail"]["seq_num"], 43);
     }
-    let mut paused = fleet
-        .node(Host::Server)
-        .client
-        .follow("s", "seq_num=0")
-        .await;
-    fleet.writer.append_bodies("s", &["new"; 3]).await;
-    assert!(fleet.sweep().await.chunks_merged > 0);
-    let batch = paused.next().await.unwrap().json();
-    assert_eq!(seq_nums(&batch), Vec::from_iter(0..43));
-    assert_eq!(batch["tail"]["seq_num"], 43);
-    assert_eq!(paused.next().await.unwrap().json()["tail"]["seq_num"], 43);
 }
 
 #[apply(simulated_test!)]
