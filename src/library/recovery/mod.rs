@@ -17,6 +17,7 @@ mod server;
 #[cfg(test)]
 mod simulated_time;
 #[cfg(test)]
+#[path = "table/mod.rs"]
 mod table;
 
 use std::time::Duration;
