@@ -129,7 +129,7 @@ impl Signals {
     }
 }
 
-/// Whether the process writes to an open terminal.
+/// Whether the process has an open terminal. In a pipeline, that may be only its stdin.
 fn has_terminal() -> bool {
-    io::stdout().is_terminal() || io::stderr().is_terminal()
+    io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal()
 }

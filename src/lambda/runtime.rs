@@ -173,7 +173,6 @@ async fn send(client: &PooledClient, request: Request<Body>) -> Result<(), BoxEr
 
 #[cfg(test)]
 mod tests {
-    use serde::{Serialize, de::DeserializeOwned};
     use tower::ServiceExt;
 
     use super::*;

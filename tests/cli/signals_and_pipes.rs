@@ -86,24 +86,28 @@ async fn an_error_that_nobody_reads_ends_the_server() {
     assert_eq!(server.exit_code().await, Some(1));
 }
 
+async fn dropped_lines(address: &str, kind: &str) -> u64 {
+    let response = http_1().get(format!("http://{address}/metrics")).send();
+    let metrics = response.await.unwrap().text().await.unwrap();
+    let series = format!(r#"leat_log_lines_dropped_total{{kind="{kind}"}} "#);
+    let value = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(series.as_str()));
+    value.expect("the series exists").parse().unwrap()
+}
+
 #[tokio::test]
 async fn a_log_that_works_again_reports_its_dropped_lines() {
     let (reader, output) = std::io::pipe().unwrap();
     let (mut server, address) = serve(output.into()).await;
+    for kind in ["audit", "other"] {
+        assert_eq!(dropped_lines(&address, kind).await, 0);
+    }
     drop(reader);
     eventually("the metrics count dropped lines", async || {
         assert_eq!(request(&address, "PUT", "/v1/stream/chats/1"), Some(201));
         assert_eq!(request(&address, "DELETE", "/v1/stream/chats/1"), Some(204));
-        let metrics = http_1()
-            .get(format!("http://{address}/metrics"))
-            .send()
-            .await
-            .unwrap();
-        metrics
-            .text()
-            .await
-            .unwrap()
-            .contains(r#"leat_log_lines_dropped_total{kind="audit"}"#)
+        dropped_lines(&address, "audit").await > 0
     })
     .await;
     let reader = std::fs::File::open(format!("/proc/{}/fd/2", server.0.id())).unwrap();

@@ -40,6 +40,7 @@ const OF_FEEDS: [Read; 5] = [
 struct Process {
     store: Faulty,
     client: Client,
+    service: Service,
     leat: Leat,
 }
 
@@ -124,7 +125,8 @@ async fn processes() -> [Process; 2] {
         Process {
             store,
             client: Client::of_router(router, "test-basin"),
-            leat: Leat::over(service),
+            leat: Leat::over(service.clone()),
+            service,
         }
     });
     let client = &processes[0].client;
@@ -294,6 +296,74 @@ async fn a_running_read_does_not_return_trimmed_records() {
             );
             assert_eq!(text.contains("the last"), read.0 == RECORDS.0, "{read:?}");
             assert_eq!(text.contains("[DONE]"), read == RECORDS, "{read:?}");
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_read_whose_rest_is_trimmed_continues_with_the_snapshot() {
+    for (changer, bound) in CHANGERS {
+        let all = processes().await;
+        let reads = all[0].begin_cached(&[RECORDS, (RECORDS.0, BINARY)]).await;
+        let stream = all[0].stream();
+        let records = stream.read(0).await.unwrap();
+        let trim = json!({"records": [{"body": "snapshot"}, {"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{5}"}]});
+        all[changer].client.append("s", trim).await.is(200);
+        sleep(Duration::from_secs(11) + bound).await;
+        for (read, running) in reads {
+            let text = running.finish().await;
+            assert!(
+                text.contains("snapshot") && !text.contains(SECRET),
+                "{changer}: {read:?}"
+            );
+        }
+        let records = records.collect().await.unwrap();
+        assert!(
+            records
+                .iter()
+                .any(|record| record.body.starts_with(b"snapshot"))
+        );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_read_notices_an_erasure_during_its_wait_for_memory() {
+    for (changer, bound) in CHANGERS {
+        for read in [
+            ("/v1/streams/s/events?after=2&wait=0", SSE),
+            ("/v1/streams/s/records?seq_num=3&wait=0", SSE),
+            ("/ds/test-basin/$all?offset=-1&live=sse", SSE),
+        ] {
+            let all = processes().await;
+            let is_feed = read.0.starts_with("/ds");
+            let whole = all[0].begin(read).await.finish().await;
+            assert!(whole.contains("xxxx"), "{read:?}");
+            let budget = all[0].service.memory();
+            // The rest is enough for the request that erases, but not for a page.
+            let held = budget.share().take(budget.bytes_max() - 500_000).await;
+            let erase = async {
+                sleep(Duration::from_millis(100)).await;
+                let other = &all[changer];
+                if is_feed {
+                    let erase = other.client.post("/buckets/test-basin/streams/$all/erase");
+                    erase
+                        .json(&json!({"query": [{"stream": "s"}]}))
+                        .send()
+                        .await
+                        .is(200);
+                } else {
+                    other
+                        .stream()
+                        .erase(Erase::positions([3, 4]))
+                        .await
+                        .unwrap();
+                }
+                sleep(bound).await;
+                drop(held);
+            };
+            let reading = async { all[0].begin(read).await.finish().await };
+            let (text, ()) = tokio::join!(reading, erase);
+            assert!(!text.contains("xxxx"), "{changer}: {read:?}");
         }
     }
 }

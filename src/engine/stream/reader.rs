@@ -314,6 +314,20 @@ impl Reader {
         self.adopt(current)
     }
 
+    /// Continues with the newest version that this process knows, and with its tail. That needs no request.
+    pub(crate) fn adopt_known_version(&mut self) -> Result<()> {
+        let known = self.stream.known_live()?;
+        self.adopt(known)
+    }
+
+    /// Whether this process knows of an erasure or a deletion that the reader's version lacks.
+    pub(crate) fn has_missed_removal(&self) -> bool {
+        !self.stream.known_live().is_ok_and(|known| {
+            known.doc.header.history() == self.history
+                && known.doc.edition_epoch() == self.manifest().edition_epoch()
+        })
+    }
+
     /// Whether [`Self::adopt_recent_version`] would check the age of its version.
     pub(crate) fn is_age_check_due(&self) -> bool {
         self.since_age_check.elapsed() >= AGE_CHECK_INTERVAL

@@ -17,7 +17,9 @@ use crate::types::time::{Deadline, monotonic};
 /// Target of the line that reports dropped lines.
 pub(super) const REPORT_TARGET: &str = module_path!();
 /// Queued bytes from which on ordinary lines are dropped. That is the log of about 40,000 requests.
-const ORDINARY_BYTES_MAX: usize = 8 << 20;
+const ORDINARY_BYTES_MAX: usize = (8 << 20) - PANIC_BYTES_MAX;
+/// Bytes of a process's first panics that count as notices. Their room is taken from ordinary lines, not from audit lines.
+pub(super) const PANIC_BYTES_MAX: usize = 32 << 10;
 /// Queued bytes from which on audit lines are dropped, too.
 const AUDIT_BYTES_MAX: usize = 12 << 20;
 /// Queued bytes from which on all lines are dropped.
@@ -36,7 +38,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum LineKind {
     Ordinary,
     Audit,
-    /// The error that ends the process, or the report of dropped lines.
+    /// The error that ends the process, one of its first panics, or the report of dropped lines.
     Notice,
 }
 
@@ -57,6 +59,8 @@ struct State {
     dropped: u64,
     dropped_audit: u64,
     next_report: Option<Deadline>,
+    /// Whether a failed write has left a part of a line in the output.
+    is_within_line: bool,
 }
 
 impl State {
@@ -187,8 +191,17 @@ impl LineQueue {
             kinds.push(line.kind);
         }
         state.bytes -= bytes.len();
+        let mut output = Blocking {
+            output,
+            is_within_line: state.is_within_line,
+        };
         drop(state);
-        if Blocking(output).write_all(&bytes).is_ok() {
+        let line_break: &[u8] = if output.is_within_line { b"\n" } else { b"" };
+        let written = output
+            .write_all(line_break)
+            .and_then(|()| output.write_all(&bytes));
+        self.state.lock().is_within_line = written.is_err() && output.is_within_line;
+        if written.is_ok() {
             // The report is queued before this write counts as ended, so that an exit waits for it.
             self.report_dropped_lines();
         } else {
@@ -220,20 +233,28 @@ impl LineQueue {
 }
 
 /// Waits for a full pipe even if it is non-blocking. Another process that shares the pipe, such as Node, can make it so.
-struct Blocking<W>(W);
+struct Blocking<W> {
+    output: W,
+    /// Whether the last written byte was not a line break.
+    is_within_line: bool,
+}
 
 impl<W: Write> Write for Blocking<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         loop {
-            match self.0.write(bytes) {
+            match self.output.write(bytes) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => thread::sleep(POLL_INTERVAL),
+                Ok(count @ 1..) => {
+                    self.is_within_line = bytes.get(count - 1) != Some(&b'\n');
+                    return Ok(count);
+                }
                 outcome => return outcome,
             }
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.output.flush()
     }
 }
 
@@ -278,6 +299,18 @@ mod tests {
         let mut full_disk: &mut [u8] = &mut [];
         queue.write_next(&mut full_disk);
         assert_eq!(dropped(&queue), (2, 1));
+    }
+
+    #[test]
+    fn a_line_is_not_joined_to_the_fragment_of_a_failed_write() {
+        for (room, expected) in [(0, "audit\n"), (3, "\naudit\n")] {
+            let queue = LineQueue::default();
+            queue.push(LineKind::Ordinary, b"request\n");
+            let mut disk = vec![0_u8; room];
+            queue.write_next(&mut disk.as_mut_slice());
+            queue.push(LineKind::Audit, b"audit\n");
+            assert_eq!(written(&queue), expected.as_bytes());
+        }
     }
 
     #[test]

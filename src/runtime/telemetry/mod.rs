@@ -183,6 +183,7 @@ fn parse_filter(filter: &str) -> Option<Targets> {
     // These defaults go first, so that the user's filter can override them.
     if default != LevelFilter::OFF || modules.iter().any(|(_, level)| *level != LevelFilter::OFF) {
         modules.insert(0, (AUDIT, LevelFilter::INFO));
+        modules.insert(0, (line_queue::REPORT_TARGET, LevelFilter::ERROR));
     }
     modules.insert(0, (LOGS_REQUESTS, default.min(LevelFilter::DEBUG)));
     let quiet = if default <= LevelFilter::INFO {
@@ -273,7 +274,13 @@ pub fn start_log(
 pub fn start_metrics() -> Result<PrometheusHandle, Error> {
     builder()
         .and_then(|builder| builder.install_recorder())
-        .inspect(|_| frequent::keep_handles())
+        .inspect(|_| {
+            frequent::keep_handles();
+            // An alarm on an increase would miss the first loss if the series began with it.
+            for kind in ["audit", "other"] {
+                metrics::counter!(LOG_LINES_DROPPED, "kind" => kind).increment(0);
+            }
+        })
         .map_err(|source| Error {
             part: "the metrics",
             source: source.into(),
@@ -314,6 +321,15 @@ mod tests {
             text.contains(r#"leat_cache_requests_total{cache="page",result="hit"} 1"#),
             "{text}"
         );
+    }
+
+    #[test]
+    fn dropped_lines_are_reported_unless_the_log_is_off() {
+        for text in ["leat::audit=info", "info,leat=off", "error", "off"] {
+            let filter = parse_filter(text).expect("the filter is valid");
+            let is_reported = filter.would_enable(line_queue::REPORT_TARGET, &Level::ERROR);
+            assert_eq!(is_reported, text != "off", "{text}");
+        }
     }
 
     #[test]

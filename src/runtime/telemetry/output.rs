@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::panic::{self, PanicHookInfo};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::runtime::telemetry::AUDIT;
-use crate::runtime::telemetry::line_queue::{LineKind, LineQueue, REPORT_TARGET};
+use crate::runtime::telemetry::line_queue::{LineKind, LineQueue, PANIC_BYTES_MAX, REPORT_TARGET};
 
 /// How long an audit line or a panic waits for its write, so that a kill or an abort right afterwards does not lose it.
 const URGENT_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -25,6 +26,8 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long an exit waits for the ordinary lines of a slow output.
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// The size of all messages of panics so far.
+static PANIC_BYTES: AtomicUsize = AtomicUsize::new(0);
 static STDOUT: OnceLock<Arc<LineQueue>> = OnceLock::new();
 static STDERR: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
@@ -70,7 +73,14 @@ fn print_panic(panic: &PanicHookInfo<'_>) {
     if backtrace.status() == BacktraceStatus::Captured {
         text += &backtrace.to_string();
     }
-    write_stderr(LineKind::Ordinary, text.as_bytes());
+    // A panic in each request must not displace audit lines.
+    let bytes = PANIC_BYTES.fetch_add(text.len(), Ordering::Relaxed) + text.len();
+    let kind = if bytes <= PANIC_BYTES_MAX {
+        LineKind::Notice
+    } else {
+        LineKind::Ordinary
+    };
+    write_stderr(kind, text.as_bytes());
     flush_urgent_line();
 }
 

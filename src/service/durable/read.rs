@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
+
 use crate::engine::{self, Reader};
 use crate::runtime::memory::{Held, Share};
 use crate::service::durable::{
@@ -243,24 +245,44 @@ impl StreamReader {
         }
     }
 
-    async fn next_messages(&mut self, bytes_max: u64) -> Result<Vec<SequencedRecord>> {
-        if let Some(feed) = &mut self.feed {
-            feed.advance(&mut self.reader, ReadLimits::default())
-                .await?;
-        }
-        let mut messages = Vec::new();
-        let mut left = bytes_max;
+    fn check_not_trimmed(&self) -> Result<()> {
         let start = self.reader.manifest().log.trim_point;
         if self.next() < start {
             return Err(Error::Trimmed { start });
         }
+        Ok(())
+    }
+
+    /// Takes the memory of the next page, and adopts a recent version if it had to wait. Returns the page's largest size.
+    async fn hold_page(&mut self, bytes_max: u64) -> Result<u64> {
+        let record_bytes_max = DURABLE_APPEND_BYTES_MAX as u64;
+        let at_once = self
+            .reader
+            .hold_batch(bytes_max, record_bytes_max)
+            .now_or_never();
+        if let Some(Ok(held)) = at_once {
+            self.held = Some(held);
+            return Ok(bytes_max);
+        }
+        let held = self.reader.hold_batch(bytes_max, record_bytes_max).await;
+        let held = held.map_err(|error| self.stream_error(error))?;
+        Box::pin(self.adopt_recent_version()).await?;
+        self.check_not_trimmed()?;
+        // The memory does not cover messages that were appended meanwhile. Half of it is for the encoded page.
+        let covered_bytes = held.bytes() as u64 / 2;
+        self.held = Some(held);
+        Ok(bytes_max.min(covered_bytes))
+    }
+
+    async fn next_messages(&mut self, mut bytes_max: u64) -> Result<Vec<SequencedRecord>> {
+        if let Some(feed) = &mut self.feed {
+            feed.advance(&mut self.reader, ReadLimits::default())
+                .await?;
+        }
+        self.check_not_trimmed()?;
         self.held = None;
         if !self.is_at_tail() {
-            let held = self
-                .reader
-                .hold_batch(bytes_max, DURABLE_APPEND_BYTES_MAX as u64)
-                .await;
-            self.held = Some(held.map_err(|error| self.stream_error(error))?);
+            bytes_max = self.hold_page(bytes_max).await?;
             if let Some(selection) = self.feed.as_deref().and_then(FeedReading::selection) {
                 let scanned =
                     Box::pin(selection.scan(&self.reader, ReadLimits::default(), bytes_max)).await;
@@ -274,6 +296,8 @@ impl StreamReader {
                 return Ok(scanned.batch.records);
             }
         }
+        let mut messages = Vec::new();
+        let mut left = bytes_max;
         while !self.reader.is_at_tail() && (left > 0 || messages.is_empty()) {
             let batch_max = left.min(BATCH_METERED_BYTES_MAX);
             let batch = match self.reader.read(ReadLimits::default(), batch_max).await {

@@ -223,14 +223,16 @@ impl EventReader {
         }
     }
 
-    /// Whether the next page could otherwise have outdated events. A read that has just begun has a recent version, and
-    /// a follower at the tail must outlast an outage.
+    /// Whether the next page could otherwise have outdated events. A read that has just begun has a recent version,
+    /// unless it has waited for memory. A follower at the tail must outlast an outage.
     fn needs_recent_version(&self) -> bool {
         self.opened
             .as_ref()
             .is_some_and(|OpenStream { reader, .. }| {
                 self.read.first_position() < reader.tail().seq_num
-                    && (self.has_read_page || reader.is_age_check_due())
+                    && (self.has_read_page
+                        || reader.is_age_check_due()
+                        || reader.has_missed_removal())
             })
     }
 

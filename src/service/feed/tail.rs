@@ -63,10 +63,12 @@ impl WaitKind {
         {
             return Box::pin(feed.collect_again(reader)).await;
         }
-        if matches!(self, Self::CutShort(_)) && reader.stream().is_polled_within(max_age) {
-            return Ok(());
-        }
-        let refreshed = Box::pin(reader.refresh(max_age)).await;
+        let refreshed =
+            if matches!(self, Self::CutShort(_)) && reader.stream().is_polled_within(max_age) {
+                reader.adopt_known_version()
+            } else {
+                Box::pin(reader.refresh(max_age)).await
+            };
         refreshed.map_err(|error| stream_error(&reader.stream().identity.name, error))
     }
 }

@@ -280,6 +280,10 @@ impl ReadSession {
         let FilteredBatch { batch, notice } = read.map_err(|error| self.stream_error(error))?;
         let mut batch = self.decrypt(batch).await?;
         self.reader.advance_to(batch.next_seq_num);
+        // If the rest was trimmed or has expired, only a later record shows the gap. A filter has a notice for that.
+        if batch.records.is_empty() && self.reader.is_at_tail() && !self.is_filtered() {
+            self.reader.extend_tail();
+        }
         self.limits = self.limits.after(&batch.records);
         self.is_done = batch.is_last;
         self.notice = notice;

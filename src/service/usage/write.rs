@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
 use crate::engine;
-use crate::runtime::{priority::Priority, timeout::until};
+use crate::runtime::priority::{Priority, SharedPriority};
+use crate::runtime::timeout::until;
 use crate::service::context::Context;
 use crate::service::lifecycle::container::Containers;
 use crate::service::usage::streams::{UsageReader, append_usage, read_usage};
@@ -25,10 +27,10 @@ use crate::types::time::Deadline;
 /// Greatest age of the counts in a record. Older ones are moved up to this age, so a query knows how far beyond its
 /// period it must read. A process that has counted only store requests waits this long before it writes.
 pub(crate) const LATE_SECS_MAX: u64 = 60 * 60;
-/// After a write, a process pauses for at least this many times its duration. Thousands of functions thus back off when
+/// After a failed write, a process pauses for this many times its duration. Thousands of functions thus back off when
 /// they contend for the stream.
 const WRITING_PART: u64 = 60;
-/// Longest pause after a slow write. A write that spans the freeze of a function can seem to take hours.
+/// Longest pause after a failed write. A write that spans the freeze of a function can seem to take hours.
 const PAUSE_MS_MAX: u64 = 10 * 60 * 1_000;
 
 /// Writes the usage of this process when that is due.
@@ -40,6 +42,8 @@ pub(crate) struct UsageWriter {
     next_ms: AtomicU64,
     /// The number of writes so far. A write holds the lock until it ends.
     writes: RwLock<u64>,
+    /// The priority of the latest regular write.
+    regular_priority: Mutex<SharedPriority>,
 }
 
 impl UsageWriter {
@@ -56,6 +60,7 @@ impl UsageWriter {
             interval_ms,
             next_ms,
             writes: RwLock::default(),
+            regular_priority: Mutex::default(),
         }
     }
 
@@ -70,7 +75,9 @@ impl UsageWriter {
                 // A shutdown cancels this loop, which must not drop the counts of a running write.
                 let writer = self.clone();
                 let write = async move { writer.write_usage().await };
-                let _ = tokio::spawn(Priority::Background.scope(write)).await;
+                let priority = SharedPriority::new(Priority::Background);
+                self.regular_priority.lock().clone_from(&priority);
+                let _ = tokio::spawn(priority.scope(write)).await;
             } else {
                 self.context.engine.meter().move_late(late_secs);
             }
@@ -99,13 +106,19 @@ impl UsageWriter {
         }
     }
 
+    /// Waits for the lock, and raises a regular write that holds it to the caller's priority.
+    async fn wait_for_lock<F: Future>(&self, lock: F) -> F::Output {
+        let holder = [self.regular_priority.lock().clone()];
+        Priority::lend(&holder, lock).await
+    }
+
     fn late_secs(&self) -> u64 {
         (self.context.now_ms() / 1_000).saturating_sub(LATE_SECS_MAX)
     }
 
     /// Writes the usage of this process, if there is any. If that fails, it is written later.
     pub(crate) async fn write_usage(&self) {
-        let mut writes = self.writes.write().await;
+        let mut writes = self.wait_for_lock(self.writes.write()).await;
         let meter = self.context.engine.meter();
         let began_ms = self.context.now_ms();
         if !meter.is_worth_writing(began_ms / 1_000) {
@@ -123,7 +136,7 @@ impl UsageWriter {
             ..UsageRecord::default()
         };
         match append_usage(&self.context, UsageStream::Minutes, &record, None).await {
-            Ok(()) => {}
+            Ok(()) => return,
             Err(error @ engine::Error::Indefinite { .. }) => {
                 tracing::warn!(error = %describe(&error), "some usage of this process may be missing in metrics");
             }
@@ -148,7 +161,7 @@ impl UsageWriter {
     pub(super) async fn written_and_pending(&self) -> engine::Result<(Option<UsageReader>, Usage)> {
         let deadline = Deadline::after(self.context.engine.options().write_timeout / 2);
         loop {
-            let before = until(deadline, self.writes.read())
+            let before = until(deadline, self.wait_for_lock(self.writes.read()))
                 .await
                 .map(|writes| *writes);
             let written = read_usage(&self.context, UsageStream::Minutes).await?;
