@@ -66,7 +66,7 @@ impl Readiness {
         Self {
             context,
             checks: Mutex::default(),
-            runs: SharedWork::default(),
+            runs: SharedWork::taking_earlier_success(),
         }
     }
 

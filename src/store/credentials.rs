@@ -119,7 +119,7 @@ impl CredentialCache {
             clock,
             cached: Arc::default(),
             renewal: Arc::default(),
-            awaited: Arc::default(),
+            awaited: Arc::new(SharedWork::taking_earlier_success()),
         }
     }
 

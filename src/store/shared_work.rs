@@ -33,15 +33,15 @@ use crate::types::time::Deadline;
 /// of that run, and shares the next one.
 pub(crate) struct SharedWork<K, T, E> {
     runs: Mutex<HashMap<K, Weak<Run<T, E>>>>,
-    /// Whether a success never becomes outdated, so that a call also takes it from an earlier run.
-    is_immutable: bool,
+    /// Whether a call also takes the success of a run that began before it.
+    takes_earlier_success: bool,
 }
 
 impl<K, T, E> Default for SharedWork<K, T, E> {
     fn default() -> Self {
         Self {
             runs: Mutex::default(),
-            is_immutable: false,
+            takes_earlier_success: false,
         }
     }
 }
@@ -58,10 +58,10 @@ where
     T: Clone + Send + Sync + 'static,
     E: Clone + Send + Sync + 'static,
 {
-    /// For loads of objects that never change. A call also takes the success of a run that began before it.
-    pub(crate) fn of_immutable() -> Self {
+    /// For work whose success also serves the calls that arrive during its run, such as the load of an immutable object.
+    pub(crate) fn taking_earlier_success() -> Self {
         Self {
-            is_immutable: true,
+            takes_earlier_success: true,
             ..Self::default()
         }
     }
@@ -85,16 +85,26 @@ where
             // Declared first, so that it is dropped after this caller's reference to the run.
             let _cleanup = EntryCleanup(self, &key);
             let (run, origin) = self.join_or_start(&key, &work);
-            let outcome = run.wait().await;
-            self.remove_if(&key, |current| current.as_ptr() == Arc::as_ptr(&run));
-
             let began_before_call = origin == Origin::Joined && !has_waited;
             has_waited = true;
-            if began_before_call && !(self.is_immutable && outcome.is_ok()) {
+            let entry = Arc::downgrade(&run);
+            if began_before_call && !self.takes_earlier_success {
+                // This caller has no use for the run, so it must not keep the run from being cancelled.
+                let status = run.status.clone();
+                drop(run);
+                status.wait_for_end().await;
+                self.remove_if(&key, |current| current.ptr_eq(&entry));
+                // Let the waiters of that run take their result before the next run begins.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let outcome = run.wait().await;
+            self.remove_if(&key, |current| current.ptr_eq(&entry));
+            if began_before_call && outcome.is_err() {
                 continue;
             }
             // Throttling only delays background work, also if a client has given the run its shorter time limits.
-            if outcome.is_err() && run.was_throttled_for_others() {
+            if outcome.is_err() && run.status.was_throttled_for_others() {
                 let deadline = retry_until.get_or_insert_with(|| Deadline::after(THROTTLING_WAIT));
                 if !deadline.has_passed() {
                     continue;
@@ -156,8 +166,14 @@ impl<K: Eq + Hash, T, E> Drop for EntryCleanup<'_, K, T, E> {
 
 struct Run<T, E> {
     outcome: Shared<BoxFuture<'static, Result<T, E>>>,
+    status: RunStatus,
+}
+
+/// The part of a run that does not keep it going.
+#[derive(Clone)]
+struct RunStatus {
     priority: SharedPriority,
-    /// What has held up the run's requests so far.
+    /// What has held up the run's requests so far. The channel is closed when the run ends.
     trouble: watch::Receiver<Trouble>,
 }
 
@@ -177,26 +193,30 @@ impl<T: Clone + Send + Sync + 'static, E: Clone + Send + Sync + 'static> Run<T, 
         });
         Self {
             outcome: keep_polling(priority.clone().scope(work)).boxed().shared(),
-            priority,
-            trouble,
+            status: RunStatus { priority, trouble },
         }
     }
 
-    /// Waits for the outcome. Meanwhile the run has the caller's priority, and the caller sees the run's trouble.
     async fn wait(&self) -> Result<T, E> {
+        let outcome = beside(self.outcome.clone(), self.status.wait_for_end()).await;
+        self.status.trouble.borrow().note();
+        if self.status.priority.get() == Priority::Admitted {
+            Priority::admit_task();
+        }
+        outcome
+    }
+}
+
+impl RunStatus {
+    /// Waits until the run has ended or is cancelled. Meanwhile it has the caller's priority, and the caller sees its trouble.
+    async fn wait_for_end(&self) {
         let pass_on_trouble = async {
             let mut trouble = self.trouble.clone();
             while trouble.changed().await.is_ok() {
                 trouble.borrow().note();
             }
         };
-        let outcome = beside(self.outcome.clone(), pass_on_trouble);
-        let outcome = Priority::lend(std::slice::from_ref(&self.priority), outcome).await;
-        self.trouble.borrow().note();
-        if self.priority.get() == Priority::Admitted {
-            Priority::admit_task();
-        }
-        outcome
+        Priority::lend(std::slice::from_ref(&self.priority), pass_on_trouble).await;
     }
 
     /// Whether the caller is background work, and the run has met throttling while it served a more urgent waiter.
@@ -248,7 +268,7 @@ mod tests {
     async fn calls_during_a_run_share_the_next_one_unless_the_result_never_changes() {
         for (work, expected) in [
             (SharedWork::default(), [0, 1, 1, 2]),
-            (SharedWork::of_immutable(), [0, 0, 0, 1]),
+            (SharedWork::taking_earlier_success(), [0, 0, 0, 1]),
         ] {
             let begun = Arc::default();
             let counted = Counted { work, begun };
@@ -271,6 +291,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn nobody_waits_for_an_abandoned_run_that_began_too_early() {
+        let counted = Counted::default();
+        let (_, later) = futures::join!(
+            timeout(ms(20), counted.call_after(0)),
+            timeout(ms(130), counted.call_after(10)),
+        );
+        assert_eq!(later.unwrap().0, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_run_ends_with_its_last_waiter() {
         let counted = Counted::default();
         timeout(ms(10), counted.call_after(0)).await.unwrap_err();
@@ -282,7 +312,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_priority_of_a_waiter_also_reaches_the_run_that_its_run_waits_for() {
         let inner = Arc::new(Counted::default());
-        let outer = SharedWork::<(), _, ()>::of_immutable();
+        let outer = SharedWork::<(), _, ()>::taking_earlier_success();
         let work = || {
             let inner = inner.clone();
             async move { Ok(inner.call_after(0).await) }.boxed()

@@ -102,7 +102,7 @@ impl Drop for PendingRelease<'_> {
 
 impl Log {
     pub(crate) fn new(id: Incarnation, shared: Resources) -> Arc<Self> {
-        let (freshness, reads, gap_checks, releases, known, index) = Default::default();
+        let (freshness, reads, gap_checks, known, index) = Default::default();
         let object_id =
             ObjectId::from_slice(id.as_bytes()).expect("all ids of objects have the same size");
         Arc::new_cyclic(|this| Self {
@@ -112,8 +112,8 @@ impl Log {
             freshness,
             reads,
             gap_checks,
-            releases,
-            entries: SharedWork::of_immutable(),
+            releases: SharedWork::taking_earlier_success(),
+            entries: SharedWork::taking_earlier_success(),
             this: this.clone(),
             known,
             index,

@@ -128,11 +128,11 @@ impl ObjectCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
         Self {
             parts: bounded_cache(bytes_max, 16 * 1024, PROTECTED_SHARE, ByBytes),
-            page_loads: SharedWork::of_immutable(),
-            footer_loads: SharedWork::of_immutable(),
-            block_loads: SharedWork::of_immutable(),
-            segment_loads: SharedWork::of_immutable(),
-            segment_block_loads: SharedWork::of_immutable(),
+            page_loads: SharedWork::taking_earlier_success(),
+            footer_loads: SharedWork::taking_earlier_success(),
+            block_loads: SharedWork::taking_earlier_success(),
+            segment_loads: SharedWork::taking_earlier_success(),
+            segment_block_loads: SharedWork::taking_earlier_success(),
         }
     }
 

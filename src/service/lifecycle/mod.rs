@@ -83,7 +83,7 @@ impl Lifecycle {
             catalog_markers: Cache::new(CONTAINERS_CACHED_MAX),
             without_lost_predecessor: Cache::new(CONTAINERS_CACHED_MAX),
             looks: SharedWork::default(),
-            creations: SharedWork::default(),
+            creations: SharedWork::taking_earlier_success(),
             preparations: SharedWork::default(),
         }
     }

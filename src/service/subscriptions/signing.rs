@@ -217,7 +217,7 @@ impl SigningSeed {
     pub(super) fn new() -> Self {
         Self {
             known: OnceLock::new(),
-            loads: SharedWork::of_immutable(),
+            loads: SharedWork::taking_earlier_success(),
         }
     }
 
