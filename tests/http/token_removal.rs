@@ -97,7 +97,7 @@ async fn an_interrupted_removal_blocks_its_id_for_five_minutes() {
 async fn a_change_of_a_token_that_may_still_arrive_has_an_unknown_outcome() {
     let (store, root) = with_expired_token(SECOND).await;
     let late = Fault::ApplyLate(10 * SECOND);
-    store.inject(Operation::Replace, "tokens/", 1, late);
+    store.inject(Operation::Replace, "tokens/", usize::MAX, late);
     issue(&root).await.refused(500, "storage", "unknown");
     sleep(20 * SECOND).await;
     store.inject(Operation::Delete, "tokens/", usize::MAX, late);
