@@ -52,6 +52,13 @@ impl Error {
         )
     }
 
+    pub(super) fn is_basin_being_deleted(&self) -> bool {
+        matches!(
+            self,
+            Self::Other(durable::Error::Other(ServiceError::BasinDeletionPending(_)))
+        )
+    }
+
     pub(crate) fn is_missing_container(&self) -> bool {
         use ServiceError::{BasinDeletionPending, BasinNotFound};
         use durable::Error::{BucketNotFound, Other};

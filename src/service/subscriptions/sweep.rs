@@ -48,6 +48,10 @@ struct SweepSummary {
 
 impl SweepSummary {
     fn failure(error: &Error, what: &str) -> Self {
+        // The subscriptions end with their basin, so the operator has nothing to do.
+        if error.is_basin_being_deleted() {
+            return Self::default();
+        }
         tracing::error!(error = describe(error), "cannot sweep {what}");
         Self {
             failures: 1,
