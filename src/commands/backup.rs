@@ -163,7 +163,7 @@ async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
 
 /// Opens a backup that exists.
 async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
-    let store = connect(config, clock).await?;
+    let (store, _) = connect(config, clock).await?;
     let first = ListQuery {
         prefix: GENERATIONS.to_owned(),
         start_after: None,
@@ -182,10 +182,11 @@ async fn open_to_save(
     clock: &Clock,
 ) -> Result<Backup, BoxError> {
     check_apart(config, stores).await?;
-    let store = connect(config, clock).await?;
+    let (store, region) = connect(config, clock).await?;
     Box::pin(setup::check_kept(
         &config.url,
         config.profile.as_deref(),
+        region,
         &[GENERATIONS, OBJECTS],
     ))
     .await?;
@@ -256,22 +257,40 @@ async fn check_apart(config: &BackupConfig, stores: &Stores) -> Result<(), BoxEr
     Ok(())
 }
 
+/// Connects to a backup, and returns the region of its bucket. The configured region is usually that of the store, so a
+/// bucket that names another one is used there.
 async fn connect(
     BackupConfig { url, profile, .. }: &BackupConfig,
     clock: &Clock,
-) -> Result<Arc<dyn Store>, BoxError> {
+) -> Result<(Arc<dyn Store>, Option<String>), BoxError> {
     let mut options = match url.bucket() {
         Some(_) => S3Options::new(&store::profile_config(profile.as_deref()).await),
         None => S3Options::default(),
     };
     options.clock = Some(clock.clone());
-    let store = store::open(url, &options)?;
-    let store = Retrying::new(Arc::new(Metered::new(store)));
-    match store.get(key::STORE).await {
-        Ok(None) => Ok(Arc::new(store)),
+    let client = |options: &S3Options| {
+        store::open(url, options).map(|store| Retrying::new(Arc::new(Metered::new(store))))
+    };
+    let mut store = client(&options)?;
+    let mut record = store.get(key::STORE).await;
+    if let Err(error) = &record
+        && let Some(region) = store::actual_region(error)
+    {
+        options.region = Some(region.to_owned());
+        store = client(&options)?;
+        record = store.get(key::STORE).await;
+    }
+    let problem = format!("cannot open the backup `{url}`");
+    match record {
+        Ok(None) => Ok((Arc::new(store), options.region)),
         Ok(Some(_)) => Err(format!("`{url}` is a store, not a backup").into()),
-        Err(error) => {
-            Err(ErrorWithCause::new(format!("cannot open the backup `{url}`"), error).into())
-        }
+        Err(error) => Err(match store::actual_region(&error) {
+            Some(region) => format!(
+                "{problem}: its bucket is in the region {region}, which {} does not serve: write the backup as \
+                 `https://ENDPOINT/BUCKET/PREFIX` with an endpoint of that region, or use --backup-profile",
+                url.endpoint(&options)
+            ).into(),
+            None => ErrorWithCause::new(problem, error).into(),
+        }),
     }
 }

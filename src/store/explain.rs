@@ -20,6 +20,24 @@ use crate::types::error::root_cause;
 #[error("{0}")]
 struct Reason(String);
 
+/// Reason for a request that was sent to another region than that of its bucket.
+#[derive(Debug, thiserror::Error)]
+#[error("{bucket} is in the region {region}: set AWS_REGION={region}")]
+struct WrongRegion {
+    bucket: String,
+    region: String,
+}
+
+/// The region of the bucket, if the store has refused a request because it was meant for another region.
+pub(crate) fn actual_region(error: &dyn Error) -> Option<&str> {
+    let WrongRegion { region, .. } = error.source()?.downcast_ref::<WrongRegion>()?;
+    // The region becomes part of a host name.
+    let is_name = region
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    (is_name && !region.is_empty()).then_some(region.as_str())
+}
+
 /// Returns the reason why S3 rejected a request. `bucket` is the bucket as named in errors.
 pub(crate) fn explain_refusal(
     bucket: &str,
@@ -41,7 +59,12 @@ pub(crate) fn explain_refusal(
         ("NoSuchBucket", _) => {
             format!("{bucket} does not exist: create it with `leat setup`, or check --store")
         }
-        (_, Some(region)) => format!("{bucket} is in the region {region}: set AWS_REGION={region}"),
+        (_, Some(region)) => {
+            return Box::new(WrongRegion {
+                bucket: bucket.to_owned(),
+                region: region.to_owned(),
+            });
+        }
         ("AccessDenied", _) => {
             let message =
                 xml_element(&text, "Message").map(|message| message.replace("&quot;", "\""));

@@ -105,7 +105,7 @@ fn correction(
         (400, Some("RequestTimeout" | "IncompleteBody")) => StatusCode::REQUEST_TIMEOUT,
         // `object_store` drops the headers of a redirect, so move the region into the body. S3 itself responds in that
         // form if only the signature has the wrong region.
-        (301, _) => {
+        (301, _) | (400, Some("IllegalLocationConstraintException")) => {
             let region = headers.get("x-amz-bucket-region")?.to_str().ok()?;
             let body =
                 format!("<Error><Code>PermanentRedirect</Code><Region>{region}</Region></Error>");

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::{path::Path, process::Command};
 
+use axum::response::IntoResponse;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use crate::setup::set_rule;
+use crate::setup::{serve, set_rule};
 use crate::support::client::{Client, eventually, unique};
 use crate::support::fault_proxy::FaultProxy;
 use crate::support::{s3::S3, s3_server::Ignored, server::ServerOptions};
@@ -288,6 +289,44 @@ async fn a_backup_at_another_endpoint_has_its_own_credentials_and_no_rule_may_re
         proxy.seen("PUT", "/generations/") > 0
             && proxy.signers().iter().all(|key| key == "vault-key")
     );
+}
+
+/// Serves S3 at a new address, and refuses the requests that are not signed for eu-west-1. The bucket `beyond` is
+/// never reached there.
+async fn in_other_region(s3: &S3) -> String {
+    leat::serve::install_crypto();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let address = s3.address.clone();
+    let answer = move |head: http::request::Parts, body: bytes::Bytes| async move {
+        let signature = head.headers["authorization"].to_str().unwrap();
+        if !signature.contains("/eu-west-1/s3/") || head.uri.path().starts_with("/beyond") {
+            let region = [("x-amz-bucket-region", "eu-west-1")];
+            return (http::StatusCode::MOVED_PERMANENTLY, region).into_response();
+        }
+        let request = client.request(head.method, format!("http://{address}{}", head.uri));
+        let response = request.headers(head.headers).body(body).send().await;
+        http::Response::from(response.unwrap()).into_response()
+    };
+    serve(axum::Router::new().fallback(answer)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_in_another_region_needs_no_setting() {
+    let [source, target] = [(); 2].map(|()| S3::in_process(Ignored::Nothing));
+    let aws = source.variables();
+    let store = source.store("leat");
+    leat(&format!("setup --store {store}"), &aws, 0, "").await;
+    let rule = "<Status>Enabled</Status><Filter><Prefix>old/</Prefix></Filter><Expiration><Days>90</Days></Expiration>";
+    set_rule(&target, "vault", rule).await;
+    let server = format!("http://{}", in_other_region(&target).await);
+
+    let save = format!("backup --store {store} --to {server}");
+    leat(&format!("{save}/vault/old"), &aws, 1, "the rule `theirs`").await;
+    leat(&format!("{save}/vault/new"), &aws, 0, "Saved generation").await;
+    let restore = format!("restore --store {store} --from {server}/vault/new");
+    leat(&restore, &aws, 0, "Restored").await;
+    let refusal = leat(&format!("{save}/beyond"), &aws, 1, "--backup-profile").await;
+    assert!(!refusal.contains("AWS_REGION"), "{refusal}");
 }
 
 /// A folder `data` with the stream `s`, which has a chunk. Returns the command that saves it.

@@ -59,7 +59,7 @@ async fn setup(store: &str, flags: &[&str], variables: &[(String, String)]) -> R
 }
 
 /// Starts an HTTP server and returns its address.
-async fn serve(app: axum::Router) -> String {
+pub(crate) async fn serve(app: axum::Router) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("loopback has a free port");

@@ -65,6 +65,7 @@ impl Client {
     ) -> std::result::Result<Self, Source> {
         let mut config = config::Builder::from(&service_config(profile).await?);
         config.set_endpoint_url(None);
+        config.set_region(Some(config::Region::new(target.region.clone())));
         if let Some(endpoint) = &target.endpoint {
             check_endpoint(endpoint)?;
             let url = fips_bucket_url(endpoint, &target.bucket)

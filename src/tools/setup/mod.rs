@@ -176,11 +176,13 @@ impl Setup {
 pub(crate) async fn check_kept(
     url: &StoreUrl,
     profile: Option<&str>,
+    region: Option<String>,
     folders: &[&str],
 ) -> Result<(), Source> {
-    let Some(target) = target(url, profile).await else {
+    let Some(mut target) = target(url, profile).await else {
         return Ok(());
     };
+    target.region = region.unwrap_or(target.region);
     let client = Client::new(target, profile).await?;
     let rules = match client.lifecycle().await {
         Ok(found) => found.rules,
