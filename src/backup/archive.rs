@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, future::ready, stream};
+use futures::{TryStreamExt, future::ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::backup::{Error, Result};
@@ -115,19 +115,6 @@ impl Archive {
             }
             loaded => loaded,
         }
-    }
-
-    /// All generations that can be read, oldest first.
-    pub(super) async fn load_all(&self) -> Result<Vec<Generation>> {
-        let load = |key: String| async move { self.load_readable(&key).await };
-        let loads = stream::iter(self.generations().await?)
-            .map(load)
-            .buffered(CHUNKS_AT_ONCE)
-            .boxed();
-        loads
-            .try_filter_map(|found| ready(Ok(found.map(|found| found.doc))))
-            .try_collect()
-            .await
     }
 
     /// Writes a generation on condition that its stored version is `base`, or that it does not exist if `base` is

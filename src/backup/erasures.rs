@@ -10,8 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 
-use crate::backup::{Result, archive::Archive, table::load_row};
+use crate::backup::table::{Rows, load_section, section_of};
+use crate::backup::{Result, archive::Archive, scan::newest_first};
+use crate::runtime::concurrent::each;
 use crate::storage::erasures::{Listing, StoredErasure};
 use crate::storage::feed_role::parked_name;
 use crate::storage::format::backup::{Generation, Row, Subject};
@@ -76,13 +79,13 @@ impl Erasures {
     }
 
     /// Adds the erasures that a store has.
-    pub(super) async fn with_stored(
-        mut self,
-        store: &dyn Store,
-        name: &ContainerName,
-    ) -> Result<Self> {
-        let Listing { erasures, damaged } =
-            StoredErasure::list(store, key::erasures(name, None)).await?;
+    pub(super) async fn with_stored(self, store: &dyn Store, name: &ContainerName) -> Result<Self> {
+        let listing = StoredErasure::list(store, key::erasures(name, None)).await?;
+        Ok(self.with_listing(listing))
+    }
+
+    /// Adds the erasures that were loaded from a store.
+    pub(super) fn with_listing(mut self, Listing { erasures, damaged }: Listing) -> Self {
         self.stored = erasures
             .iter()
             .map(|stored| &stored.key)
@@ -91,44 +94,63 @@ impl Erasures {
             .collect();
         self.all
             .extend(erasures.into_iter().map(|stored| (stored.key, stored.doc)));
-        Ok(Self { damaged, ..self })
+        Self { damaged, ..self }
     }
 
     /// Adds the erasures of the newest generation after `restored` that has the basin or bucket, and those that were saved after its
     /// deletion. A new store knows none of them.
     pub(super) async fn with_later(
-        mut self,
+        self,
         archive: &Archive,
         name: &ContainerName,
         restored: &str,
     ) -> Result<Self> {
-        let row_key = Subject::Container(name.clone()).key();
-        let mut of_deleted = BTreeMap::new();
-        let keys = archive.generations().await?;
-        for key in keys.iter().rev().take_while(|key| key.as_str() > restored) {
-            let Some(later) = archive.load_readable(key).await?.map(|found| found.doc) else {
-                continue;
-            };
-            for (key, erasure) in decode_saved(&later.erasures) {
-                if erasure.container() == *name {
-                    of_deleted.entry(key).or_insert(erasure);
+        let mut containers = [(name.clone(), self)];
+        Self::add_later(&mut containers, archive, restored).await?;
+        let [(_, erasures)] = containers;
+        Ok(erasures)
+    }
+
+    /// Like [`Self::with_later`] for many basins and buckets, which share the loads of generations and sections.
+    pub(super) async fn add_later(
+        containers: &mut [(ContainerName, Self)],
+        archive: &Archive,
+        restored: &str,
+    ) -> Result<()> {
+        // The basins and buckets whose newest row is not found yet, and what was found for all of them, by row key.
+        let row_key = |name: &ContainerName| Subject::Container(name.clone()).key();
+        let mut pending: BTreeSet<_> = containers.iter().map(|(name, _)| row_key(name)).collect();
+        let mut found = BTreeMap::<String, BTreeMap<String, Erasure>>::new();
+        let mut keys = archive.generations().await?;
+        keys.retain(|key| key.as_str() > restored);
+        let mut generations = newest_first(archive, &keys);
+        while !pending.is_empty()
+            && let Some(later) = generations.try_next().await?
+        {
+            for (key, erasure) in decode_saved(&later.doc.erasures) {
+                let container = row_key(&erasure.container());
+                if pending.contains(&container) {
+                    found
+                        .entry(container)
+                        .or_default()
+                        .entry(key)
+                        .or_insert(erasure);
                 }
             }
-            if !later.containers.contains(&row_key) {
-                continue;
-            }
-            match load_row(archive, &later, &row_key).await {
-                Ok(None) => {}
-                Err(error) if error.is_damage() => {}
-                Ok(Some(row)) => {
-                    self = self.with_row(&row);
-                    break;
+            for (container, row) in container_rows(archive, &later.doc, &pending).await? {
+                pending.remove(&container);
+                let newest = found.entry(container).or_default();
+                for (key, erasure) in of_row(&row) {
+                    newest.entry(key).or_insert(erasure);
                 }
-                Err(error) => return Err(error),
             }
         }
-        self.all.extend(of_deleted);
-        Ok(self)
+        for (name, erasures) in containers {
+            erasures
+                .all
+                .extend(found.remove(&row_key(name)).unwrap_or_default());
+        }
+        Ok(())
     }
 
     /// The erasures whose content the generation may have.
@@ -195,17 +217,42 @@ impl Erasures {
 
     /// Writes the erasures that a store lacks, so that later restores apply them. They are marked as clean, because they have no work there.
     pub(super) async fn restore(&self, store: &dyn Store) -> Result<()> {
-        for (key, erasure) in &self.all {
+        let saves = each(&self.all, |(key, erasure)| async move {
             if self.stored.contains(key) {
-                continue;
+                return Ok(());
             }
             let mut restored = StoredErasure::with_key(key.clone(), erasure.clone());
             restored.doc.finished_ms.get_or_insert(erasure.started_ms);
             restored.doc.set_stage(Stage::Clean);
-            restored.save(store).await?;
-        }
-        Ok(())
+            restored.save(store).await
+        });
+        Ok(saves.try_collect::<()>().await?)
     }
+}
+
+/// The readable rows that a generation has of the basins and buckets with these row keys.
+async fn container_rows(
+    archive: &Archive,
+    generation: &Generation,
+    keys: &BTreeSet<String>,
+) -> Result<Rows> {
+    let indexes: BTreeSet<_> = generation
+        .containers
+        .iter()
+        .filter(|key| keys.contains(*key))
+        .map(|key| section_of(&generation.sections, key))
+        .collect();
+    let mut found = Rows::new();
+    for index in indexes {
+        let Some(section) = generation.sections.get(index) else {
+            continue;
+        };
+        match load_section(archive, section).await {
+            Err(error) if error.is_damage() => {}
+            rows => found.extend(rows?.into_iter().filter(|(key, _)| keys.contains(key))),
+        }
+    }
+    Ok(found)
 }
 
 /// Loads the erasures of a basin or bucket whose keys are not among the `known` ones.

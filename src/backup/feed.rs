@@ -24,6 +24,9 @@ use crate::storage::format::feed_position::{is_complete, with_completeness};
 use crate::storage::format::manifest::Manifest;
 use crate::types::{feed::FeedState, name::ContainerName, record::ReadLimits};
 
+/// Size of the records that weigh as much as one more stream when feeds are built at the same time.
+const BYTES_PER_WEIGHT: u64 = 32 * 1024;
+
 /// A manifest without the fields that track how far its feed has collected it. Those fields would make the stream's row
 /// change without new records, and would keep trimmed records in the backup.
 pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
@@ -96,6 +99,8 @@ pub(super) struct SavedFeed {
     events: Option<SavedEvents>,
     backlog: Option<SavedBacklog>,
     subscriptions: SavedSubscriptions,
+    /// Grows with the number and the size of the streams from which the feed is built.
+    streams_weight: u64,
 }
 
 impl SavedFeed {
@@ -130,7 +135,21 @@ impl SavedFeed {
             events: None,
             backlog: row.feed_backlog.clone(),
             subscriptions: SavedSubscriptions::of_feed(name, row),
+            streams_weight: 0,
         }))
+    }
+
+    /// Counts a saved stream, if it belongs to the basin or bucket of this feed.
+    pub(super) fn note_stream(&mut self, container: &ContainerName, saved: &Manifest) {
+        if *container == self.link.feed.container {
+            let weight = 1 + saved.metered_bytes() / BYTES_PER_WEIGHT;
+            self.streams_weight = self.streams_weight.saturating_add(weight);
+        }
+    }
+
+    /// A measure of the connections and the memory that the restore of this feed needs.
+    pub(super) fn weight(&self) -> u64 {
+        self.streams_weight.max(self.subscriptions.weight())
     }
 
     /// Turns the job for the feed's stream into a job that restores the saved events as an ordinary stream. Returns

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use tokio::sync::Semaphore;
 
 use crate::backup::Result;
 use crate::engine::{Engine, FoundByHash, ManifestVersion};
@@ -22,18 +23,24 @@ use crate::types::id::StreamHash;
 const STREAMS_MAX: usize = 10_000;
 
 /// Lists the streams that have a marker in `feed`. Call this before loading the feed's events, so that each earlier
-/// change is either among those events or in the backlog.
-pub(super) async fn load_backlog(source: &Engine, feed: &FeedRef) -> Result<SavedBacklog> {
+/// change is either among those events or in the backlog. The load of each stream takes one of the `permits`.
+pub(super) async fn load_backlog(
+    source: &Engine,
+    feed: &FeedRef,
+    permits: &Arc<Semaphore>,
+) -> Result<SavedBacklog> {
     let prefix = MarkerSubject::prefix(feed.id);
     let markers = walk::objects(&**source.store(), &prefix, None);
     let loads = markers.map_ok(|listed| {
         let source = source.clone();
+        let permits = permits.clone();
         spawned(async move {
             let Some((_, MarkerSubject::Stream(hash, id))) = MarkerSubject::parse(&listed.key)
             else {
                 return Ok(None);
             };
-            Ok(Some((id.at_ms, load_marked(&source, hash).await)))
+            let _permit = permits.acquire().await;
+            Ok(Some((id.at_ms, Box::pin(load_marked(&source, hash)).await)))
         })
     });
     let mut loads = loads.try_buffered(STREAMS_AT_ONCE);

@@ -10,25 +10,29 @@
 //! | file | content |
 //! |---|---|
 //! | `archive` | reads and writes the objects of a backup |
+//! | `scan` | reads many generations or packs at once |
 //! | `table` | the rows of a generation, which shares unchanged ones with its parent |
 //! | `save`, `run`, `copier` | the next generation, a run over the store, and the copy of one stream |
+//! | `containers` | reads basins and buckets ahead of a run |
 //! | `earlier` | the generations with which a run compares the store |
 //! | `loss` | finds the saved records that a stream has lost |
-//! | `selection` | the part of a generation that is restored |
+//! | `selection`, `candidates` | the part of a generation that is restored, and the generations that may have it |
 //! | `restore` | chooses a generation, and restores its tokens and sections |
 //! | `marker` | the marker of an unfinished restore |
-//! | `pass` | a pass of a restore over the rows of a generation |
+//! | `pass`, `opening` | a pass of a restore over the rows of a generation, and the creation of its basins and buckets |
 //! | `job`, `restorer` | one stream to restore, and its restore |
 //! | `takeover` | stops the appends to a lost stream before it is restored |
 //! | `feed`, `subscriptions` | restore the feed and the subscriptions of a basin or bucket |
 //! | `erasures` | finds the erasures whose records a generation may still have |
-//! | `prune`, `verify` | removal and check of generations |
+//! | `prune`, `unused`, `verify` | removal of generations and of their objects, and their check |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
 //!
 //! `storage/format/backup.rs` has the format, `docs/backup.md` the manual.
 
 mod archive;
+mod candidates;
+mod containers;
 mod copier;
 mod earlier;
 mod erased_rows;
@@ -38,6 +42,7 @@ mod feed_backlog;
 mod job;
 mod loss;
 mod marker;
+mod opening;
 mod pass;
 mod prune;
 mod report;
@@ -45,11 +50,13 @@ mod restore;
 mod restorer;
 mod run;
 mod save;
+mod scan;
 mod schedule;
 mod selection;
 mod subscriptions;
 mod table;
 mod takeover;
+mod unused;
 mod verify;
 
 use std::sync::Arc;

@@ -11,24 +11,27 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesUnordered};
 
-use crate::backup::erasures::{Erasures, begun_since};
-use crate::backup::feed::{SavedFeed, shown_by_feed};
+use crate::backup::erasures::begun_since;
+use crate::backup::feed::SavedFeed;
 use crate::backup::job::{Job, Outcome};
+use crate::backup::opening::{OpenedContainer, open_all, open_one};
 use crate::backup::restorer::Restorer;
 use crate::backup::subscriptions::SavedSubscriptions;
-use crate::backup::table::{container_in, manifest_in};
+use crate::backup::table::manifest_in;
 use crate::backup::{Error, Mode, Restored, Result};
+use crate::runtime::concurrent::{each, each_by_weight};
 use crate::runtime::task::spawned;
-use crate::service::walk::Container;
-use crate::storage::cas::header::State;
-use crate::storage::feed_role::FeedCoverage;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
 use crate::storage::format::erased::Form;
 use crate::storage::format::identity::Identity;
-use crate::types::{error::describe, id::Incarnation, name::ContainerName};
+use crate::types::{
+    error::describe,
+    id::Incarnation,
+    name::{ContainerName, StreamName},
+};
 
 /// Streams that are restored at the same time.
 const STREAMS_AT_ONCE: usize = 64;
@@ -37,18 +40,10 @@ const STREAMS_AT_ONCE: usize = 64;
 pub(super) struct Pass {
     restorer: Arc<Restorer>,
     report: Restored,
-    /// Basin or bucket of the last row, and its record in the store. A dry run has no record of one that it would create.
-    container: Option<(ContainerName, Option<Container>)>,
-    /// The erasures of the current basin or bucket.
-    erasures: Erasures,
+    /// The basin or bucket of the last row.
+    container: Option<Arc<OpenedContainer>>,
     /// For each basin or bucket so far, the keys of the erasures that this pass applies.
     known_erasures: Vec<(ContainerName, BTreeSet<String>)>,
-    /// Whether this pass has created the basin or bucket of the last row.
-    is_new_container: bool,
-    /// The incarnation of the record or tombstone that the current basin's or bucket's name had before this pass.
-    found_container: Option<Incarnation>,
-    /// Whether readers of the current basin's or bucket's feed may have seen the saved records.
-    shown: Option<FeedCoverage>,
     running: FuturesUnordered<BoxFuture<'static, (Job, Result<Outcome>)>>,
     /// Forks, which wait for their sources, each with the saved incarnation of its source.
     forks: Vec<(Incarnation, Job)>,
@@ -69,11 +64,7 @@ impl Pass {
             restorer: Arc::new(restorer),
             report,
             container: None,
-            erasures: Erasures::default(),
             known_erasures: Vec::new(),
-            is_new_container: false,
-            found_container: None,
-            shown: None,
             running: FuturesUnordered::new(),
             forks: Vec::new(),
             sources: HashMap::new(),
@@ -90,47 +81,67 @@ impl Pass {
             .add(format!("{}: {why}", Subject::describe(key)));
     }
 
-    /// Restores a row, or notes it for [`Self::finish`].
-    pub(super) async fn row(&mut self, generation: &Generation, row: Row) -> Result<()> {
-        let subject = Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))?;
-        let (container, name) = match subject {
-            Subject::Container(name) => return self.open(&name, Some(row)).await,
-            Subject::Token(_) => return Ok(()),
-            Subject::Stream(container, name) => (container, name),
-        };
-        if self
-            .container
-            .as_ref()
-            .is_none_or(|(open, _)| *open != container)
-        {
-            self.open(&container, None).await?;
+    /// Restores the next rows, or notes them for [`Self::finish`].
+    pub(super) async fn rows(&mut self, generation: &Generation, rows: Vec<Row>) -> Result<()> {
+        let mut opened = open_all(&self.restorer, &rows).await?.into_iter();
+        for row in rows {
+            match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
+                Subject::Token(_) => {}
+                Subject::Container(_) => {
+                    let container = opened.next().expect("each such row was opened");
+                    self.enter(container, Some(&row))?;
+                }
+                Subject::Stream(container, name) => {
+                    let container = match self.container.clone() {
+                        Some(current) if current.name == container => current,
+                        _ => {
+                            let opened = open_one(&self.restorer, &container, None).await?;
+                            self.enter(opened, None)?
+                        }
+                    };
+                    self.stream(generation, &container, &name, row).await?;
+                }
+            }
         }
+        Ok(())
+    }
+
+    async fn stream(
+        &mut self,
+        generation: &Generation,
+        container: &OpenedContainer,
+        name: &StreamName,
+        row: Row,
+    ) -> Result<()> {
         if self.has_one_stream {
             for saved in &mut self.subscriptions {
                 saved.keep_only(name.as_str());
             }
         }
         let saved = manifest_in(&row)?;
+        if let Some(subscriptions) = self.subscriptions.last_mut() {
+            subscriptions.note_stream(&container.name, name, &saved);
+        }
+        if let Some(feed) = self.feeds.last_mut() {
+            feed.note_stream(&container.name, &saved);
+        }
         let durable = saved.log.durable.as_deref();
         let source =
             durable.and_then(|durable| Some(durable.fork_source.as_ref()?.stream.incarnation));
-        let record = self
-            .container
-            .as_ref()
-            .and_then(|(_, record)| record.as_ref());
+        let record = container.record.as_ref();
         let former = saved.identity.clone().filter(|former| {
-            self.restorer.is_saved_store && Some(former.container) != self.found_container
+            self.restorer.is_saved_store && Some(former.container) != container.found
         });
         let job = Job {
-            identity: record.map(|record| record.identity(&name)),
-            container,
-            is_in_new_container: self.is_new_container,
+            identity: record.map(|record| record.identity(name)),
+            container: container.name.clone(),
+            is_in_new_container: container.is_new,
             has_damage: generation.may_have_damage(&row.key),
             former,
             chunks: row.chunk_keys(&saved),
-            erasures: self.erasures.rules(generation, &row, &saved),
+            erasures: container.erasures.rules(generation, &row, &saved),
             form: Form::of(&saved),
-            shown: self.shown,
+            shown: container.shown,
             key: row.key,
             saved,
         };
@@ -156,96 +167,57 @@ impl Pass {
         name: &ContainerName,
         saved: Option<Row>,
     ) -> Result<()> {
-        self.open(name, saved).await?;
+        let opened = open_one(&self.restorer, name, saved.as_ref()).await?;
+        let container = self.enter(opened, saved.as_ref())?;
         self.has_one_stream = true;
         for feed in &mut self.feeds {
-            feed.is_wanted = self.is_new_container;
+            feed.is_wanted = container.is_new;
         }
         Ok(())
     }
 
-    /// Finds a basin or bucket in the store, or creates it.
-    async fn open(&mut self, name: &ContainerName, row: Option<Row>) -> Result<()> {
-        self.load_erasures(name, row.as_ref()).await?;
-        let Restorer {
-            target, takeover, ..
-        } = &*self.restorer;
-        let saved = row
-            .as_ref()
-            .map(|row| container_in(row, name))
-            .transpose()?;
-        let current = Container::load(&**target.engine().store(), name).await?;
-        if let Some(saved) = &saved {
-            takeover
-                .check_container(target.engine(), saved, current.as_ref())
-                .await?;
+    /// Reports on a basin or bucket, and makes it the one to which the next rows belong.
+    fn enter(
+        &mut self,
+        container: OpenedContainer,
+        row: Option<&Row>,
+    ) -> Result<Arc<OpenedContainer>> {
+        let OpenedContainer {
+            name,
+            erasures,
+            record,
+            ..
+        } = &container;
+        self.report.containers += u64::from(container.is_new);
+        for key in &erasures.damaged {
+            self.report.problems.add(format!(
+                "{name}: the erasure `{key}` is damaged, so its records may be back"
+            ));
         }
-        self.found_container = current.as_ref().map(|found| found.header().incarnation);
-        self.is_new_container = !current.as_ref().is_some_and(Container::is_open);
-        self.shown = shown_by_feed(saved.as_ref(), current.as_ref());
-        let record = match (current, saved) {
-            (Some(found), _) if found.is_open() => Some(found),
-            (Some(found), _) if found.header().state == State::Deleting => {
-                return Err(Error::Refused(format!(
-                    "{name} is still being deleted: run `leat sweep` first"
-                )));
-            }
-            (_, None) => {
-                return Err(Error::Refused(format!(
-                    "the backup has lost the configuration of {name}: create it first, or use --at for an earlier generation"
-                )));
-            }
-            (_, Some(saved)) => {
-                self.report.containers += 1;
-                self.restorer.restore_container(saved).await?
-            }
-        };
-        if let Some(row) = &row {
+        if erasures.has_later_of_feed() {
+            self.report.erased_in_feeds.add(name.to_string());
+        }
+        if self.restorer.mode == Mode::Apply {
+            self.known_erasures.push((name.clone(), erasures.keys()));
+        }
+        if let Some(row) = row {
             self.feeds
                 .extend(SavedFeed::of(name, row, record.as_ref())?);
             self.subscriptions
                 .push(SavedSubscriptions::of_streams(name, row));
         }
-        self.container = Some((name.clone(), record));
-        Ok(())
-    }
-
-    /// Finds the erasures of a basin or bucket in the backup and in the store.
-    async fn load_erasures(&mut self, name: &ContainerName, row: Option<&Row>) -> Result<()> {
-        let Restorer {
-            archive,
-            generation,
-            target,
-            mode,
-            ..
-        } = &*self.restorer;
-        let store = &**target.engine().store();
-        let saved = Erasures::new(row)
-            .with_later(archive, name, generation)
-            .await?;
-        self.erasures = saved.with_stored(store, name).await?;
-        for key in &self.erasures.damaged {
-            self.report.problems.add(format!(
-                "{name}: the erasure `{key}` is damaged, so its records may be back"
-            ));
-        }
-        if self.erasures.has_later_of_feed() {
-            self.report.erased_in_feeds.add(name.to_string());
-        }
-        if *mode == Mode::DryRun {
-            return Ok(());
-        }
-        self.known_erasures
-            .push((name.clone(), self.erasures.keys()));
-        self.erasures.restore(store).await
+        Ok(self.container.insert(Arc::new(container)).clone())
     }
 
     /// Reports the erasures that began in spite of the restore marker: just before it was written, or in an earlier
     /// release of Leat, which ignores it. This pass has not applied them.
     async fn report_missed_erasures(&mut self) -> Result<()> {
         let store = &**self.restorer.target.engine().store();
-        for (name, known) in &self.known_erasures {
-            for erasure in begun_since(store, name, known).await? {
+        let mut lists = each(&self.known_erasures, |(name, known)| async move {
+            (name, begun_since(store, name, known).await)
+        });
+        while let Some((name, begun)) = lists.next().await {
+            for erasure in begun? {
                 let stream = Subject::Stream(name.clone(), erasure.own().identity().name);
                 self.report.problems.add(format!(
                     "{stream}: an erasure has begun during the restore, so its records may be back: send its request again"
@@ -338,16 +310,30 @@ impl Pass {
     /// Restores the forks, and then the feeds and subscriptions.
     pub(super) async fn finish(mut self) -> Result<Restored> {
         self.restore_forks().await?;
-        for (key, identity) in &self.deleted {
-            self.restorer.check_is_kept(key, identity).await?;
-        }
-        for feed in &self.feeds {
-            feed.restore(&self.restorer, &mut self.report).await?;
-        }
-        for saved in &self.subscriptions {
-            saved
-                .restore(&self.restorer, None, None, &mut self.report)
-                .await?;
+        let restorer = &*self.restorer;
+        let checks = each(&self.deleted, |(key, identity)| {
+            restorer.check_is_kept(key, identity)
+        });
+        checks.try_collect::<()>().await?;
+        let feeds = each_by_weight(&self.feeds, SavedFeed::weight, |feed| async move {
+            let mut part = Restored::default();
+            feed.restore(restorer, &mut part).await.map(|()| part)
+        });
+        let mut parts: Vec<_> = feeds.try_collect().await?;
+        let subscriptions = each_by_weight(
+            &self.subscriptions,
+            SavedSubscriptions::weight,
+            |saved| async move {
+                let mut part = Restored::default();
+                saved
+                    .restore(restorer, None, None, &mut part)
+                    .await
+                    .map(|()| part)
+            },
+        );
+        parts.extend(subscriptions.try_collect::<Vec<_>>().await?);
+        for part in parts {
+            self.report.add_feeds_and_subscriptions(part);
         }
         self.report_missed_erasures().await?;
         Ok(self.report)

@@ -10,19 +10,15 @@
 //!
 //! A crash leaves only unused objects, which the next pruning removes. See `docs/design/backup.md`.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
-use futures::{StreamExt, TryStreamExt, future::ready, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::backup::archive::{Archive, CHUNKS_AT_ONCE};
-use crate::backup::{Error, Mode, Pruned, Result, verify::Check};
-use crate::runtime::progress::Progress;
-use crate::service::walk;
-use crate::storage::format::backup::{self, Generation, OBJECTS, object_key, parse_object_key};
-use crate::types::{error::describe, id::ObjectId, time::rfc3339};
-
-/// The stored objects by run and id. The value is the object's size, or `None` once it is marked as used.
-type Objects = BTreeMap<(ObjectId, ObjectId), Option<u64>>;
+use crate::backup::unused::{Unused, overlaps, with_advice};
+use crate::backup::{Error, Mode, Pruned, Result, archive::Archive, scan::Outlines, verify::Check};
+use crate::runtime::{concurrent::ITEMS_AT_ONCE, progress::Progress};
+use crate::storage::format::backup::{self, Generation, object_key};
+use crate::types::time::rfc3339;
 
 /// Prunes by age. If that would leave only the newest generation, the clock may be wrong. Then ages count from the second newest
 /// generation instead of from now.
@@ -32,7 +28,7 @@ pub(super) async fn prune_older_than(
     now_ms: u64,
     mode: Mode,
 ) -> Result<Pruned> {
-    let all = load_all(archive).await?;
+    let all = load_outlines(archive).await?;
     let before_ms = now_ms.saturating_sub(age_ms);
     // The time from which ages count in the scope of a generation, unless that time is now.
     let counted_from_ms = |generation: &Generation| {
@@ -54,7 +50,7 @@ pub(super) async fn prune_older_than(
 }
 
 pub(super) async fn prune(archive: &Archive, before_ms: u64, mode: Mode) -> Result<Pruned> {
-    let all = load_all(archive).await?;
+    let all = load_outlines(archive).await?;
     remove(archive, &all, old_generations(&all, |_| before_ms), mode).await
 }
 
@@ -79,38 +75,12 @@ async fn remove(
             archive.store.delete(key).await?;
         }
     }
-    let progress = archive.progress(|| Progress::show("Looking for unused objects", "generations"));
-    let listed = walk::objects(&*archive.store, OBJECTS, None);
-    let listed = listed.try_filter_map(|object| {
-        let id = parse_object_key(&object.key);
-        ready(Ok(id.map(|id| (id, Some(object.size)))))
-    });
-    let mut unused: Objects = listed.try_collect().await?;
-    let mut kept = archive.generations().await?;
-    if mode == Mode::DryRun {
-        kept.retain(|key| !old.contains(key));
-    }
-    // The listing must still show the newest generation. Otherwise a folder that is briefly unmounted would make all
-    // objects look unused.
-    if kept.last() < newest.as_ref() {
-        return Err(overlaps());
-    }
-    let mut packs = HashSet::new();
-    let mut lost = None;
-    for key in kept.iter().rev() {
-        let absent = keep_used(archive, key, &kept, &mut packs, &mut unused)
-            .await
-            .map_err(|error| with_advice(key, error))?;
-        // Report missing objects only for the newest generation known at the start. A later one has objects that the
-        // listing could not include.
-        if lost.is_none() && Some(key) == newest.as_ref() {
-            lost = absent;
-        }
-        progress.add(1);
-    }
-    drop(progress);
-    unused.retain(|_, size| size.is_some());
-
+    let ignored: &[String] = if mode == Mode::DryRun { &old } else { &[] };
+    let Unused {
+        objects: unused,
+        kept,
+        lost,
+    } = Unused::find(archive, newest.as_ref(), ignored).await?;
     let objects = unused.len() as u64;
     let bytes = unused.values().flatten().sum();
     if mode == Mode::Apply {
@@ -122,7 +92,7 @@ async fn remove(
         };
         stream::iter(unused.into_keys())
             .map(|(run, id)| Ok(object_key(&run.to_string(), id)))
-            .try_for_each_concurrent(CHUNKS_AT_ONCE, remove)
+            .try_for_each_concurrent(ITEMS_AT_ONCE, remove)
             .await?;
     }
     if let Some(key) = lost {
@@ -131,7 +101,6 @@ async fn remove(
         )));
     }
     let generations = old.len() as u64;
-    let kept = kept.len() as u64;
     Ok(Pruned {
         generations,
         kept,
@@ -142,36 +111,13 @@ async fn remove(
     })
 }
 
-/// Says what to do about damage in a generation.
-fn with_advice(key: &str, error: Error) -> Error {
-    let advice =
-        format!("to prune, run `leat backup --full`, and delete the object `{key}` of the backup");
-    if error.is_damage() {
-        Error::Refused(format!("{}; {advice}", describe(&error)))
-    } else {
-        error
+/// The [`Outlines`] of all generations, oldest first. Fails if one cannot be read, because that one may need any other.
+async fn load_outlines(archive: &Archive) -> Result<Vec<Generation>> {
+    let mut outlines = Outlines::load(archive).await?;
+    match outlines.damaged.pop() {
+        Some((key, error)) => Err(with_advice(&key, error)),
+        None => Ok(outlines.generations),
     }
-}
-
-/// The error for a backup that has changed while it was pruned.
-fn overlaps() -> Error {
-    Error::Refused(
-        "another process is changing the backup: prune again after the next run".to_owned(),
-    )
-}
-
-/// All generations, oldest first. Fails if one cannot be read, because that one may need any other.
-async fn load_all(archive: &Archive) -> Result<Vec<Generation>> {
-    let mut all = Vec::new();
-    for key in archive.generations().await?.iter().rev() {
-        let found = archive
-            .load(key)
-            .await
-            .map_err(|error| with_advice(key, error))?;
-        all.extend(found.map(|found| found.doc));
-    }
-    all.reverse();
-    Ok(all)
 }
 
 /// The generations that began before their cutoff and may be removed, oldest first.
@@ -241,11 +187,13 @@ async fn check_successors(
             .filter(stays)
             .filter(|generation| needed.contains(&generation.key()));
         let mut check = Check::new(archive);
-        check.skip_chunks_of(oldest).await?;
-        if !next.is_empty() && first_problem(&mut check, next).await?.is_none() {
+        if let Some(oldest) = archive.load(&oldest.key()).await? {
+            check.skip_chunks_of(&oldest.doc).await?;
+        }
+        if !next.is_empty() && first_problem(archive, &mut check, next).await?.is_none() {
             continue;
         }
-        if let Some(problem) = first_problem(&mut check, newest.collect()).await? {
+        if let Some(problem) = first_problem(archive, &mut check, newest.collect()).await? {
             return Err(Error::Refused(format!(
                 "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`. If the store \
                  has lost that, too, restore it from an older generation first, or add --accept-losses"
@@ -255,9 +203,19 @@ async fn check_successors(
     Ok(())
 }
 
-async fn first_problem(check: &mut Check, generations: Vec<&Generation>) -> Result<Option<String>> {
-    for generation in generations {
-        if let Some(problem) = check.generation(generation).await?.first() {
+async fn first_problem(
+    archive: &Archive,
+    check: &mut Check,
+    outlines: Vec<&Generation>,
+) -> Result<Option<String>> {
+    for outline in outlines {
+        let generation = archive
+            .load(&outline.key())
+            .await?
+            .ok_or_else(overlaps)?
+            .doc;
+        check.read(&[&generation]).await?;
+        if let Some(problem) = check.problems_of(&generation).first() {
             return Ok(Some(format!(
                 "generation {} has lost: {problem}",
                 rfc3339(generation.began_ms())
@@ -265,49 +223,4 @@ async fn first_problem(check: &mut Check, generations: Vec<&Generation>) -> Resu
         }
     }
     Ok(None)
-}
-
-/// Marks the objects as used that the generation with this key needs, or may need when it is complete. `packs` has the keys of the
-/// packs that earlier calls have read. Returns the key of a needed object that is not stored.
-async fn keep_used(
-    archive: &Archive,
-    key: &str,
-    kept: &[String],
-    packs: &mut HashSet<String>,
-    objects: &mut Objects,
-) -> Result<Option<String>> {
-    let generation = archive.load(key).await?.ok_or_else(overlaps)?.doc;
-    if !generation.is_complete() {
-        if generation
-            .parent
-            .as_ref()
-            .is_some_and(|parent| !kept.contains(parent))
-        {
-            return Err(overlaps());
-        }
-        // An unfinished run may still refer to any object that it has written, so all of them are kept.
-        let own = ObjectId::parse(&generation.run);
-        objects.retain(|(run, _), _| Some(*run) != own);
-    }
-    let mut absent = None;
-    let mut keep = |key: &str| match parse_object_key(key).and_then(|id| objects.get_mut(&id)) {
-        Some(size) => *size = None,
-        None => absent = Some(key.to_owned()),
-    };
-    for pack in generation.packs() {
-        keep(&pack.key);
-        if !pack.names_chunks || !packs.insert(pack.key.clone()) {
-            continue;
-        }
-        let rows = archive.load_pack(pack).await?;
-        for row in rows.iter().filter(|row| !row.runs.is_empty()) {
-            let manifest = row
-                .manifest()
-                .map_err(|why| Error::damaged(&pack.key, why))?;
-            for (_, key) in row.chunks(&manifest) {
-                keep(&key);
-            }
-        }
-    }
-    Ok(absent)
 }

@@ -37,6 +37,12 @@ impl Findings {
         }
     }
 
+    fn append(&mut self, other: Self) {
+        self.count += other.count;
+        self.first.extend(other.first);
+        self.first.truncate(DESCRIBED_MAX);
+    }
+
     fn write_below(&self, f: &mut fmt::Formatter<'_>, title: &str) -> fmt::Result {
         if self.count == 0 {
             Ok(())
@@ -306,6 +312,15 @@ pub struct Restored {
 }
 
 impl Restored {
+    /// Adds the report on a feed or on subscriptions, which were restored concurrently with others.
+    pub(super) fn add_feeds_and_subscriptions(&mut self, part: Self) {
+        self.feeds += part.feeds;
+        self.subscriptions += part.subscriptions;
+        self.changed_feeds.append(part.changed_feeds);
+        self.incomplete_feeds.append(part.incomplete_feeds);
+        self.problems.append(part.problems);
+    }
+
     /// Whether nothing is created.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -9,17 +9,21 @@
 //! since every deleted stream would return otherwise. Access tokens are restored only before the first basin or bucket
 //! exists, since a revocation leaves no trace. See `docs/design/backup.md`.
 
+use futures::StreamExt;
+
+use crate::backup::candidates::{Candidates, is_in_time};
 use crate::backup::marker::Marker;
 use crate::backup::restorer::{Expired, Restorer};
 use crate::backup::save::{load_record, source_id};
 use crate::backup::table::{load_row, load_section, section_of};
 use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
+use crate::runtime::concurrent::each;
 use crate::runtime::progress::Progress;
 use crate::service::Service;
 use crate::service::walk::Container;
-use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
+use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Row, Subject};
 use crate::storage::key;
-use crate::store::write_despite_throttling;
+use crate::store::{Store, write_despite_throttling};
 use crate::types::{error::describe, time::rfc3339};
 
 /// A restore that is ready to run. It never changes what exists, so it can be repeated.
@@ -188,9 +192,7 @@ impl Restore {
                 rows => {
                     let mut rows = rows?;
                     rows.retain(|key, _| selection.contains(generation, key));
-                    for row in rows.into_values() {
-                        pass.row(generation, row).await?;
-                    }
+                    pass.rows(generation, rows.into_values().collect()).await?;
                 }
             }
             if matches!(selection, Selection::Stream(..))
@@ -230,7 +232,12 @@ impl Restore {
         tokens: Tokens,
         report: &mut Restored,
     ) -> Result<()> {
-        let store = self.target.engine().store();
+        let store = &**self.target.engine().store();
+        let mode = if tokens == Tokens::Named {
+            Mode::DryRun
+        } else {
+            mode
+        };
         let sections = &self.generation.sections;
         for section in sections.iter().skip(section_of(sections, key::TOKENS)) {
             let rows = match load_section(&self.archive, section).await {
@@ -238,32 +245,41 @@ impl Restore {
                 Err(error) if error.is_damage() => continue,
                 rows => rows?,
             };
-            for row in rows.values().filter(|row| row.key.starts_with(key::TOKENS)) {
-                if store.get(&row.key).await?.is_some() {
-                    continue;
+            let saved: Vec<_> = rows
+                .values()
+                .filter(|row| row.key.starts_with(key::TOKENS))
+                .collect();
+            let mut lacking = each(saved, |row| restore_token(store, row, mode));
+            while let Some(row) = lacking.next().await {
+                match (row?, tokens) {
+                    (None, _) => {}
+                    (Some(_), Tokens::Restored) => report.tokens += 1,
+                    (Some(row), Tokens::Named) => report.problems.add(format!(
+                        "{}: not restored, because it may have been revoked",
+                        Subject::describe(&row.key)
+                    )),
                 }
-                if tokens == Tokens::Named {
-                    let token = Subject::describe(&row.key);
-                    report.problems.add(format!(
-                        "{token}: not restored, because it may have been revoked"
-                    ));
-                    continue;
-                }
-                if mode == Mode::Apply {
-                    let written =
-                        write_despite_throttling(&**store, &row.key, row.document(), None).await;
-                    // An earlier attempt may have stored the token.
-                    if let Err(error) = written
-                        && store.get(&row.key).await?.is_none()
-                    {
-                        return Err(error.into());
-                    }
-                }
-                report.tokens += 1;
             }
         }
         Ok(())
     }
+}
+
+/// Creates an access token, and returns its row. Returns `None` if the store already has the token.
+async fn restore_token<'a>(store: &dyn Store, row: &'a Row, mode: Mode) -> Result<Option<&'a Row>> {
+    if store.get(&row.key).await?.is_some() {
+        return Ok(None);
+    }
+    if mode == Mode::Apply {
+        let written = write_despite_throttling(store, &row.key, row.document(), None).await;
+        // An earlier attempt may have stored the token.
+        if let Err(error) = written
+            && store.get(&row.key).await?.is_none()
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(Some(row))
 }
 
 /// What happens to the access tokens that a store lacks.
@@ -282,20 +298,14 @@ async fn newest(
     selection: &Selection,
     at_ms: Option<u64>,
 ) -> Result<Generation> {
-    let is_in_time = |generation: &Generation| {
-        let ended_ms = generation
-            .finished_ms
-            .unwrap_or(u64::MAX)
-            .max(generation.began_ms());
-        at_ms.is_none_or(|at_ms| ended_ms <= at_ms || generation.began_ms() == at_ms)
-    };
-    for key in keys.iter().rev() {
+    let mut candidates = Candidates::new(archive, keys, selection, at_ms);
+    while let Some(key) = candidates.next().await? {
         let mut began_ms = backup::started_ms(key).unwrap_or_default();
         let load = async {
             let Some(found) = archive.load(key).await? else {
                 return Ok(None);
             };
-            if !is_in_time(&found.doc) {
+            if !is_in_time(&found.doc, at_ms) {
                 return Ok(None);
             }
             began_ms = found.doc.began_ms();

@@ -1,9 +1,9 @@
 //! One backup run: walks over a store and writes the rows of a generation.
 //!
 //! The run visits basins and buckets, their streams, and then access tokens, in the order of their row keys. Streams
-//! are copied concurrently, but their rows are added in order, so a run that was interrupted continues after its last
-//! stored row. Writers are not stopped: each stream is consistent in itself, but different streams are saved at
-//! different moments.
+//! are copied concurrently, also those of different basins. But rows and damage are added in order, so a run that was
+//! interrupted continues after its last stored row. Writers are not stopped: each stream is consistent in itself, but
+//! different streams are saved at different moments.
 //!
 //! What the store has lost stays in the backup (I-29). The run therefore also visits the names that only earlier
 //! generations have. If nothing has taken the place of a lost stream, the new generation gets the row of its parent.
@@ -12,21 +12,24 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::FuturesOrdered};
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesOrdered};
+use tokio::sync::mpsc;
 
+use crate::backup::containers::{ContainerState, FoundContainer, OpenContainer, read_ahead};
 use crate::backup::copier::{CopiedStream, Copier};
 use crate::backup::earlier::{EarlierGenerations, EarlierRow};
 use crate::backup::erasures::Erasures;
-use crate::backup::feed_backlog::load_backlog;
 use crate::backup::table::{self, TableWriter};
 use crate::backup::{Error, Findings, Result, archive::missing};
 use crate::engine::Engine;
 use crate::runtime::task::spawned;
-use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
+use crate::service::walk::{
+    self, Catalog, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE,
+};
 use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
 use crate::storage::format::subscription::Subscription;
-use crate::storage::{self, cas::header::Document, key, subscriptions};
-use crate::store::{Listed, list_all};
+use crate::storage::{self, cas::header::Document, key};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{access::IssuedToken, error::describe, time::rfc3339};
 
@@ -37,8 +40,16 @@ fn container_key(name: &ContainerName) -> String {
 /// The row of a basin, bucket or token, or `None` if it does not exist.
 type RowResult = Result<Option<Row>>;
 
-/// The copy of a stream, with the key of its row and its earlier rows.
-type Copy = BoxFuture<'static, (String, Vec<EarlierRow>, Result<CopiedStream>)>;
+/// Something that is added to the generation after everything that was queued before it.
+enum Step {
+    /// The key of a basin or bucket, its row unless it is deleted, and the names of its streams with recent erasures.
+    Container(String, Option<Box<Row>>, BTreeSet<String>),
+    /// The copy of a stream, with the key of its row and its earlier rows.
+    Stream(String, Vec<EarlierRow>, Box<Result<CopiedStream>>),
+    /// The saved record of a basin or bucket, and the record that the store had after the copy of its last stream.
+    End(Box<(Container, Result<Option<Container>>)>),
+    Damage(Damage),
+}
 
 /// Writes one generation.
 pub(super) struct Run {
@@ -48,9 +59,7 @@ pub(super) struct Run {
     pub(super) table: TableWriter,
     /// The losses that leave the backup; `None` unless the operator accepts losses.
     pub(super) given_up: Option<Findings>,
-    copies: FuturesOrdered<Copy>,
-    /// The listing of all erasures in the store. It is loaded when the first deleted basin or bucket is found.
-    listed_erasures: Option<Vec<Listed>>,
+    steps: FuturesOrdered<BoxFuture<'static, Step>>,
 }
 
 impl Run {
@@ -68,8 +77,7 @@ impl Run {
             earlier,
             table,
             given_up,
-            copies: FuturesOrdered::new(),
-            listed_erasures: None,
+            steps: FuturesOrdered::new(),
         }
     }
 
@@ -95,26 +103,23 @@ impl Run {
             .map(container_key)
             .chain(self.earlier.containers().cloned())
             .collect();
+        let mut remaining = Vec::new();
         for key in keys {
             let Ok(Subject::Container(name)) = Subject::parse(&key) else {
                 continue;
             };
-            let row = if key > done {
-                self.save_container(&key, &name).await?
+            if key > done {
+                remaining.push(name);
             } else if done.starts_with(&key) {
-                table::load_row(&self.copier.archive, &self.table.generation, &key).await?
-            } else {
-                None
-            };
-            if let Some(row) = row {
-                let parent = self.parent_row(&key).await?;
-                let erasures = Erasures::new(parent.as_ref()).with_row(&row);
-                self.table.erased.note(&key, erasures.unclean_names());
-                let container = table::container_in(&row, &name)?;
-                self.table.generation.containers.push(key);
-                self.save_streams(&container).await?;
+                self.continue_container(&name, &done).await?;
             }
         }
+        let mut containers = read_ahead(&self.source, remaining);
+        while let Some(found) = containers.try_next().await? {
+            Box::pin(self.save_container(found)).await?;
+            self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
+        }
+        self.wait_until_fewer_than(1).await?;
         if scope.is_none() {
             let last_token = done.starts_with(key::TOKENS).then_some(done);
             self.save_tokens(last_token).await?;
@@ -122,47 +127,59 @@ impl Run {
         self.table.finish(self.source.clock().now_ms()).await
     }
 
-    /// Adds the row of a basin or bucket, and returns it.
-    async fn save_container(&mut self, key: &str, name: &ContainerName) -> RowResult {
-        let row = match Container::load(&**self.source.store(), name).await {
-            Ok(Some(found)) if found.is_open() => self.container_row(key, &found).await.map(Some),
-            Ok(Some(deleted)) => self.check_deleted(key, &deleted).await.map(|()| None),
-            Ok(None) if self.give_up(key, "its record is missing") => Ok(None),
-            // The record is lost, because a deletion would have left a tombstone.
-            Ok(None) => Err(missing(&format!("{}s/{}", name.kind(), name.as_str()))),
-            Err(error) => Err(error.into()),
+    /// Saves the streams after the row key `done` in the basin or bucket at which a run was interrupted.
+    async fn continue_container(&mut self, name: &ContainerName, done: &str) -> Result<()> {
+        let key = container_key(name);
+        let Some(row) = table::load_row(&self.copier.archive, &self.table.generation, &key).await?
+        else {
+            return Ok(());
         };
-        let row = self.add(key, row).await?;
-        if row.is_none() {
-            self.save_erasures_without_row(key, name).await?;
-        }
-        Ok(row)
+        let erasures = Erasures::new(self.parent_row(&key).await?.as_ref()).with_row(&row);
+        self.table.erased.note(&key, erasures.unclean_names());
+        self.table.generation.containers.push(key);
+        self.save_streams(table::container_in(&row, name)?, done, None)
+            .await
     }
 
-    /// Saves the erasures of a deleted basin or bucket, which the restore of an earlier generation must apply.
-    async fn save_erasures_without_row(&mut self, key: &str, name: &ContainerName) -> Result<()> {
-        let store = self.source.store().clone();
-        // List the erasures of all containers once. Tombstones are never removed, so one LIST for each would cost more
-        // and more.
-        if self.listed_erasures.is_none() {
-            self.listed_erasures = Some(list_all(&*store, key::ERASURES.to_owned()).await?);
-        }
-        let prefix = key::erasures(name, None);
-        let mut erasures = Erasures::new(self.parent_row(key).await?.as_ref());
-        if self
-            .listed_erasures
-            .iter()
-            .flatten()
-            .any(|listed| listed.key.starts_with(&prefix))
-        {
-            erasures = erasures.with_stored(&*store, name).await?;
-        }
+    /// Queues the row of a basin or bucket, and its streams.
+    async fn save_container(&mut self, found: FoundContainer) -> Result<()> {
+        let FoundContainer {
+            name,
+            erasures,
+            state,
+        } = found;
+        let key = container_key(&name);
+        let erasures = Erasures::new(self.parent_row(&key).await?.as_ref()).with_listing(erasures);
         for damaged in &erasures.damaged {
-            self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
+            self.queue_damage(&key, format!("the erasure `{damaged}` is damaged"));
         }
-        self.table.erased.note(key, erasures.unclean_names());
-        self.table.generation.erasures.extend(erasures.to_saved());
-        Ok(())
+        let mut listed = None;
+        let row = match state {
+            Ok(ContainerState::Open(open, catalog)) => {
+                let row = self.container_row(&key, *open, &erasures).await;
+                listed = row.is_ok().then_some(catalog);
+                row.map(Some)
+            }
+            Ok(ContainerState::Deleted(deleted)) => {
+                self.check_deleted(&key, &deleted).await.map(|()| None)
+            }
+            Ok(ContainerState::Missing) if self.give_up(&key, "its record is missing") => Ok(None),
+            // The record is lost, because a deletion would have left a tombstone.
+            Ok(ContainerState::Missing) => {
+                Err(missing(&format!("{}s/{}", name.kind(), name.as_str())))
+            }
+            Err(error) => Err(error),
+        };
+        let erased = erasures.unclean_names();
+        let Some(row) = self.or_earlier(&key, row).await? else {
+            // The restore of an earlier generation must apply the erasures of a deleted basin or bucket.
+            self.table.generation.erasures.extend(erasures.to_saved());
+            self.queue(Step::Container(key, None, erased));
+            return Ok(());
+        };
+        let container = table::container_in(&row, &name)?;
+        self.queue(Step::Container(key.clone(), Some(Box::new(row)), erased));
+        self.save_streams(container, &key, listed).await
     }
 
     /// Protects the earlier generations of a deleted basin or bucket from pruning, if the deletion may hide a loss: it
@@ -184,7 +201,7 @@ impl Run {
                 .into_iter()
                 .map(|earlier| self.keep_generation(earlier))
                 .collect();
-            self.note_damage(key, format!("{loss}; {}", kept.join("; ")));
+            self.queue_damage(key, format!("{loss}; {}", kept.join("; ")));
         }
         Ok(())
     }
@@ -196,26 +213,20 @@ impl Run {
     }
 
     /// The row of a basin or bucket with its subscriptions. A damaged subscription keeps the document that an earlier row has.
-    async fn container_row(&mut self, key: &str, container: &Container) -> Result<Row> {
-        let mut row = Row::new(key.to_owned(), &container.encode());
-        let erasures = Erasures::new(self.parent_row(key).await?.as_ref());
-        let erasures = erasures
-            .with_stored(&**self.source.store(), &container.name())
-            .await?;
-        for damaged in &erasures.damaged {
-            self.note_damage(key, format!("the erasure `{damaged}` is damaged"));
-        }
+    async fn container_row(
+        &mut self,
+        key: &str,
+        open: OpenContainer,
+        erasures: &Erasures,
+    ) -> Result<Row> {
+        let mut row = Row::new(key.to_owned(), &open.record.encode());
         row.erasures = erasures.to_saved();
-        if let Some(link) = container.header().feed_link() {
-            row.feed_backlog = Some(Box::pin(load_backlog(&self.source, &link.feed)).await?);
-        }
-        let feed = container.header().feed_link().map(|link| link.feed.id);
-        let store = self.source.store().clone();
-        for entry in subscriptions::entries(&*store, &container.name()).await? {
+        row.feed_backlog = open.backlog;
+        for (entry, loaded) in open.subscriptions {
             let name = entry.name.to_string();
-            let document = match subscriptions::load_listed(&*store, &entry, feed).await {
+            let document = match loaded {
                 Err(error) if error.is_damaged() => {
-                    self.note_damage(key, format!("subscription {name:?}: {}", describe(&error)));
+                    self.queue_damage(key, format!("subscription {name:?}: {}", describe(&error)));
                     let rows = self.earlier.rows(key).await?;
                     rows.into_iter()
                         .find_map(|mut earlier| earlier.row.subscriptions.remove(&name))
@@ -239,22 +250,24 @@ impl Run {
         Ok(row)
     }
 
-    /// Saves the remaining streams of a basin or bucket. It also visits those that only an earlier generation lists, so
-    /// that a lost catalog entry does not drop a stream from the backup.
-    async fn save_streams(&mut self, container: &Container) -> Result<()> {
-        let name = container.name();
-        let last = self.table.last_key().to_owned();
-        let prefix = container_key(&name);
+    /// Queues the streams of a basin or bucket after the row key `last`. It also visits those that only an earlier
+    /// generation lists, so that a lost catalog entry does not drop a stream from the backup. `catalog` is the listing of
+    /// those streams, if it has begun already.
+    async fn save_streams(
+        &mut self,
+        container: Container,
+        last: &str,
+        catalog: Option<Catalog>,
+    ) -> Result<()> {
+        let prefix = container_key(&container.name());
         let name_in = |key: &str| StreamName::try_from(key.strip_prefix(&prefix)?).ok();
-        let source = self.source.clone();
-        let mut streams = walk::streams(
-            &source,
-            container,
-            name_in(&last).map_or(Names::All, Names::After),
-        );
+        let names = name_in(last).map_or(Names::All, Names::After);
+        let mut streams = catalog.unwrap_or_else(|| walk::streams(&self.source, &container, names));
+        // Each copy holds a sender, so the channel closes when the last one has ended.
+        let (copying, mut copies) = mpsc::channel(1);
         // Two sorted sequences are merged: the streams in the catalog, and the keys in earlier generations.
         let mut listed = streams.try_next().await?;
-        let mut known = self.earlier.key_after(&last).await?;
+        let mut known = self.earlier.key_after(last).await?;
         loop {
             let unlisted = known
                 .as_deref()
@@ -277,7 +290,7 @@ impl Run {
                         found
                     }
                     Some(CatalogItem::DamagedEntry(entry)) => {
-                        self.note_damage(
+                        self.queue_damage(
                             &prefix,
                             format!("catalog entry `{entry}` names no stream"),
                         );
@@ -293,19 +306,28 @@ impl Run {
                 earlier = self.earlier.rows(&key).await?;
                 known = self.earlier.key_after(&key).await?;
             }
-            self.start_copy(key, found, earlier);
+            self.start_copy(key, found, earlier, copying.clone());
             self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
         }
-        self.wait_until_fewer_than(1).await?;
-        self.check_still_there(container).await
+        let store = self.source.store().clone();
+        let end = spawned(async move {
+            copies.recv().await;
+            let now = Container::load(&*store, &container.name()).await;
+            Step::End(Box::new((container, now.map_err(Error::from))))
+        });
+        self.steps.push_back(end.boxed());
+        Ok(())
     }
 
     /// Marks a basin or bucket that was deleted while it was saved: what a deletion has left must not pass for the whole.
     /// If the basin or bucket had lost data, its rows may be the last copies. Then they stay in use, and the generation reports that.
-    async fn check_still_there(&mut self, saved: &Container) -> Result<()> {
+    async fn check_still_there(
+        &mut self,
+        saved: &Container,
+        now: Result<Option<Container>>,
+    ) -> Result<()> {
         let store = self.source.store().clone();
-        let loaded = Container::load(&*store, &saved.name()).await;
-        let now = match loaded.map_err(Error::from) {
+        let now = match now {
             Ok(Some(now)) => now,
             Err(error) if !error.is_damage() => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
@@ -328,29 +350,63 @@ impl Run {
         Ok(())
     }
 
-    fn start_copy(&mut self, key: String, mut found: FoundStream, earlier: Vec<EarlierRow>) {
+    fn start_copy(
+        &mut self,
+        key: String,
+        mut found: FoundStream,
+        earlier: Vec<EarlierRow>,
+        copying: mpsc::Sender<()>,
+    ) {
         let copier = self.copier.clone();
         let copy = spawned(async move {
-            if found.entries.is_empty() {
+            // The streams of a short catalog, and those without an entry, are not loaded yet.
+            if matches!(found.version, Ok(None)) {
                 found.version = walk::load_stream(&copier.source, &found.identity).await;
             }
             let copied = copier.copy(&key, found, &earlier).await;
             copier.progress.add(1);
-            (key, earlier, copied)
+            drop(copying);
+            Step::Stream(key, earlier, Box::new(copied))
         });
-        self.copies.push_back(copy.boxed());
+        self.steps.push_back(copy.boxed());
     }
 
-    async fn wait_until_fewer_than(&mut self, copies: usize) -> Result<()> {
-        while self.copies.len() >= copies
-            && let Some((key, earlier, copied)) = self.copies.next().await
+    fn queue(&mut self, step: Step) {
+        self.steps.push_back(ready(step).boxed());
+    }
+
+    fn queue_damage(&mut self, key: &str, message: String) {
+        let key = key.to_owned();
+        self.queue(Step::Damage(Damage { key, message }));
+    }
+
+    /// Adds the first steps to the generation, until fewer than this number are queued.
+    async fn wait_until_fewer_than(&mut self, steps: usize) -> Result<()> {
+        while self.steps.len() >= steps
+            && let Some(step) = self.steps.next().await
         {
-            let row = match copied {
-                Err(error) if error.is_damage() => self.keep_earlier(&key, &error, earlier),
-                copied => self.keep_lost(&key, copied?, earlier),
-            };
-            if let Some(row) = row {
-                self.table.push(row).await?;
+            match step {
+                Step::Container(key, row, erased) => {
+                    if let Some(row) = row {
+                        self.table.push(*row).await?;
+                        self.table.generation.containers.push(key.clone());
+                    }
+                    self.table.erased.note(&key, erased);
+                }
+                Step::Stream(key, earlier, copied) => {
+                    let row = match *copied {
+                        Err(error) if error.is_damage() => self.keep_earlier(&key, &error, earlier),
+                        copied => self.keep_lost(&key, copied?, earlier),
+                    };
+                    if let Some(row) = row {
+                        self.table.push(row).await?;
+                    }
+                }
+                Step::End(records) => {
+                    let (saved, now) = *records;
+                    self.check_still_there(&saved, now).await?;
+                }
+                Step::Damage(Damage { key, message }) => self.note_damage(&key, message),
             }
         }
         Ok(())
@@ -452,24 +508,24 @@ impl Run {
                 IssuedToken::decode(&object.bytes).map_err(|why| Error::damaged(&key, why))?;
                 Ok(Some(Row::new(key.clone(), &object.bytes)))
             });
-            self.add(&key, row).await?;
+            if let Some(row) = self.or_earlier(&key, row).await? {
+                self.table.push(row).await?;
+            }
         }
         Ok(())
     }
 
-    /// Adds the row of a basin, bucket or token, and returns it. One that is damaged in the store keeps its row of the parent.
-    async fn add(&mut self, key: &str, row: RowResult) -> RowResult {
-        let row = match row {
+    /// The row of a basin, bucket or token. One that is damaged in the store keeps its row of the parent.
+    async fn or_earlier(&mut self, key: &str, row: RowResult) -> RowResult {
+        match row {
             Err(error) if error.is_damage() => {
+                // Damage is listed in the order of its keys.
+                self.wait_until_fewer_than(1).await?;
                 let earlier = self.earlier.rows(key).await?;
-                self.keep_earlier(key, &error, earlier)
+                Ok(self.keep_earlier(key, &error, earlier))
             }
-            row => row?,
-        };
-        if let Some(row) = &row {
-            self.table.push(row.clone()).await?;
+            row => row,
         }
-        Ok(row)
     }
 
     /// Records damage in the generation. After [`DAMAGE_MAX`] entries, one last entry says that the list is incomplete.

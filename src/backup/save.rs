@@ -10,6 +10,9 @@
 
 use std::sync::atomic::Ordering;
 
+use futures::TryStreamExt;
+
+use crate::backup::scan::{Outlines, newest_first};
 use crate::backup::table::{TableReader, TableWriter};
 use crate::backup::{
     Backup, Error, Findings, Result, Saved, copier::Copier, earlier::EarlierGenerations, run::Run,
@@ -19,7 +22,7 @@ use crate::runtime::progress::Progress;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{self, CLOCK_ERROR_MS_MAX, Generation, Subject};
 use crate::storage::{cas::document::Versioned, format::store_record::StoreRecord, key};
-use crate::types::{id::ObjectId, name::ContainerName, time::rfc3339};
+use crate::types::{error::describe, id::ObjectId, name::ContainerName, time::rfc3339};
 
 /// What a run copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,26 +103,25 @@ impl<'a> Series<'a> {
             complete: None,
             unfinished: None,
         };
-        for key in backup.archive.generations().await?.iter().rev() {
-            match backup.archive.load_readable(key).await? {
-                // Refuse another store. Backups of an empty replacement would cause those of the lost store to be
-                // pruned.
-                Some(found) if found.doc.source != series.source_id() => {
-                    return Err(Error::Refused(format!(
-                        "this is the backup of the store with the id {}, not of {}: use another folder or prefix",
-                        found.doc.source,
-                        series.source_id()
-                    )));
-                }
-                Some(found) if found.doc.scope != series.scope_key() => {}
-                Some(found) if found.doc.is_complete() => {
-                    return Ok(Self {
-                        complete: Some(found.doc),
-                        ..series
-                    });
-                }
-                found => series.unfinished = series.unfinished.or(found),
+        let keys = backup.archive.generations().await?;
+        let mut generations = newest_first(&backup.archive, &keys);
+        while let Some(found) = generations.try_next().await? {
+            // Refuse another store. Backups of an empty replacement would cause those of the lost store to be pruned.
+            if found.doc.source != series.source_id() {
+                return Err(Error::Refused(format!(
+                    "this is the backup of the store with the id {}, not of {}: use another folder or prefix",
+                    found.doc.source,
+                    series.source_id()
+                )));
             }
+            if found.doc.scope != series.scope_key() {
+                continue;
+            }
+            if found.doc.is_complete() {
+                series.complete = Some(found.doc);
+                break;
+            }
+            series.unfinished.get_or_insert(found);
         }
         Ok(series)
     }
@@ -154,7 +156,11 @@ impl<'a> Series<'a> {
 
     /// Writes a new generation.
     pub(super) async fn start(&mut self, copies: Copies) -> Result<Saved> {
-        let mut complete = self.backup.archive.load_all().await?;
+        let outlines = Outlines::load(&self.backup.archive).await?;
+        for (_, error) in &outlines.damaged {
+            tracing::warn!(error = describe(error), "skipping a generation");
+        }
+        let mut complete = outlines.generations;
         complete
             .retain(|generation| generation.is_complete() && generation.scope == self.scope_key());
         let now_ms = self.source.clock().now_ms();

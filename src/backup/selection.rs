@@ -44,14 +44,19 @@ impl Selection {
                 .any(|container| key.starts_with(container))
     }
 
-    /// Whether a generation has the selection.
-    pub(super) async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
+    /// Whether a generation is complete, and its scope includes the selection.
+    pub(super) fn may_be_in(&self, generation: &Generation) -> bool {
         let key = self.key();
         let is_covered = generation
             .scope
             .as_ref()
             .is_none_or(|scope| key.starts_with(scope));
-        if !generation.is_complete() || !is_covered || !self.contains(generation, &key) {
+        generation.is_complete() && is_covered && self.contains(generation, &key)
+    }
+
+    /// Whether a generation has the selection.
+    pub(super) async fn is_in(&self, archive: &Archive, generation: &Generation) -> Result<bool> {
+        if !self.may_be_in(generation) {
             return Ok(false);
         }
         let is_deleted = |row: &Row| {
@@ -65,7 +70,7 @@ impl Selection {
         if *self == Self::Store {
             return Ok(true);
         }
-        let row = load_row(archive, generation, &key).await?;
+        let row = load_row(archive, generation, &self.key()).await?;
         Ok(row.is_some_and(|row| !is_deleted(&row)))
     }
 }

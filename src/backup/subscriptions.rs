@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 
-use crate::backup::archive::missing;
 use crate::backup::restorer::Restorer;
-use crate::backup::table::load_row;
 use crate::backup::{Error, Mode, Restored, Result};
+use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
 use crate::service::subscriptions::Error as SubscriptionError;
-use crate::storage::format::backup::{Row, Subject};
+use crate::storage::format::backup::Row;
 use crate::storage::format::{manifest::Manifest, subscription::Subscription};
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::types::id::Incarnation;
@@ -23,6 +23,14 @@ use crate::types::name::{ContainerName, StreamName};
 pub(super) struct SavedSubscriptions {
     container: ContainerName,
     documents: BTreeMap<String, Bytes>,
+    /// The streams that the subscriptions follow, by name. The value is `None` unless the restore has found its row.
+    followed: BTreeMap<String, Option<SavedStream>>,
+}
+
+/// What identifies a stream in the generation that is being restored.
+struct SavedStream {
+    incarnation: Incarnation,
+    created_at_ms: u64,
 }
 
 /// The start of a feed that replaces the saved one.
@@ -64,12 +72,37 @@ impl SavedSubscriptions {
             .subscriptions
             .iter()
             .map(|(name, saved)| (name.clone(), Bytes::copy_from_slice(saved)));
+        let documents: BTreeMap<_, _> = all
+            .filter(|(_, saved)| is_wanted(followed_stream(saved)))
+            .collect();
+        let followed = documents.values().filter_map(followed_stream);
         Self {
             container: container.clone(),
-            documents: all
-                .filter(|(_, saved)| is_wanted(followed_stream(saved)))
-                .collect(),
+            followed: followed.map(|name| (name, None)).collect(),
+            documents,
         }
+    }
+
+    /// Remembers a saved stream, if one of the subscriptions follows it.
+    pub(super) fn note_stream(
+        &mut self,
+        container: &ContainerName,
+        name: &StreamName,
+        saved: &Manifest,
+    ) {
+        if *container == self.container
+            && let Some(followed) = self.followed.get_mut(name.as_str())
+        {
+            *followed = Some(SavedStream {
+                incarnation: saved.header.incarnation,
+                created_at_ms: saved.created_at_ms,
+            });
+        }
+    }
+
+    /// The number of subscriptions that are restored at the same time.
+    pub(super) fn weight(&self) -> u64 {
+        self.documents.len().min(ITEMS_AT_ONCE) as u64
     }
 
     /// Leaves out the subscriptions that follow another stream.
@@ -90,36 +123,13 @@ impl SavedSubscriptions {
             return Ok(());
         }
         let container = &self.container;
-        let store = &**restorer.target.engine().store();
         let manage = restorer.target.subscriptions().manage();
-        let mut existing = BTreeSet::new();
-        let failed = |error: SubscriptionError| Error::Creation(error.into());
-        for entry in entries(store, container).await? {
-            let name = entry.name.to_string();
-            if !self.documents.contains_key(&name) {
-                continue;
-            }
-            let exists = match load_listed(store, &entry, feed).await {
-                Err(error) if error.is_damaged() => {
-                    report.problems.add(format!(
-                        "{container}: subscription {name:?} is damaged in the store"
-                    ));
-                    true
-                }
-                Ok(Some(doc)) if doc.stream.is_some() => {
-                    !Box::pin(manage.has_ended(&doc)).await.map_err(failed)?
-                }
-                found => found?.is_some(),
-            };
-            if exists {
-                existing.insert(name);
-            }
-        }
-        for (name, saved) in &self.documents {
+        let existing = &self.existing(restorer, feed, report).await?;
+        let mut creations = each(&self.documents, |(name, saved)| async move {
             if existing.contains(name)
                 || Box::pin(self.has_lost_its_stream(restorer, saved)).await?
             {
-                continue;
+                return Ok(None);
             }
             let position = start.map(|start| start.position_for(saved));
             let created = match restorer.mode {
@@ -127,6 +137,12 @@ impl SavedSubscriptions {
                 Mode::Apply => {
                     Box::pin(manage.restore_subscription(container, saved, position)).await
                 }
+            };
+            Ok::<_, Error>(Some((name, created)))
+        });
+        while let Some(creation) = creations.try_next().await? {
+            let Some((name, created)) = creation else {
+                continue;
             };
             match created {
                 Ok(()) => report.subscriptions += 1,
@@ -139,6 +155,43 @@ impl SavedSubscriptions {
             }
         }
         Ok(())
+    }
+
+    /// The names of the saved subscriptions that the store has. Damaged ones are among them, and are reported.
+    async fn existing(
+        &self,
+        restorer: &Restorer,
+        feed: Option<Incarnation>,
+        report: &mut Restored,
+    ) -> Result<BTreeSet<String>> {
+        let container = &self.container;
+        let store = &**restorer.target.engine().store();
+        let manage = restorer.target.subscriptions().manage();
+        let mut entries = entries(store, container).await?;
+        entries.retain(|entry| self.documents.contains_key(&entry.name.to_string()));
+        let mut checks = each(entries, |entry| async move {
+            let exists = match load_listed(store, &entry, feed).await {
+                Ok(Some(doc)) if doc.stream.is_some() => {
+                    let has_ended = Box::pin(manage.has_ended(&doc)).await;
+                    has_ended.map(|has_ended| !has_ended).map_err(failed)
+                }
+                found => found.map(|doc| doc.is_some()).map_err(Error::from),
+            };
+            (entry.name.to_string(), exists)
+        });
+        let mut existing = BTreeSet::new();
+        while let Some((name, exists)) = checks.next().await {
+            match exists {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) if error.is_damage() => report.problems.add(format!(
+                    "{container}: subscription {name:?} is damaged in the store"
+                )),
+                Err(error) => return Err(error),
+            }
+            existing.insert(name);
+        }
+        Ok(existing)
     }
 
     /// Whether a subscription follows a stream that is neither in the store nor being restored. Its position means nothing in
@@ -163,24 +216,16 @@ impl SavedSubscriptions {
             Err(_) if restorer.mode == Mode::DryRun => None,
             Err(error) => return Err(Error::Creation(error.into())),
         };
-        let key = Subject::Stream(self.container.clone(), name).key();
-        let Some(stream) = saved_stream(restorer, &key).await? else {
+        let Some(Some(stream)) = self.followed.get(name.as_str()) else {
             return Ok(true);
         };
         // A restored stream has another incarnation, but keeps its time of creation.
         let is_replaced =
             current.is_some_and(|current| current.doc.created_at_ms != stream.created_at_ms);
-        Ok(stream.header.incarnation != doc.feed || is_replaced)
+        Ok(stream.incarnation != doc.feed || is_replaced)
     }
 }
 
-/// The manifest in a row of the generation that is being restored.
-async fn saved_stream(restorer: &Restorer, key: &str) -> Result<Option<Manifest>> {
-    let generation = restorer.archive.load(&restorer.generation).await?;
-    let generation = generation.ok_or_else(|| missing(&restorer.generation))?;
-    match load_row(&restorer.archive, &generation.doc, key).await {
-        // The report names the damage already.
-        Err(error) if error.is_damage() => Ok(None),
-        row => Ok(row?.and_then(|row| row.manifest().ok())),
-    }
+fn failed(error: SubscriptionError) -> Error {
+    Error::Creation(error.into())
 }

@@ -3,24 +3,27 @@
 //! The check reads every pack and chunk, but those that generations share only once. Damage goes into the report,
 //! whereas an outage fails the call. Objects that a concurrent pruning has removed with their generation are no damage.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 
-use crate::backup::archive::{Archive, CHUNKS_AT_ONCE};
-use crate::backup::{Error, Generations, Result, Verified};
+use crate::backup::scan::{RowChunks, batches, chunks_in};
+use crate::backup::{Error, Generations, Result, Summary, Verified, archive::Archive};
+use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
 use crate::runtime::progress::Progress;
 use crate::storage::format::backup::{self, Generation, PackRef, Subject, parse_object_key};
 use crate::types::{error::describe, id::ObjectId, time::rfc3339};
 
 pub(super) async fn list(archive: &Archive) -> Result<Generations> {
     let mut list = Generations::default();
-    for key in archive.generations().await? {
-        match archive.load(&key).await {
-            Err(error) if error.is_damage() => list.problems.add(describe(&error)),
-            found => list
-                .generations
-                .extend(found?.map(|found| (&found.doc).into())),
+    let mut loads = each(archive.generations().await?, |key| async move {
+        let found = archive.load(&key).await;
+        found.map(|found| found.map(|found| Summary::from(&found.doc)))
+    });
+    while let Some(found) = loads.next().await {
+        match found {
+            Ok(summary) => list.generations.extend(summary),
+            Err(error) => list.problems.add(problem(error)?),
         }
     }
     Ok(list)
@@ -28,27 +31,47 @@ pub(super) async fn list(archive: &Archive) -> Result<Generations> {
 
 pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
     let mut check = Check::new(archive);
-    for key in archive.generations().await?.iter().rev() {
-        let (began_ms, problems) = match check.archive.load(key).await {
-            Ok(Some(found)) if found.doc.is_complete() => {
-                (found.doc.began_ms(), check.generation(&found.doc).await?)
-            }
-            Ok(_) => continue,
-            Err(error) => (
-                backup::started_ms(key).unwrap_or_default(),
-                vec![problem(error)?],
-            ),
-        };
-        // Objects are pruned after their generation. So missing ones are no problem if the generation is gone by now.
-        if !problems.is_empty() && matches!(archive.load(key).await, Ok(None)) {
-            continue;
+    let strict = archive.strict();
+    let mut keys = archive.generations().await?;
+    keys.reverse();
+    for keys in keys.chunks(ITEMS_AT_ONCE) {
+        let loaded: Vec<_> = each(keys, |key| strict.load(key)).collect().await;
+        let mut complete: Vec<_> = loaded
+            .iter()
+            .flatten()
+            .flatten()
+            .map(|found| &found.doc)
+            .collect();
+        complete.retain(|generation| generation.is_complete());
+        check.read(&complete).await?;
+        let mut checked = Vec::new();
+        for (key, found) in keys.iter().zip(loaded) {
+            checked.push(match found {
+                Ok(Some(found)) if found.doc.is_complete() => {
+                    (key, found.doc.began_ms(), check.problems_of(&found.doc))
+                }
+                Ok(_) => continue,
+                Err(error) => (
+                    key,
+                    backup::started_ms(key).unwrap_or_default(),
+                    vec![problem(error)?],
+                ),
+            });
         }
-        check.report.generations += 1;
-        for problem in problems {
-            check
-                .report
-                .problems
-                .add(format!("generation {}: {problem}", rfc3339(began_ms)));
+        // Objects are pruned after their generation. So missing ones are no problem if the generation is gone by now.
+        let remaining = each(checked, |(key, began_ms, problems)| async move {
+            let is_pruned = !problems.is_empty() && matches!(archive.load(key).await, Ok(None));
+            (!is_pruned).then_some((began_ms, problems))
+        });
+        let remaining: Vec<_> = remaining.collect().await;
+        for (began_ms, problems) in remaining.into_iter().flatten() {
+            check.report.generations += 1;
+            for problem in problems {
+                check
+                    .report
+                    .problems
+                    .add(format!("generation {}: {problem}", rfc3339(began_ms)));
+            }
         }
     }
     Ok(check.report)
@@ -87,77 +110,106 @@ impl Check {
 
     /// Excludes the chunks of `generation` from later checks, as far as its packs can be read.
     pub(super) async fn skip_chunks_of(&mut self, generation: &Generation) -> Result<()> {
-        for pack in generation.packs().filter(|pack| pack.names_chunks) {
-            let rows = match self.archive.load_pack(pack).await {
-                Err(error) if error.is_damage() => continue,
-                rows => rows?,
-            };
-            for row in rows {
-                let chunks = row
-                    .manifest()
-                    .map(|manifest| row.chunks(&manifest))
-                    .unwrap_or_default();
+        let batches = batches(generation.packs().filter(|pack| pack.names_chunks));
+        for batch in batches {
+            let mut reads = chunks_in(&self.archive, batch);
+            while let Some((_, rows)) = reads.next().await {
+                let rows = match rows {
+                    Err(error) if error.is_damage() => continue,
+                    rows => rows?,
+                };
+                let chunks = rows.iter().flat_map(|row| &row.chunks);
                 self.intact
-                    .extend(chunks.iter().map(|(_, key)| parse_object_key(key)));
+                    .extend(chunks.map(|(_, key)| parse_object_key(key)));
             }
         }
         Ok(())
     }
 
-    /// Describes what is wrong with the objects of a generation.
-    pub(super) async fn generation(&mut self, generation: &Generation) -> Result<Vec<String>> {
-        let mut problems = BTreeSet::new();
-        for pack in generation.packs() {
-            if !self.problems_of_packs.contains_key(&pack.key) {
-                let found = self.pack(pack).await?;
-                self.problems_of_packs.insert(pack.key.clone(), found);
-            }
-            if let Some(found) = self.problems_of_packs.get(&pack.key) {
-                problems.extend(found.iter().cloned());
-            }
+    /// Reads the objects of these generations that were not read yet.
+    pub(super) async fn read(&mut self, generations: &[&Generation]) -> Result<()> {
+        let batches = batches(
+            generations
+                .iter()
+                .flat_map(|generation| generation.packs())
+                .filter(|pack| !self.problems_of_packs.contains_key(&pack.key)),
+        );
+        for batch in batches {
+            self.read_packs(batch).await?;
         }
-        Ok(problems.into_iter().collect())
+        Ok(())
     }
 
-    /// Reads a pack and its chunks, and describes what is wrong.
-    async fn pack(&mut self, pack: &PackRef) -> Result<Vec<String>> {
-        let archive = &self.archive.clone();
-        let rows = match archive.load_pack(pack).await {
-            Ok(rows) => rows,
-            Err(error) => return Ok(vec![problem(error)?]),
-        };
-        self.count(pack.bytes);
-        let mut chunks = Vec::new();
-        let mut problems = Vec::new();
-        for row in rows.iter().filter(|row| row.metered_bytes.is_some()) {
-            let manifest = row
-                .manifest()
-                .map_err(|why| Error::damaged(&pack.key, why))?;
-            for (chunk, key) in row.chunks(&manifest) {
-                if !self.intact.contains(&parse_object_key(&key)) {
-                    chunks.push((row.key.clone(), manifest.header.incarnation, chunk, key));
+    /// Describes what [`Self::read`] has found wrong with the objects of a generation.
+    pub(super) fn problems_of(&self, generation: &Generation) -> Vec<String> {
+        let of_packs = generation
+            .packs()
+            .filter_map(|pack| self.problems_of_packs.get(&pack.key));
+        let distinct: BTreeSet<_> = of_packs.flatten().cloned().collect();
+        distinct.into_iter().collect()
+    }
+
+    /// Reads packs and their chunks, and notes the problems of each pack.
+    async fn read_packs(&mut self, batch: Vec<&PackRef>) -> Result<()> {
+        let archive = self.archive.clone();
+        let mut readable = Vec::new();
+        let mut reads = chunks_in(&archive, batch);
+        while let Some((pack, rows)) = reads.next().await {
+            match rows {
+                Ok(rows) => {
+                    self.count(pack.bytes);
+                    readable.push((pack, rows));
+                }
+                Err(error) => {
+                    self.problems_of_packs
+                        .insert(pack.key.clone(), vec![problem(error)?]);
                 }
             }
         }
-        let reads = stream::iter(chunks).map(|(row, incarnation, chunk, key)| async move {
+        let rows: Vec<_> = readable.iter().flat_map(|(_, rows)| rows).collect();
+        let damaged = self.read_chunks(rows).await?;
+        for (pack, rows) in readable {
+            let mut problems = Vec::new();
+            for row in rows {
+                for problem in row.chunks.iter().filter_map(|(_, key)| damaged.get(key)) {
+                    problems.push(format!("{}: {problem}", Subject::describe(&row.row_key)));
+                }
+            }
+            self.problems_of_packs.insert(pack.key.clone(), problems);
+        }
+        Ok(())
+    }
+
+    /// Reads the chunks of rows, and describes the damaged ones by their keys.
+    async fn read_chunks(&mut self, rows: Vec<&RowChunks>) -> Result<HashMap<String, String>> {
+        let archive = &self.archive.clone();
+        let mut unread = BTreeMap::new();
+        for row in rows {
+            for (chunk, key) in &row.chunks {
+                if !self.intact.contains(&parse_object_key(key)) {
+                    unread.entry(key).or_insert((chunk, row.incarnation));
+                }
+            }
+        }
+        let mut reads = each(unread, |(key, (chunk, incarnation))| async move {
             let read = archive
-                .load_chunk(&*archive.store, &key, chunk, incarnation)
+                .load_chunk(&*archive.store, key, *chunk, incarnation)
                 .await;
-            (row, key, read.map(|_| chunk.chunk_bytes()))
+            (key, read.map(|_| chunk.chunk_bytes()))
         });
-        let mut reads = reads.buffered(CHUNKS_AT_ONCE);
-        while let Some((row, key, read)) = reads.next().await {
+        let mut damaged = HashMap::new();
+        while let Some((key, read)) = reads.next().await {
             match read {
                 Ok(bytes) => {
                     self.count(bytes);
-                    self.intact.insert(parse_object_key(&key));
+                    self.intact.insert(parse_object_key(key));
                 }
                 Err(error) => {
-                    problems.push(format!("{}: {}", Subject::describe(&row), problem(error)?));
+                    damaged.insert(key.clone(), problem(error)?);
                 }
             }
         }
-        Ok(problems)
+        Ok(damaged)
     }
 
     fn count(&mut self, bytes: u64) {

@@ -5,6 +5,7 @@
 
 pub(crate) mod beside;
 mod cgroup;
+pub(crate) mod concurrent;
 pub(crate) mod cpu;
 pub(crate) mod crypto;
 pub(crate) mod freeze;

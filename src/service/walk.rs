@@ -19,6 +19,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt, future::ready};
 
 use crate::engine::{self, Engine, ManifestVersion};
+use crate::runtime::concurrent::each;
 use crate::runtime::task::{keep_polling, spawned};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
@@ -108,15 +109,11 @@ impl Container {
         store: &dyn Store,
     ) -> Result<Vec<Subscription>, Error> {
         let feed = self.header().feed_link().map(|link| link.feed.id);
-        let mut intact = Vec::new();
-        for entry in subscriptions::entries(store, &self.name()).await? {
-            match subscriptions::load_listed(store, &entry, feed).await {
-                Ok(doc) => intact.extend(doc),
-                Err(error) if error.is_damaged() => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(intact)
+        let all = subscriptions::load_all(store, &self.name(), feed).await?;
+        Ok(all
+            .into_iter()
+            .filter_map(|(_, doc)| doc.ok().flatten())
+            .collect())
     }
 
     pub(crate) fn created_at_ms(&self) -> u64 {
@@ -160,20 +157,16 @@ pub(crate) async fn unowned_catalogs(
     // List the catalogs before the containers. A container's record is written first, so a new catalog cannot seem to
     // lack its owner.
     let mut catalogs = Vec::new();
-    let mut pages = Pages::new(ListQuery {
-        prefix: "catalog/".to_owned(),
-        start_after: None,
-        limit: 1,
-    });
-    while let Some(first) = pages
-        .next(store)
-        .await
-        .map_err(Error::Store)?
-        .and_then(|mut page| page.pop())
-    {
-        if let Some(id) = first.key.split('/').nth(1).and_then(Incarnation::parse) {
-            pages.skip_past((key::catalog(id) + "z").max(first.key));
-            catalogs.push(id);
+    let mut pages = pages_of("catalog/", None);
+    while let Some(page) = pages.next(store).await.map_err(Error::Store)? {
+        let id_in = |listed: &Listed| listed.key.split('/').nth(1).and_then(Incarnation::parse);
+        catalogs.extend(page.iter().filter_map(id_in));
+        catalogs.dedup();
+        // A page shows many short catalogs. The rest of a long one is skipped.
+        if let Some(last) = page.last()
+            && let Some(id) = id_in(last)
+        {
+            pages.skip_past((key::catalog(id) + "z").max(last.key.clone()));
         }
     }
     let (mut owned, damaged) = incarnations(store).await?;
@@ -192,8 +185,10 @@ pub(crate) async fn incarnations(
 ) -> Result<(HashSet<Incarnation>, usize), Error> {
     let mut owned = HashSet::new();
     let mut damaged = 0;
-    for name in Container::names(store).await? {
-        match Container::load(store, &name).await {
+    let names = Container::names(store).await?;
+    let mut loads = each(&names, |name| Container::load(store, name));
+    while let Some(loaded) = loads.next().await {
+        match loaded {
             Err(error) if error.is_damaged() => damaged += 1,
             found => owned.extend(found?.map(|found| found.header().incarnation)),
         }
@@ -259,13 +254,18 @@ pub(crate) struct FoundStream {
     pub(crate) version: engine::Result<Option<Arc<ManifestVersion>>>,
 }
 
-/// Lists and loads streams, and yields them in byte order of their names.
-pub(crate) fn streams<'a>(
-    engine: &'a Engine,
-    container: &'a Container,
-    names: Names,
-) -> BoxStream<'a, Result<CatalogItem, Error>> {
-    let load = |mut found: CatalogItem| {
+/// The items of a catalog, in byte order of their names.
+pub(crate) type Catalog = BoxStream<'static, Result<CatalogItem, Error>>;
+
+/// Lists and loads streams.
+pub(crate) fn streams(engine: &Engine, container: &Container, names: Names) -> Catalog {
+    with_manifests(engine, catalog(engine.store().clone(), container, names))
+}
+
+/// Loads the streams that [`catalog`] has listed.
+pub(crate) fn with_manifests(engine: &Engine, catalog: Catalog) -> Catalog {
+    let engine = engine.clone();
+    let load = move |mut found: CatalogItem| {
         let engine = engine.clone();
         spawned(async move {
             if let CatalogItem::Stream(stream) = &mut found {
@@ -274,20 +274,14 @@ pub(crate) fn streams<'a>(
             Ok(found)
         })
     };
-    catalog(engine.store().clone(), container, names)
-        .map_ok(load)
-        .try_buffered(STREAMS_AT_ONCE)
-        .boxed()
+    catalog.map_ok(load).try_buffered(STREAMS_AT_ONCE).boxed()
 }
 
 /// The names in a catalog with their entries, not loaded yet.
-fn catalog(
-    store: Arc<dyn Store>,
-    container: &Container,
-    names: Names,
-) -> BoxStream<'_, Result<CatalogItem, Error>> {
+pub(crate) fn catalog(store: Arc<dyn Store>, container: &Container, names: Names) -> Catalog {
     let id = container.header().incarnation;
-    let named = |name: &StreamName, entries| FoundStream {
+    let container = container.clone();
+    let named = move |name: &StreamName, entries| FoundStream {
         identity: container.identity(name),
         entries,
         version: Ok(None),

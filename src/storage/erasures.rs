@@ -7,6 +7,7 @@
 
 use futures::{StreamExt, stream};
 
+use crate::runtime::concurrent::each;
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::salvage::SalvageOutcome;
 use crate::storage::frame::Damaged;
@@ -131,12 +132,12 @@ pub(crate) async fn drop_scheduled(
         limit: LIST_PAGE_NAMES_MAX,
     });
     while !erasures.is_empty()
-        && let Some(page) = pages.next(store).await?
+        && let Some(mut page) = pages.next(store).await?
     {
-        for listed in page {
-            if key::is_due_erasure(&listed.key)
-                && let Some(marker) = store.get(&listed.key).await?
-            {
+        page.retain(|listed| key::is_due_erasure(&listed.key));
+        let mut markers = each(&page, |listed| store.get(&listed.key));
+        while let Some(marker) = markers.next().await {
+            if let Some(marker) = marker? {
                 erasures.retain(|erasure| erasure.key != marker.bytes);
             }
         }

@@ -6,6 +6,9 @@
 //! A subscription keeps the start of its receiver's last error response (the *answer*), which may quote an erased
 //! event. [`note_erasure`] removes it by a commit, and retries if a sender commits first (I-51).
 
+use futures::TryStreamExt;
+
+use crate::runtime::concurrent::each;
 use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::load;
@@ -40,6 +43,24 @@ pub(crate) async fn load_listed(
     Ok(found
         .map(|found| found.doc)
         .filter(|doc| doc.is_live_as(entry) && (doc.stream.is_some() || Some(doc.feed) == feed)))
+}
+
+/// An entry with the result of [`load_listed`], whose error can only be damage.
+pub(crate) type ListedSubscription = (Entry, Result<Option<Subscription>, Error>);
+
+/// Loads the subscriptions of a basin or bucket with this feed, by name.
+pub(crate) async fn load_all(
+    store: &dyn Store,
+    container: &ContainerName,
+    feed: Option<Incarnation>,
+) -> Result<Vec<ListedSubscription>, Error> {
+    let loads = each(entries(store, container).await?, |entry| async move {
+        match load_listed(store, &entry, feed).await {
+            Err(error) if !error.is_damaged() => Err(error),
+            loaded => Ok((entry, loaded)),
+        }
+    });
+    loads.try_collect().await
 }
 
 /// The outcome of [`note_erasure`].

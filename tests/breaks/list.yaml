@@ -416,9 +416,9 @@
   invariant: I-23
   description: Pruning removes the objects of an unfinished generation.
   edits:
-    - file: src/backup/prune.rs
-      old: Some(*run) != own
-      new: 'true'
+    - file: src/backup/unused.rs
+      old: keeps_parent || parent.is_none()
+      new: 'if keeps_parent || parent.is_none() { return Ok(Needs::Packs(generation.packs().cloned().collect())) } else { false }'
 
 - name: journal-without-feed-marker
   invariant: I-24

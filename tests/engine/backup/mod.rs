@@ -4,3 +4,4 @@ mod generations;
 mod losses;
 mod restores;
 mod restores_after_loss;
+mod round_trips;

@@ -32,11 +32,12 @@ pub(crate) use finding::{Damage, Finding};
 pub use finding::{Problem, Verification};
 
 use crate::engine::Engine;
+use crate::runtime::concurrent::each;
 use crate::runtime::progress::Progress;
 use crate::runtime::task::spawned;
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
 use crate::storage::{self, cas::header::State, format::usage::UsageStream, key};
-use crate::store::Store;
+use crate::store::{BoundedStore, Store};
 use crate::tools::inspect::verify::{feed::FeedCheck, journals::Journals, stream::StreamCheck};
 use crate::tools::inspect::{Error, Inspector, Result};
 use crate::types::error::describe;
@@ -62,6 +63,10 @@ struct CheckContext {
     markers: Keys,
     /// Bytes of the objects that are being read.
     memory: Semaphore,
+    /// Permits for the streams that are loaded or checked, in all basins and buckets together.
+    streams: Semaphore,
+    /// The store, with one limit for the loads of all subscriptions.
+    bounded: BoundedStore,
     progress: Progress,
 }
 
@@ -113,6 +118,8 @@ pub(crate) fn verify<'a>(
             journals,
             markers,
             memory,
+            streams: Semaphore::new(2 * STREAMS_AT_ONCE),
+            bounded: BoundedStore::new(engine.store().clone(), STREAMS_AT_ONCE),
             progress,
         });
         let mut run = Run {
@@ -139,12 +146,7 @@ struct Run {
 impl Run {
     async fn check_store(&mut self) -> Result<()> {
         let shared = self.shared.clone();
-        for name in Container::names(shared.store()).await? {
-            match self.check_container(&name, None).await {
-                Err(Error::ContainerNotFound(_)) => {}
-                checked => checked?,
-            }
-        }
+        self.check_containers().await?;
         // Unlisted manifests can be told apart only if all catalogs were read.
         let has_read_catalogs = self.done.findings.iter().all(|finding| {
             matches!(finding.damage, Damage::UnlistedBasin(..))
@@ -180,6 +182,29 @@ impl Run {
                 .await?,
         );
         self.done.add(erasures::check_all(shared.store()).await?);
+        Ok(())
+    }
+
+    /// Checks many basins and buckets at once, and adds their results in the order of their names.
+    async fn check_containers(&mut self) -> Result<()> {
+        let shared = &self.shared;
+        let hasher = &self.manifests.0;
+        let mut parts = each(Container::names(shared.store()).await?, |name| async move {
+            let mut part = Self {
+                shared: shared.clone(),
+                manifests: Keys(hasher.clone(), Vec::new()),
+                done: Verification::default(),
+            };
+            let checked = Box::pin(part.check_container(&name, None)).await;
+            match checked {
+                Ok(()) | Err(Error::ContainerNotFound(_)) => Ok(part),
+                Err(error) => Err(error),
+            }
+        });
+        while let Some(part) = parts.try_next().await? {
+            self.manifests.1.extend(part.manifests.1);
+            self.done.add(part.done);
+        }
         Ok(())
     }
 
@@ -232,7 +257,7 @@ impl Run {
         let is_checked = |name: &StreamName| {
             stream.is_none_or(|only| only == name) && !damaged.contains(name.as_str())
         };
-        match subscriptions::check_all(&self.shared.engine, &container, is_checked).await {
+        match subscriptions::check_all(&self.shared, &container, is_checked).await {
             Ok(checked) => self.done.add(checked),
             Err(error) => {
                 self.done
@@ -280,21 +305,12 @@ impl Run {
         let check = |found: CatalogItem| match found {
             CatalogItem::Stream(found) => {
                 manifests.push(&key::manifest(&found.identity.hash()));
-                let is_absent = matches!(&found.version, Ok(version) if version.as_ref().is_none_or(|version| !version.doc.header.is_live()));
-                if is_absent && found.entries.is_empty() {
-                    return std::future::ready(Err(Error::StreamNotFound(
-                        name.clone(),
-                        found.identity.name,
-                    )))
-                    .boxed();
-                }
-                spawned(StreamCheck::run(
+                spawned(check_stream(
                     shared.clone(),
-                    Some(name.clone()),
+                    name.clone(),
                     feed.clone(),
                     found,
                 ))
-                .map(Ok)
                 .boxed()
             }
             CatalogItem::DamagedEntry(key) => {
@@ -307,12 +323,41 @@ impl Run {
                 std::future::ready(Ok(checked)).boxed()
             }
         };
-        let found = walk::streams(&shared.engine, container, names).err_into();
-        let mut checks = found.map_ok(check).try_buffered(STREAMS_AT_ONCE).boxed();
+        let found = walk::catalog(shared.engine.store().clone(), container, names).err_into();
+        let mut checks = found
+            .map_ok(check)
+            .try_buffered(2 * STREAMS_AT_ONCE)
+            .boxed();
         while let Some(checked) = checks.try_next().await? {
             shared.progress.add(checked.streams);
             done.add(checked);
         }
         Ok(())
     }
+}
+
+/// Loads and checks a stream that a catalog or the operator has named.
+async fn check_stream(
+    shared: Arc<CheckContext>,
+    container: ContainerName,
+    feed: Option<FeedCheck>,
+    mut found: FoundStream,
+) -> Result<Verification> {
+    let _permit = shared.streams.acquire().await;
+    found.version = Box::pin(walk::load_stream(&shared.engine, &found.identity)).await;
+    let is_absent = found.version.as_ref().is_ok_and(|version| {
+        version
+            .as_ref()
+            .is_none_or(|version| !version.doc.header.is_live())
+    });
+    if is_absent && found.entries.is_empty() {
+        return Err(Error::StreamNotFound(container, found.identity.name));
+    }
+    Ok(Box::pin(StreamCheck::run(
+        shared.clone(),
+        Some(container),
+        feed,
+        found,
+    ))
+    .await)
 }

@@ -5,30 +5,42 @@
 
 use std::collections::BTreeMap;
 
-use crate::engine::Engine;
+use futures::StreamExt;
+
+use crate::runtime::concurrent::each;
 use crate::service::walk::{self, Container};
 use crate::storage::Error;
 use crate::storage::format::subscription::Subscription;
+use crate::store::Store;
+use crate::tools::inspect::verify::CheckContext;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
 use crate::types::name::StreamName;
 
 /// Checks the subscriptions of a container that follow the streams which `is_checked` selects.
 pub(super) async fn check_all(
-    engine: &Engine,
+    shared: &CheckContext,
     container: &Container,
     is_checked: impl Fn(&StreamName) -> bool + Send + Sync,
 ) -> Result<Verification, Error> {
     let mut done = Verification::default();
-    for (name, subscriptions) in by_followed_name(engine, container).await? {
-        if !is_checked(&name) {
-            continue;
-        }
-        let identity = container.identity(&name);
-        // The stream is loaded after the subscriptions, so an intact one has all records that they have passed. If it
-        // cannot be loaded, its own check reports that.
-        let Ok(Some(version)) = walk::load_stream(engine, &identity).await else {
+    let mut followed = by_followed_name(&shared.bounded, container).await?;
+    followed.retain(|name, _| is_checked(name));
+    // A stream is loaded after the subscriptions, so an intact one has all records that they have passed.
+    let mut loads = each(followed, |(name, subscriptions)| async move {
+        let _permit = shared.streams.acquire().await;
+        let version = Box::pin(walk::load_stream(
+            &shared.engine,
+            &container.identity(&name),
+        ))
+        .await;
+        (name, subscriptions, version)
+    });
+    while let Some((name, subscriptions, version)) = loads.next().await {
+        // If the stream cannot be loaded, its own check reports that.
+        let Ok(Some(version)) = version else {
             continue;
         };
+        let identity = container.identity(&name);
         let losses: Vec<_> = subscriptions
             .iter()
             .filter_map(|doc| Some((doc, doc.lost_from(&version.doc)?)))
@@ -55,10 +67,9 @@ pub(super) async fn check_all(
 
 /// The intact subscriptions of a container, by the name of the feed or stream that they follow.
 async fn by_followed_name(
-    engine: &Engine,
+    store: &dyn Store,
     container: &Container,
 ) -> Result<BTreeMap<StreamName, Vec<Subscription>>, Error> {
-    let store = &**engine.store();
     let link = container.header().feed_link();
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for doc in container.subscriptions(store).await? {
