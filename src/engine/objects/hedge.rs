@@ -31,6 +31,16 @@ pub(crate) async fn hedged<F: Future>(after: Duration, read: impl Fn() -> F) -> 
     }
 }
 
+/// Like [`hedged`] for a large read, which background work sends only once. Such work can fill a slow line, on which
+/// every read would be hedged, and would then take twice as long.
+pub(crate) async fn hedged_download<F: Future>(after: Duration, read: impl Fn() -> F) -> F::Output {
+    if Priority::of_task().is_background() {
+        read().await
+    } else {
+        hedged(after, read).await
+    }
+}
+
 /// A store for small objects, which hedges the GETs and LISTs for which a client waits.
 #[derive(Debug)]
 pub(crate) struct HedgedStore {
@@ -72,6 +82,21 @@ mod tests {
     use super::*;
     use crate::store::Retrying;
     use crate::store::{Fault, SimulatedBucket};
+
+    #[tokio::test(start_paused = true)]
+    async fn background_work_sends_a_slow_download_only_once() {
+        for (priority, expected) in [(Priority::New, 2), (Priority::Background, 1)] {
+            let reads = Cell::new(0);
+            let read = || {
+                reads.set(reads.get() + 1);
+                tokio::time::sleep(Duration::from_secs(5))
+            };
+            priority
+                .scope(hedged_download(Duration::from_secs(1), read))
+                .await;
+            assert_eq!(reads.get(), expected, "{priority:?}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_read_without_any_response_is_hedged() {

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::cache::{LoadedBlocks, ObjectCache};
-use crate::engine::objects::hedge::hedged;
+use crate::engine::objects::hedge::hedged_download;
 use crate::storage;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::chunk::{Block, Footer, open_block};
@@ -237,7 +237,7 @@ struct StoredChunk {
 impl StoredChunk {
     async fn get(&self, range: Range<u64>) -> Result<Bytes> {
         let read = || self.store.get_range(&self.key, range.clone());
-        let bytes = hedged(self.hedge_after, read)
+        let bytes = hedged_download(self.hedge_after, read)
             .await
             .map_err(storage::Error::Store)?
             .ok_or(Error::Missing(self.id))?;
