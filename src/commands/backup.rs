@@ -10,12 +10,13 @@ use std::{process::ExitCode, sync::Arc};
 use crate::backup::{Backup, Expired, Mode};
 use crate::commands::output::{Stdout, exit_code, report};
 use crate::config::Stores;
-use crate::config::stores::{self, BoxError, for_command};
+use crate::config::stores::{self, BoxError, for_transfers};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
 use crate::lambda;
 use crate::library::USAGE_TIMEOUT;
 use crate::runtime::question::confirm;
 use crate::runtime::telemetry::OutputFormat;
+use crate::serve::raise_file_limit;
 use crate::service::{Options, Service};
 use crate::storage::format::backup::{GENERATIONS, OBJECTS};
 use crate::storage::key;
@@ -28,6 +29,8 @@ use crate::types::{error::ErrorWithCause, time::Clock};
 const CACHES_BYTES: usize = 64 * 1024 * 1024;
 
 pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    // The store and the backup can have hundreds of connections together.
+    raise_file_limit();
     let format = config.format;
     let clock = Clock::system();
     let problems = match &config.action {
@@ -156,9 +159,13 @@ async fn restore(
 async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
     let clock = Clock::system();
     let (store, _) = Box::pin(stores::open(stores, mode, &clock)).await?;
-    let mut options = for_command(stores);
+    let mut options = for_transfers(stores);
     options.engine = options.engine.with_memory(CACHES_BYTES);
-    Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))
+    Ok(Service::new(
+        Arc::new(Retrying::without_timeouts(store)),
+        clock,
+        options,
+    ))
 }
 
 /// Opens a backup that exists.
@@ -269,7 +276,8 @@ async fn connect(
     };
     options.clock = Some(clock.clone());
     let client = |options: &S3Options| {
-        store::open(url, options).map(|store| Retrying::new(Arc::new(Metered::new(store))))
+        store::open(url, options)
+            .map(|store| Retrying::without_timeouts(Arc::new(Metered::new(store))))
     };
     let mut store = client(&options)?;
     let mut record = store.get(key::STORE).await;

@@ -9,7 +9,7 @@ use std::{process::ExitCode, sync::Arc};
 
 use crate::commands::output::Stdout;
 use crate::config::Stores;
-use crate::config::stores::{BoxError, for_command, open};
+use crate::config::stores::{BoxError, for_transfers, open};
 use crate::config::tools::transfer::{ExportConfig, ImportConfig};
 use crate::library::USAGE_TIMEOUT;
 use crate::runtime::progress::Progress;
@@ -30,10 +30,14 @@ pub(super) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, 
     if opened.is_new() {
         writeln!(Stdout, "Created a store at `{}`.", stores.main)?;
     }
-    let mut options = for_command(stores);
+    let mut options = for_transfers(stores);
     options.engine.streams_bytes_max = CACHE_BYTES;
     options.engine.cache_bytes_max = CACHE_BYTES;
-    Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))
+    Ok(Service::new(
+        Arc::new(Retrying::without_timeouts(store)),
+        clock,
+        options,
+    ))
 }
 
 pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<ExitCode, BoxError> {

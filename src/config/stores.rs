@@ -25,6 +25,8 @@ const FOLDER_CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Timeout of a command's loads and commits. No client waits for them, so it is longer than that of a server.
 const COMMAND_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for a command that uploads up to 16 MiB at once, which alone takes half a minute on a line of 5 Mbit/s.
+const TRANSFER_WRITE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Opens the main store and the express store as one, and checks that they belong together. Sets the clock to the time of the
 /// main store.
@@ -90,10 +92,17 @@ pub(crate) fn open_mode(is_dry_run: bool) -> OpenMode {
     }
 }
 
-/// The options of the service in a process that serves no clients, such as a sweep or an import.
+/// The options of the service in a process that serves no clients, such as a sweep.
 pub(crate) fn for_command(stores: &Stores) -> Options {
     let mut options = for_stores(Options::default(), stores);
     options.engine.write_timeout = COMMAND_WRITE_TIMEOUT;
+    options
+}
+
+/// The options of the service in a command that may fill a slow line, such as an import or a restore.
+pub(crate) fn for_transfers(stores: &Stores) -> Options {
+    let mut options = for_command(stores);
+    options.engine.write_timeout = TRANSFER_WRITE_TIMEOUT;
     options
 }
 

@@ -24,15 +24,20 @@ pub struct Limits {
     pub memory: Budget,
 }
 
+/// Raises the limit of open files as far as this process may, and returns it.
+pub(crate) fn raise_file_limit() -> u64 {
+    rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+        // Assume the default soft limit of Linux.
+        1_024
+    })
+}
+
 impl Limits {
     /// Returns the limits of this process, after it has raised its limit of open files as far as it may.
     #[must_use]
     pub fn of_process() -> Self {
-        let files_max = rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot raise the limit of open files");
-            // Assume the default soft limit of Linux.
-            1_024
-        });
+        let files_max = raise_file_limit();
         let connections_max = connections_max(files_max);
         if connections_max < CONNECTIONS_MAX {
             tracing::info!(

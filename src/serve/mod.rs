@@ -26,6 +26,7 @@ use crate::api::Auth;
 pub(crate) use crate::serve::connection::Peers;
 use crate::serve::connection::Server;
 pub use crate::serve::limits::Limits;
+pub(crate) use crate::serve::limits::raise_file_limit;
 pub use crate::serve::tls::{Certificate, install_crypto};
 use crate::types::error::ErrorWithCause;
 

@@ -92,7 +92,9 @@ pub(crate) use bulk::BulkStore;
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use credentials::{CredentialCache, credentials_expired};
 pub(crate) use delegate::delegate;
-pub(crate) use explain::{actual_region, copy_of_source, explain_denial, explain_sdk_error, xml_element};
+pub(crate) use explain::{
+    actual_region, copy_of_source, explain_denial, explain_sdk_error, xml_element,
+};
 pub use express::WithExpress;
 pub(crate) use limiter::send_by;
 pub use local::LocalStore;
