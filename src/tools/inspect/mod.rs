@@ -26,6 +26,7 @@ pub use show::{
 pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
+use crate::config::stores::TRANSFER_WRITE_TIMEOUT;
 use crate::engine::{self, Engine, JournalSummary};
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, CatalogItem, Container, Names};
@@ -144,7 +145,12 @@ impl Inspector {
 
     /// Like [`Inspector::new`], with the clock that decides which records have expired.
     pub(crate) fn with_clock(store: Arc<dyn Store>, record: StoreRecord, clock: Clock) -> Self {
-        let engine = Engine::new(store.clone(), clock, engine::Options::default());
+        // This timeout also limits the loads of manifests, of which hundreds may share a slow line.
+        let options = engine::Options {
+            write_timeout: TRANSFER_WRITE_TIMEOUT,
+            ..engine::Options::default()
+        };
+        let engine = Engine::new(store.clone(), clock, options);
         Self {
             store,
             record,

@@ -11,7 +11,7 @@ use leat::types::time::monotonic;
 
 use crate::helpers::backups::{for_good, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
-use crate::helpers::erasure::{append_later, erase, note, odd};
+use crate::helpers::erasure::{note, odd};
 use crate::helpers::faulty_store::Fault;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::objects::inspector;
@@ -46,7 +46,9 @@ async fn within<T>(round_trips: u32, command: impl Future<Output = T>) -> T {
 /// Saves and verifies a store, and restores it within this number of round trips.
 async fn move_store(cluster: &Cluster, round_trips: u32) -> (Process, Restored) {
     let source = distant(cluster);
-    let saved = within(40, Box::pin(source.save())).await;
+    let backup = source.backup().with_pack_bytes(1 << 20);
+    let save = Box::pin(backup.save(&source.service, None, Copies::Changes));
+    let saved = within(40, save).await.expect("saved");
     assert_eq!(saved.generation.damage.count, 0, "{saved}");
     let verified = within(50, Box::pin(inspector(&source).verify(None, None))).await;
     assert!(verified.expect("read").problems.is_empty());
@@ -54,7 +56,6 @@ async fn move_store(cluster: &Cluster, round_trips: u32) -> (Process, Restored) 
         clock: cluster.clock.clone(),
         ..small()
     });
-    let backup = source.backup();
     let restore = backup
         .restore(&target.service, Selection::Store, None)
         .await
@@ -86,8 +87,20 @@ async fn tokens_subscriptions_and_erasures_are_not_taken_one_by_one() {
     let writer = keeping(&cluster).await;
     let token = frozen("token-1.bin", &"".into());
     for number in 0..MANY {
-        append_later(&writer, note(1, 20)).await;
-        erase(&writer, &odd()).await.expect("erased");
+        let stream = format!("s{number}");
+        writer
+            .append_input(&stream, batch(vec![note(1, 20)]))
+            .await
+            .expect("appended");
+        cluster.clock.advance_ms(10);
+        Box::pin(
+            writer
+                .service
+                .erasures()
+                .erase(&(&basin()).into(), &name(&stream), &odd()),
+        )
+        .await
+        .expect("erased");
         cluster
             .store
             .put(&format!("tokens/{number}"), token.clone())
@@ -95,10 +108,6 @@ async fn tokens_subscriptions_and_erasures_are_not_taken_one_by_one() {
             .expect("stored");
     }
     for number in 0..MANY {
-        writer
-            .append(&format!("s{number}"), &["x"])
-            .await
-            .expect("appended");
         let path = format!("/v1/basins/test-basin/subscriptions/s{number}");
         let settings = format!(r#"{{"url":"receiver","stream":"s{number}"}}"#);
         call(&writer, "PUT", &path, &settings).await;
@@ -203,4 +212,15 @@ async fn generations_are_not_read_one_by_one_and_pruning_reads_few_of_their_pack
         (verified.generations, verified.problems.count),
         (MANY - 4, 0)
     );
+}
+
+#[apply(simulated_test!)]
+async fn a_verification_waits_for_manifests_on_a_slow_line() {
+    let cluster = small();
+    create_tenant(&cluster.process(), 0).await;
+    let process = cluster.process();
+    let slow = Fault::Delay(Duration::from_secs(20));
+    process.faults.inject(Get, "manifest/", usize::MAX, slow);
+    let verified = inspector(&process).verify(None, None).await.expect("read");
+    assert_eq!((verified.records, verified.problems.len()), (1, 0));
 }
