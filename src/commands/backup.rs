@@ -10,12 +10,13 @@ use std::{process::ExitCode, sync::Arc};
 use crate::backup::{Backup, Expired, Mode};
 use crate::commands::output::{Stdout, exit_code, report};
 use crate::config::Stores;
-use crate::config::stores::{self, BoxError, for_command};
+use crate::config::stores::{self, BoxError, for_transfers};
 use crate::config::tools::backup::{Action, BackupConfig, RestoreConfig};
 use crate::lambda;
 use crate::library::USAGE_TIMEOUT;
 use crate::runtime::question::confirm;
 use crate::runtime::telemetry::OutputFormat;
+use crate::serve::raise_file_limit;
 use crate::service::{Options, Service};
 use crate::storage::format::backup::{GENERATIONS, OBJECTS};
 use crate::storage::key;
@@ -28,6 +29,8 @@ use crate::types::{error::ErrorWithCause, time::Clock};
 const CACHES_BYTES: usize = 64 * 1024 * 1024;
 
 pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    // The store and the backup can have hundreds of connections together.
+    raise_file_limit();
     let format = config.format;
     let clock = Clock::system();
     let problems = match &config.action {
@@ -156,14 +159,18 @@ async fn restore(
 async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
     let clock = Clock::system();
     let (store, _) = Box::pin(stores::open(stores, mode, &clock)).await?;
-    let mut options = for_command(stores);
+    let mut options = for_transfers(stores);
     options.engine = options.engine.with_memory(CACHES_BYTES);
-    Ok(Service::new(Arc::new(Retrying::new(store)), clock, options))
+    Ok(Service::new(
+        Arc::new(Retrying::without_timeouts(store)),
+        clock,
+        options,
+    ))
 }
 
 /// Opens a backup that exists.
 async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
-    let store = connect(config, clock).await?;
+    let (store, _) = connect(config, clock).await?;
     let first = ListQuery {
         prefix: GENERATIONS.to_owned(),
         start_after: None,
@@ -182,10 +189,11 @@ async fn open_to_save(
     clock: &Clock,
 ) -> Result<Backup, BoxError> {
     check_apart(config, stores).await?;
-    let store = connect(config, clock).await?;
+    let (store, region) = connect(config, clock).await?;
     Box::pin(setup::check_kept(
         &config.url,
         config.profile.as_deref(),
+        region,
         &[GENERATIONS, OBJECTS],
     ))
     .await?;
@@ -256,22 +264,41 @@ async fn check_apart(config: &BackupConfig, stores: &Stores) -> Result<(), BoxEr
     Ok(())
 }
 
+/// Connects to a backup, and returns the region of its bucket. The configured region is usually that of the store, so a
+/// bucket that names another one is used there.
 async fn connect(
     BackupConfig { url, profile, .. }: &BackupConfig,
     clock: &Clock,
-) -> Result<Arc<dyn Store>, BoxError> {
+) -> Result<(Arc<dyn Store>, Option<String>), BoxError> {
     let mut options = match url.bucket() {
         Some(_) => S3Options::new(&store::profile_config(profile.as_deref()).await),
         None => S3Options::default(),
     };
     options.clock = Some(clock.clone());
-    let store = store::open(url, &options)?;
-    let store = Retrying::new(Arc::new(Metered::new(store)));
-    match store.get(key::STORE).await {
-        Ok(None) => Ok(Arc::new(store)),
+    let client = |options: &S3Options| {
+        store::open(url, options)
+            .map(|store| Retrying::without_timeouts(Arc::new(Metered::new(store))))
+    };
+    let mut store = client(&options)?;
+    let mut record = store.get(key::STORE).await;
+    if let Err(error) = &record
+        && let Some(region) = store::actual_region(error)
+    {
+        options.region = Some(region.to_owned());
+        store = client(&options)?;
+        record = store.get(key::STORE).await;
+    }
+    let problem = format!("cannot open the backup `{url}`");
+    match record {
+        Ok(None) => Ok((Arc::new(store), options.region)),
         Ok(Some(_)) => Err(format!("`{url}` is a store, not a backup").into()),
-        Err(error) => {
-            Err(ErrorWithCause::new(format!("cannot open the backup `{url}`"), error).into())
-        }
+        Err(error) => Err(match store::actual_region(&error) {
+            Some(region) => format!(
+                "{problem}: its bucket is in the region {region}, which {} does not serve: write the backup as \
+                 `https://ENDPOINT/BUCKET/PREFIX` with an endpoint of that region, or use --backup-profile",
+                url.endpoint(&options)
+            ).into(),
+            None => ErrorWithCause::new(problem, error).into(),
+        }),
     }
 }
