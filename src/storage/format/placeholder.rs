@@ -46,6 +46,11 @@ pub(crate) fn placeholder(stream: &Manifest, timestamp: u64) -> StampedRecord {
     }
 }
 
+/// Whether a record has the content of a [`placeholder`] of this stream.
+pub(crate) fn is_placeholder(stream: &Manifest, record: &StampedRecord) -> bool {
+    *record == placeholder(stream, record.timestamp)
+}
+
 /// Headers and body of a command that trims nothing. Without the key of an encrypted stream, only a command can be written.
 pub(crate) fn empty_trim() -> (Vec<Header>, Bytes) {
     (

@@ -209,6 +209,23 @@ pub(crate) fn records(
         .collect())
 }
 
+/// Raises the times in some slots to the lower bounds of their ref, as a read does.
+pub(crate) fn bounded(mut slots: Vec<Slot>, chunk: &Ref) -> Vec<Slot> {
+    for (arrival_ms, record) in slots.iter_mut().flatten() {
+        *arrival_ms = chunk.first_arrival_ms.max(*arrival_ms);
+        record.timestamp = record.timestamp.max(chunk.timestamp_floor);
+    }
+    slots
+}
+
+/// Takes the records that `slots` lacks from `others`, which begin at the same position.
+pub(crate) fn fill_gaps(slots: &mut Vec<Slot>, others: Vec<Slot>) {
+    slots.resize(slots.len().max(others.len()), None);
+    for (slot, other) in slots.iter_mut().zip(others) {
+        *slot = slot.take().or(other);
+    }
+}
+
 fn by_footer(object: &Bytes, footer: &Footer) -> Vec<Slot> {
     let open = |bytes: Bytes| {
         let (run, crc) = bytes.split_last_chunk::<CRC_BYTES>()?;

@@ -4,13 +4,16 @@
 //! that is not cleaned up runs again afterwards (I-38). Where an erasure cannot follow, because its document is
 //! destroyed or the stream gets another name, the plan tells the operator to request it again.
 
+use std::ops::Range;
+
 use crate::service::{Service, ServiceResult, events::erasure::Mode};
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::SalvageOutcome};
 use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};
 use crate::store::list_all;
 use crate::tools::repair::work::{Error, Result, Work};
-use crate::types::{error::describe, id::Incarnation, time::Deadline};
+use crate::types::time::{Deadline, rfc3339};
+use crate::types::{error::describe, id::Incarnation};
 
 /// Removes the record of an erasure that is destroyed. A readable record gets its marker from [`repeat_all`].
 pub(super) async fn repair(work: &mut Work<'_>, key: &str) -> Result<()> {
@@ -65,6 +68,39 @@ pub(super) async fn warn_of_revival(
     Ok(())
 }
 
+/// Names the erasures that may miss their records after a guess, and whose content may still be in the store. A listed
+/// position does not follow its record, and a query misses a record that now seems to have arrived after the request.
+pub(super) async fn warn_of_guess(
+    work: &mut Work<'_>,
+    stream: &Manifest,
+    delays_ms: &[Range<u64>],
+) -> Result<()> {
+    let Some(identity) = &stream.identity else {
+        return Ok(());
+    };
+    for erasure in erasures_of(work, identity).await? {
+        let may_miss = !erasure.positions.is_empty()
+            || delays_ms
+                .iter()
+                .any(|delay| delay.contains(&erasure.started_ms));
+        if may_miss
+            && erasure.own().incarnation() == stream.header.incarnation
+            && erasure.stage() != Stage::Clean
+            && !erasure.only_accepts_losses()
+        {
+            let selection = match erasure.query() {
+                Some(query) => serde_json::to_string(&query).expect("a query is JSON"),
+                None => format!("the positions {:?}", erasure.positions.keys()),
+            };
+            work.loses(format!(
+                "perhaps the erasure of {selection} from {}: look for its records at the guessed positions, and erase them again",
+                rfc3339(erasure.started_ms)
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Makes the erasures of a name reach a stream that gets a new manifest. This comes before the commit of that manifest, and
 /// again after it, for a request that has not seen the manifest yet.
 ///
@@ -78,14 +114,6 @@ pub(super) async fn extend_to(
 ) -> Result<()> {
     let incarnation = rebuilt.header.incarnation;
     let mut known = erasures_of(work, identity).await?;
-    let has_listed_positions = |erasure: &Erasure| {
-        erasure.own().incarnation() == incarnation
-            && !erasure.positions.is_empty()
-            && erasure.finished_ms.is_none()
-    };
-    if known.iter().any(has_listed_positions) {
-        work.loses("what an unfinished erasure by `positions` means, if the numbers differ: check its records, and erase them again");
-    }
     let mut added = Vec::new();
     for erasure in known.clone() {
         // A restore has applied the erasures that were older than it, or has undone them on purpose.

@@ -12,6 +12,7 @@
 //! and is left to the next plan.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
@@ -25,8 +26,9 @@ use crate::storage::format::{identity::Identity, salvage::SalvageOutcome, tail::
 use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
 use crate::storage::{cas::document::load, damaged::salvage, key};
 use crate::tools::inspect::Damage;
+use crate::tools::repair::piece::Piece;
 use crate::tools::repair::work::{Error, Result, Work};
-use crate::tools::repair::writer::Writer;
+use crate::tools::repair::writer::{Writer, push_commit};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::{display::count, time::Deadline};
 
@@ -81,48 +83,43 @@ impl JournalRecords {
         self.newest = Some(number);
     }
 
-    /// Sequence number and arrival time of the first record.
-    pub(super) fn first(&self) -> Option<(u64, u64)> {
-        self.commits
-            .first_key_value()
-            .map(|(seq_num, commit)| (*seq_num, commit.arrival_ms))
+    /// The runs of consecutive records.
+    pub(super) fn pieces(&self) -> Vec<Piece> {
+        let commits: Vec<_> = self.commits.iter().collect();
+        let runs = commits.chunk_by(|(first, commit), (next, _)| **first + commit.count == **next);
+        runs.filter_map(|run| {
+            let commits: Vec<_> = run.iter().map(|(_, commit)| (*commit).clone()).collect();
+            Piece::of_commits(*run.first()?.0, &commits)
+        })
+        .collect()
     }
 
-    /// Number of the untrimmed records that are newer than all records of a rebuilt log, which has nevertheless used their
-    /// sequence numbers. That happens if it has counted the chunk of a failed append.
-    pub(super) fn displaced_by(&self, log: &LogState) -> u64 {
-        self.commits
-            .range(..log.next_seq_num)
-            .filter(|(_, commit)| commit.arrival_ms > log.last_arrival_ms)
-            .map(|(&first, commit)| {
-                (first + commit.count).saturating_sub(first.max(log.trim_point))
-            })
-            .sum()
+    /// Adds the commits of one of those runs to the inline tail.
+    pub(super) fn push_commits(&self, seq_nums: Range<u64>, next: &mut Manifest) {
+        for (_, commit) in self.commits.range(seq_nums) {
+            push_commit(next, commit.clone());
+        }
     }
 
     /// Adds the records to a manifest, with placeholders for those between them.
-    pub(super) fn append_to(&self, next: &mut Manifest, writer: &mut Writer<'_, '_>) -> Result<()> {
-        let mut end = next.log.next_seq_num;
-        let mut timestamp = next.log.last_timestamp;
-        for (seq_num, commit) in self.commits.range(end..) {
-            if commit.arrival_ms < next.log.last_arrival_ms {
-                continue;
-            }
-            if *seq_num > end {
-                let lost = writer.lost_commit(end..*seq_num, timestamp, commit.arrival_ms)?;
-                next.tail.0.push(lost);
-            }
-            if *seq_num >= end {
-                next.tail.0.push(commit.clone());
-                end = seq_num + commit.count;
-                timestamp = commit.last_timestamp;
+    pub(super) async fn append_to(
+        &self,
+        next: &mut Manifest,
+        writer: &mut Writer<'_, '_>,
+    ) -> Result<()> {
+        let start = next.log.next_seq_num;
+        for (seq_num, commit) in self.commits.range(start..) {
+            if commit.arrival_ms >= next.log.last_arrival_ms && *seq_num >= next.log.next_seq_num {
+                writer
+                    .append_lost(next, *seq_num, commit.arrival_ms)
+                    .await?;
+                push_commit(next, commit.clone());
             }
         }
-        if end > next.log.next_seq_num {
-            let trim_point = self.log.trim_point.max(next.log.trim_point);
+        if next.log.next_seq_num > start {
             next.log = LogState {
-                next_seq_num: end,
-                trim_point,
+                next_seq_num: next.log.next_seq_num,
+                trim_point: self.log.trim_point.max(next.log.trim_point),
                 ..self.log.clone()
             };
         }
@@ -269,9 +266,9 @@ pub(super) async fn detach(
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
     let mut next = base.doc.next();
     let mut writer = Writer::new(work, &base.doc);
-    pending.append_to(&mut next, &mut writer)?;
+    Box::pin(pending.append_to(&mut next, &mut writer)).await?;
     writer.shrink(&mut next).await?;
-    let lost = writer.finish();
+    let lost = writer.finish().await?.lost;
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;
     work.does(format!(
         "take the stream out of the journal, with {} from there",

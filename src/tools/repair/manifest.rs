@@ -4,7 +4,7 @@
 //!
 //! 1. the original, if only one bit has flipped;
 //! 2. another version of an express stream, from its pointer or from the express store;
-//! 3. a manifest that is rebuilt from the chunks (`loose.rs`) and the journals;
+//! 3. a manifest that is rebuilt from the chunks and the journals (`rebuild.rs`);
 //! 4. a tombstone, if no records remain.
 //!
 //! All but the first can lose the newest records, whose sequence numbers are then used again. A server may still append
@@ -12,9 +12,7 @@
 //! returns under another name.
 //!
 //! The damaged object is set aside, and then replaced by one conditional write. After a crash or a lost race, the next
-//! plan starts from whatever is stored. See `docs/design/backup.md`.
-
-use std::collections::HashSet;
+//! plan starts from whatever is stored. See `docs/design/repairs.md`.
 
 use bytes::Bytes;
 use futures::{TryStreamExt, future::ready};
@@ -26,32 +24,25 @@ use crate::storage::cas::{
     header::{Document, State},
 };
 use crate::storage::feed_role::former_feed_name;
-use crate::storage::format::erased::Form;
-use crate::storage::format::{
-    durable_state::DurableState, identity::Identity, maintenance::PendingCopy,
-};
+use crate::storage::format::identity::Identity;
 use crate::storage::format::{manifest::Manifest, salvage::SalvageOutcome, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
-use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
+use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};
 use crate::storage::{self, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
 use crate::tools::repair::erasures::{self, warn_of_new_name};
-use crate::tools::repair::journal::{JournalRecords, Journals};
-use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::journal::Journals;
+use crate::tools::repair::work::{Error, NEW_HISTORY, Result, Work};
 use crate::tools::repair::{
     catalog::{find_by_marker, list_again},
     feed::feed_at,
-    loose::LooseChunks,
+    rebuild::from_remains,
     writer::Writer,
 };
-use crate::types::durable::{ContentType, Lifetime};
+use crate::types::display::records;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;
-use crate::types::{
-    config::RetentionPolicy,
-    display::{count, records},
-};
 
 /// Replaces a manifest that cannot be read.
 pub(super) async fn replace_damaged(
@@ -386,10 +377,19 @@ async fn rebuild(
     }
     let pending = pending.filter(|pending| is_latest && pending.log.last_arrival_ms >= since_ms);
     let mut next = match newest_in_express(work, identity, found, entry).await? {
-        Some(version) => version,
+        Some(version) => {
+            let mut next = version.clone();
+            let mut writer = Writer::new(work, &version);
+            if let Some(pending) = pending {
+                Box::pin(pending.append_to(&mut next, &mut writer)).await?;
+            }
+            writer.shrink(&mut next).await?;
+            writer.finish().await?;
+            next
+        }
         None => {
             let empty = Manifest::new(identity, found.intact.as_ref(), entry, String::new());
-            from_chunks(work, empty, pending).await?
+            Box::pin(from_remains(work, empty, pending)).await?
         }
     };
     if next.log.next_seq_num == 0 && pending.is_none() {
@@ -404,24 +404,13 @@ async fn rebuild(
         }
         return Ok(());
     }
-    let displaced = pending.map_or(0, |pending| pending.displaced_by(&next.log));
-    if displaced > 0 {
-        work.loses(format!(
-            "{} in a journal: chunks of failed appends may have taken their sequence numbers",
-            count(displaced, "record")
-        ));
-    }
-    let stream = next.clone();
-    let mut writer = Writer::new(work, &stream);
-    if let Some(pending) = pending {
-        pending.append_to(&mut next, &mut writer)?;
-    }
-    writer.shrink(&mut next).await?;
-    writer.finish();
+    // The newest records leave no trace, so their positions may be used again (I-34).
+    next.header.begin_history();
     work.does(format!(
         "write a new manifest with {}",
         records(&(next.first_held()..next.log.next_seq_num))
     ));
+    work.does(NEW_HISTORY);
     work.loses_from(next.log.next_seq_num);
     erasures::extend_to(work, identity, &next, since_ms).await?;
     if work.may_commit()? {
@@ -474,103 +463,4 @@ async fn newest_in_express(
         .max_by_key(Manifest::revision)
         .filter(|newest| newest.place == Place::Express);
     Ok(newest.map(|newest| newest.next()))
-}
-
-/// Tells the operator if the events of a feed that was removed meanwhile return as an ordinary stream.
-fn warn_of_copies(work: &mut Work<'_>, rebuilt: &Manifest, loose: &LooseChunks) {
-    if loose.has_feed_events() && !Form::of(rebuilt).has_copies() {
-        work.loses(
-            "its role as a feed: no erasure reaches the copies in it, so delete it if you erase records",
-        );
-    }
-}
-
-/// Fills an empty manifest with the chunks of its incarnation.
-async fn from_chunks(
-    work: &mut Work<'_>,
-    mut next: Manifest,
-    pending: Option<&JournalRecords>,
-) -> Result<Manifest> {
-    let mut loose = LooseChunks::load(work.store(), &next, &HashSet::new()).await?;
-    warn_of_copies(work, &next, &loose);
-    let known = pending
-        .map(|pending| pending.log.clone())
-        .unwrap_or_default();
-    next.config.retention_policy = RetentionPolicy::Infinite;
-    next.log.fencing_token = known.fencing_token;
-    let mut loss =
-        "its configuration, and perhaps trims and a fencing token: it now keeps its records for ever"
-            .to_owned();
-    if next
-        .identity
-        .as_ref()
-        .is_some_and(|identity| identity.kind == StreamKind::Durable)
-    {
-        let content_type =
-            ContentType::new(loose.content_type()).expect("these content types are valid");
-        let durable = known.durable.unwrap_or_else(|| {
-            Box::new(DurableState::new(
-                content_type,
-                Lifetime::Unlimited,
-                work.now_ms(),
-            ))
-        });
-        loss = format!(
-            "perhaps its lifetime, producers, snapshot and closing: its content type is now {:?}",
-            durable.content_type.as_str()
-        );
-        next.log.durable = Some(durable);
-    }
-    let mut writer = Writer::new(work, &next);
-    // Trimmed records may still be there, but older chunks end before the records of the journal.
-    let latest = pending
-        .and_then(JournalRecords::first)
-        .map_or(0, |(seq_num, at_ms)| {
-            seq_num.saturating_sub(loose.records_until(at_ms))
-        });
-    let chunks = loose
-        .cover_all(&mut writer, known.trim_point.min(latest))
-        .await?;
-    writer.finish();
-    loose.set_aside(work).await?;
-    if !chunks.is_empty() || pending.is_some() {
-        work.loses(loss);
-    }
-    if next.cipher.is_some() && !chunks.is_empty() {
-        // The key of a restored stream depends on the incarnation that wrote its oldest chunks.
-        let own = next.header.incarnation;
-        let mut writers = chunks.iter().map(|chunk| chunk.target.written_by(own));
-        match writers.find(|writer| *writer != own) {
-            Some(origin) => next.header.set_origin(origin),
-            None if key::is_restored(own) => {
-                let why =
-                    "its records could not be decrypted; delete the stream, and restore it again";
-                return Err(Error::Impossible(why.to_owned()));
-            }
-            None => {}
-        }
-        work.loses("perhaps the means to decrypt its records, if their numbers differ or it was restored from a backup");
-    }
-    let log = &mut next.log;
-    log.trim_point = chunks
-        .first()
-        .map_or(known.trim_point, |first| first.base_seq);
-    log.next_seq_num = log.trim_point;
-    if let Some(last) = chunks.last() {
-        log.next_seq_num = last.end_seq();
-        log.last_timestamp = last.last_timestamp;
-        log.last_arrival_ms = last.last_arrival_ms;
-        log.trim_point = known.trim_point.clamp(log.trim_point, log.next_seq_num);
-        // Have the sweeper copy the chunks to the new data class, or lifecycle rules would delete them after the former
-        // retention.
-        next.maintenance.copy = Some(PendingCopy {
-            from: log.trim_point,
-            to: log.next_seq_num,
-            since_ms: work.now_ms(),
-        });
-    }
-    for chunk in chunks {
-        next.push_chunk(chunk);
-    }
-    Ok(next)
 }

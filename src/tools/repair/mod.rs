@@ -2,7 +2,7 @@
 //!
 //! A repair can lose data, so the operator first sees what each step would do and lose. When the step is carried out,
 //! it loads its objects again, and fails if it would lose more than was accepted. Damaged objects are set aside before
-//! they are replaced. See `docs/design/backup.md`.
+//! they are replaced. See `docs/design/repairs.md`.
 //!
 //! A [`Plan`] has a step for each finding of a verification. A step takes effect with one conditional write, so a repair can be
 //! interrupted anywhere. One problem can hide another, so plans are made until one is empty.
@@ -11,22 +11,31 @@
 //! |---|---|
 //! | `work` | what all steps share |
 //! | `catalog` | records of basins and buckets, catalog entries, due markers |
-//! | `manifest` | manifests |
+//! | `manifest`, `rebuild` | manifests, and the content of one that is lost |
 //! | `feed` | feeds, their checkpoints and markers |
 //! | `journal` | journals and their streams |
 //! | `objects` | chunks, index pages, snapshots, producer pages and event indexes |
 //! | `erasures` | records of erasures; erases again what a repair may have brought back |
 //! | `renewal` | begins another edition or history of streams that seem intact |
-//! | `loose` | finds the records in objects whose refs are lost |
+//! | `chunk` | finds the records of a lost chunk in other chunks |
+//! | `loose` | lists the objects whose refs are lost |
+//! | `numbering`, `guess` | give their records the stored sequence numbers, or guessed ones |
+//! | `piece`, `overlap` | runs of records, and how their copies are recognised |
 //! | `writer` | writes chunks and index pages, with placeholders for lost records |
 
 mod catalog;
+mod chunk;
 mod erasures;
 mod feed;
+mod guess;
 mod journal;
 mod loose;
 mod manifest;
+mod numbering;
 mod objects;
+mod overlap;
+mod piece;
+mod rebuild;
 mod renewal;
 mod work;
 mod writer;

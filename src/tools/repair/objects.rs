@@ -2,7 +2,9 @@
 //!
 //! What can be salvaged is written to new objects, as are the index pages above them. Lost records become placeholders,
 //! so the others keep their sequence numbers. One commit swaps the refs, and fails if the sweeper has changed them
-//! meanwhile. This file also renews a wrong event index, and ends the history of a stream that was rolled back.
+//! meanwhile. If a number is a guess, that commit also begins another history.
+//!
+//! This file also renews a wrong event index, and ends the history of a stream that was rolled back.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,11 +16,15 @@ use crate::storage::format::{
     identity::Identity, manifest::Manifest, placeholder::replace_objects,
 };
 use crate::storage::index_page::StoredPage;
-use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::work::{Effect, Error, NEW_HISTORY, Result, Work};
+use crate::tools::repair::{chunk::complete_from_store, numbering::Numbering};
 use crate::tools::repair::{loose::LooseChunks, writer::Writer};
 use crate::types::{display::count, event::History, id::ObjectId};
 
 const NEW_INDEX: &str = "start a new event index; queries are slower until a sweep has built it";
+
+/// Attempts to replace objects whose refs a busy writer keeps moving into new index pages.
+const ATTEMPTS_MAX: usize = 4;
 
 /// Commits a version of a stream that names none of these objects. Appends may go on meanwhile.
 pub(super) async fn replace(
@@ -26,17 +32,37 @@ pub(super) async fn replace(
     identity: &Identity,
     damaged: &[ObjectId],
 ) -> Result<()> {
+    for _ in 1..ATTEMPTS_MAX {
+        match Box::pin(try_replace(work, identity, damaged)).await {
+            Err(Error::Changed) if work.may_commit().is_ok() => work.effect = Effect::default(),
+            done => return done,
+        }
+    }
+    Box::pin(try_replace(work, identity, damaged)).await
+}
+
+async fn try_replace(work: &mut Work<'_>, identity: &Identity, damaged: &[ObjectId]) -> Result<()> {
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     check_writer(base, identity)?;
     let mut index =
         Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
     let mut replaced = HashMap::new();
-    for old in base.refs() {
-        let new = index.rewrite(*old).await?;
-        if new != *old {
-            replaced.insert(old.id, Some(new));
+    let mut rewritten = base.clone();
+    for refs in rewritten.levels.iter_mut().rev() {
+        for old in std::mem::take(refs) {
+            let new = Box::pin(index.rewrite(old)).await?;
+            if new != [old] {
+                replaced.insert(old.id, new.first().copied());
+            }
+            refs.extend(new);
         }
+    }
+    // A chunk of very many placeholders is replaced by several, which may need index pages.
+    let has_more_refs = rewritten.refs().count() > base.refs().count();
+    if has_more_refs {
+        rewritten.tail.0.clear();
+        index.writer.shrink(&mut rewritten).await?;
     }
     if let Some(durable) = &base.log.durable {
         if let Some(snapshot) = &durable.snapshot_ref
@@ -58,15 +84,36 @@ pub(super) async fn replace(
     }
     let Rewrite { writer, loose, .. } = index;
     let all = base.log.next_seq_num - base.log.trim_point;
-    let lost = writer.finish();
-    let kept = all - lost;
+    let declared = writer.finish().await?;
+    let kept = all.saturating_sub(declared.lost);
     work.does(format!(
         "replace {}, and keep {kept} of {}",
         count(damaged.len() as u64, "object"),
         count(all, "record")
     ));
     loose.set_aside(work).await?;
-    work.update(&stream, |now| edit(base, now, &replaced)).await
+    if declared.has_guess {
+        work.does(NEW_HISTORY);
+    }
+    let edit = |now: &Manifest| {
+        let mut next = if declared.has_guess {
+            after_loss(now)
+        } else {
+            now.next()
+        };
+        let has_refs = replace_objects(&mut next, &replaced) == replaced.len()
+            && (!has_more_refs || now.levels == base.levels);
+        if has_more_refs {
+            next.levels.clone_from(&rewritten.levels);
+        }
+        next.header.renew_event_index();
+        next.classes_used |= base.data_class().bit();
+        // Under another epoch, the sweeper may have collected the new objects (I-8).
+        let may_name_new_objects = now.header.history() == base.header.history()
+            && now.collection_epoch == base.collection_epoch;
+        (has_refs && may_name_new_objects).then_some(next)
+    };
+    work.update(&stream, edit).await
 }
 
 /// Replaces the event index with this id by one without segments. Queries and the sweeper build them from the records.
@@ -99,31 +146,13 @@ pub(super) async fn end_history(
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     check_writer(base, identity)?;
-    work.does(
-        "begin another history; subscriptions of the stream fail until you set their `position`",
-    );
+    work.does(NEW_HISTORY);
     if base.header.event_index().is_some() {
         work.does(NEW_INDEX);
     }
     work.loses_from(lost_from);
     let end = |now: &Manifest| (now.header.history() == history).then(|| after_loss(now));
     work.update(&stream, end).await
-}
-
-/// The version after `now`, with the `replaced` refs swapped in. Returns `None` if one of the old refs is gone, or if
-/// the sweeper may have collected the new objects since `base` (I-8).
-fn edit(
-    base: &Manifest,
-    now: &Manifest,
-    replaced: &HashMap<ObjectId, Option<Ref>>,
-) -> Option<Manifest> {
-    let mut next = now.next();
-    let found = replace_objects(&mut next, replaced);
-    next.header.renew_event_index();
-    next.classes_used |= base.data_class().bit();
-    let may_name_new_objects = now.header.incarnation == base.header.incarnation
-        && now.collection_epoch == base.collection_epoch;
-    (may_name_new_objects && found == replaced.len()).then_some(next)
 }
 
 /// Rewrites the index of one version.
@@ -162,34 +191,40 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 None => return Err(Error::Changed),
             }
         }
+        let mut loose = LooseChunks::load(store, stream, &used).await?;
+        // The damaged chunks have positions, so they must not fill the gap of a lost page.
+        loose.placed.extend(&damaged);
         Ok(Self {
-            loose: LooseChunks::load(store, stream, &used).await?,
+            loose,
             writer,
             damaged,
             pages,
         })
     }
 
-    /// A ref to the same records that leads to no damaged object.
-    async fn rewrite(&mut self, object: Ref) -> Result<Ref> {
+    /// Refs to the same records that lead to no damaged object.
+    async fn rewrite(&mut self, object: Ref) -> Result<Vec<Ref>> {
         let is_damaged = self.damaged.contains(&object.id);
         let Target::Page { level, .. } = object.target else {
             return if is_damaged {
                 self.rewrite_chunk(object).await
             } else {
-                Ok(object)
+                Ok(vec![object])
             };
         };
         let mut refs = Vec::new();
         if let Some(old) = self.pages.remove(&object.id) {
             for child in &old {
-                refs.push(Box::pin(self.rewrite(*child)).await?);
+                refs.extend(Box::pin(self.rewrite(*child)).await?);
             }
             if refs == old && !is_damaged {
-                return Ok(object);
+                return Ok(vec![object]);
             }
         } else {
-            refs = self.loose.cover(&mut self.writer, object).await?;
+            let numbering = Numbering::load(&mut self.writer, &mut self.loose, object, Vec::new());
+            let mut numbering = Box::pin(numbering).await?;
+            let pieces = numbering.lay_out();
+            refs = Box::pin(numbering.write(pieces)).await?;
             for below in 0..level {
                 refs = self.writer.pages(below, &refs).await?;
             }
@@ -200,19 +235,16 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 .set_aside(&self.writer.key(&object))
                 .await?;
         }
-        self.writer.page(level, refs).await
+        Ok(vec![self.writer.page(level, refs).await?])
     }
 
-    async fn rewrite_chunk(&mut self, chunk: Ref) -> Result<Ref> {
+    async fn rewrite_chunk(&mut self, chunk: Ref) -> Result<Vec<Ref>> {
         let mut slots = self.salvage(&chunk).await?;
         if !is_whole(&slots, &chunk) {
-            slots = self
-                .loose
-                .copy_of(&self.writer, &chunk)
-                .await?
-                .unwrap_or(slots);
+            let completed = complete_from_store(&mut self.writer, &mut self.loose, &chunk, slots);
+            slots = Box::pin(completed).await?;
         }
-        self.writer.chunk(chunk, slots).await
+        self.writer.chunks(chunk, slots).await
     }
 
     /// Writes a snapshot or producer page again. If its content is lost, this reports the `loss` and returns `None`.

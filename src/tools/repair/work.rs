@@ -12,6 +12,10 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, damaged, placement::Placement};
 use crate::store::{self, Object, Store};
 
+/// The action of each step after which a position may name another record.
+pub(super) const NEW_HISTORY: &str =
+    "begin another history; subscriptions of the stream fail until you set their `position`";
+
 /// Why a step cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {

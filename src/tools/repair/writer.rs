@@ -1,11 +1,12 @@
 //! Writes the chunks and index pages of a repaired stream.
 //!
 //! Each lost record becomes a placeholder, which keeps later sequence numbers intact. [`Writer::finish`] declares these
-//! losses, and must be called before the step commits. All objects get new keys, so they are mere orphans if the commit
-//! never happens.
+//! losses and all guesses, and must be called before the step commits. All objects get new keys, so they are mere orphans
+//! if the commit never happens.
 
 use std::ops::{Range, RangeInclusive};
 
+use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::placeholder::{
     RebuiltChunk, add_range, metered_bytes, move_tail, placeholder, rebuild,
@@ -14,12 +15,15 @@ use crate::storage::format::record::RunWriter;
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{manifest::Manifest, tail::InlineCommit};
 use crate::storage::ranges::LOST_RECORDS_MAX;
-use crate::storage::{self, key};
+use crate::storage::{self, damaged, key};
 use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::{erasures::warn_of_guess, overlap::intersection};
 use crate::types::{display::records, id::ObjectId};
 
-/// Maximum number of placeholders in one chunk.
-const PLACEHOLDERS_MAX: u32 = 100_000;
+/// Number of placeholders from which a gap gets several chunks. It bounds the memory that they need.
+pub(super) const PLACEHOLDERS_MAX: u64 = 100_000;
+/// Start of the id of an index page that has guessed numbers, or placeholders for a gap.
+const TENTATIVE: [u8; 4] = *b"gues";
 /// Longest gap that a repair fills with such chunks. They take about 70 GB, so a longer gap points to a malformed number.
 const GAP_RECORDS_MAX: u64 = 4_000_000_000;
 
@@ -30,6 +34,42 @@ pub(super) struct Writer<'a, 'w> {
     pub(super) stream: &'a Manifest,
     /// Records that have got placeholders, in order.
     lost: Vec<Range<u64>>,
+    /// Records whose numbers are a guess, in order.
+    guessed: Vec<Range<u64>>,
+    /// The guessed records, and the gaps that have got placeholders.
+    tentative: Vec<Range<u64>>,
+    /// For the guessed records that have got a later arrival time than they had, the time in between.
+    delays_ms: Vec<Range<u64>>,
+    /// The first record that a reader or a feed can still get. Nothing before it counts as lost or guessed.
+    pub(super) needed_from: u64,
+}
+
+/// What a [`Writer`] has declared.
+pub(super) struct Declared {
+    /// Number of the records that have got placeholders.
+    pub(super) lost: u64,
+    /// Whether a position may have got another record, so that the stream must begin another history (I-34).
+    pub(super) has_guess: bool,
+}
+
+/// Whether a repair has written this index page for a guess. An interrupted repair leaves such pages behind, and the
+/// next one must not take their numbers for stored ones.
+pub(super) fn is_tentative(page: ObjectId) -> bool {
+    page.as_bytes().starts_with(&TENTATIVE)
+}
+
+fn tentative_id() -> ObjectId {
+    let mut bytes = ObjectId::fresh().as_bytes().to_vec();
+    bytes.splice(..TENTATIVE.len(), TENTATIVE);
+    ObjectId::from_slice(&bytes).expect("the length is unchanged")
+}
+
+/// Adds a commit to the inline tail.
+pub(super) fn push_commit(next: &mut Manifest, commit: InlineCommit) {
+    next.log.next_seq_num += commit.count;
+    next.log.last_timestamp = commit.last_timestamp;
+    next.log.last_arrival_ms = commit.arrival_ms;
+    next.tail.0.push(commit);
 }
 
 /// Numbers and times of some records, as a ref without an object.
@@ -51,7 +91,7 @@ pub(super) fn span(
     }
 }
 
-fn check_gap(lost: &Range<u64>, placeholders_max: u64) -> Result<()> {
+pub(super) fn check_gap(lost: &Range<u64>, placeholders_max: u64) -> Result<()> {
     if lost.end - lost.start > placeholders_max {
         return Err(Error::Impossible(format!(
             "it lacks {}, but a repair writes at most {placeholders_max} placeholders there; \
@@ -65,9 +105,13 @@ fn check_gap(lost: &Range<u64>, placeholders_max: u64) -> Result<()> {
 impl<'a, 'w> Writer<'a, 'w> {
     pub(super) fn new(work: &'a mut Work<'w>, stream: &'a Manifest) -> Self {
         Self {
+            needed_from: stream.log.trimmed_to(work.now_ms()).min(kept_from(stream)),
             work,
             stream,
             lost: Vec::new(),
+            guessed: Vec::new(),
+            tentative: Vec::new(),
+            delays_ms: Vec::new(),
         }
     }
 
@@ -80,24 +124,68 @@ impl<'a, 'w> Writer<'a, 'w> {
         let object = self.work.store().get(&self.key(chunk)).await?;
         let bytes = object.map(|object| object.bytes).unwrap_or_default();
         let slots = salvage::records(&bytes, chunk, self.stream.header.incarnation);
-        Ok(slots.map_err(|why| storage::Error::damaged(self.key(chunk), why))?)
+        let slots = slots.map_err(|why| storage::Error::damaged(self.key(chunk), why))?;
+        Ok(salvage::bounded(slots, chunk))
     }
 
-    /// Reports the lost records, apart from trimmed ones. Returns their number.
-    pub(super) fn finish(self) -> u64 {
-        let readable = self
-            .lost
-            .iter()
-            .map(|lost| lost.start.max(self.stream.log.trim_point)..lost.end);
-        let mut count = 0;
-        for lost in readable.filter(|lost| !lost.is_empty()) {
+    /// Notes that the numbers of a span are a guess. `arrived_ms` is the first arrival time in its source.
+    pub(super) fn note_guess(&mut self, span: &Ref, arrived_ms: u64) {
+        add_range(&mut self.guessed, span.seq_nums());
+        add_range(&mut self.tentative, span.seq_nums());
+        if arrived_ms < span.first_arrival_ms {
+            self.delays_ms.push(arrived_ms..span.first_arrival_ms);
+        }
+    }
+
+    /// Reports the lost and the guessed records, apart from trimmed ones.
+    pub(super) async fn finish(self) -> Result<Declared> {
+        let readable = self.needed_from..u64::MAX;
+        let needed = |ranges: &[Range<u64>]| -> Vec<_> {
+            let ranges = ranges.iter().map(|range| intersection(range, &readable));
+            ranges.filter(|range| !range.is_empty()).collect()
+        };
+        let mut lost = 0;
+        for range in needed(&self.lost) {
             self.work.loses(format!(
                 "{}: each lost record becomes a placeholder",
-                records(&lost)
+                records(&range)
             ));
-            count += lost.end - lost.start;
+            lost += range.end - range.start;
         }
-        count
+        let guessed = needed(&self.guessed);
+        for range in &guessed {
+            let after = range
+                .start
+                .checked_sub(1)
+                .map(|at| format!(" --after {at}"));
+            self.work.loses(format!(
+                "the sequence numbers of {}: they are a guess, so these positions can hold other records than before, \
+                 and appends that were refused; review them with `leat export BASIN STREAM{}`, and erase what does not belong there",
+                records(range),
+                after.unwrap_or_default()
+            ));
+        }
+        let has_guess = !guessed.is_empty();
+        if has_guess {
+            Box::pin(warn_of_guess(self.work, self.stream, &self.delays_ms)).await?;
+        }
+        Ok(Declared { lost, has_guess })
+    }
+
+    /// Keeps records of a journal that have no place, as a chunk among the damaged objects.
+    pub(super) async fn set_records_aside(&mut self, span: Ref, slots: Vec<Slot>) -> Result<()> {
+        let RebuiltChunk { chunk, bytes, .. } = rebuild(self.stream, span, slots);
+        let id = ObjectId::from_bytes(u128::from(span.base_seq).to_be_bytes());
+        let key = self.key(&Ref { id, ..chunk });
+        self.work.loses(format!(
+            "what a journal has as {}: another source contradicts it, so it is set aside as `{}{key}.*`",
+            records(&span.seq_nums()),
+            damaged::SET_ASIDE
+        ));
+        if self.work.may_commit()? {
+            damaged::set_aside(self.work.store(), &key, bytes).await?;
+        }
+        Ok(())
     }
 
     /// Writes a chunk with the numbers and times of `span`. Records beyond the slots are lost.
@@ -110,12 +198,48 @@ impl<'a, 'w> Writer<'a, 'w> {
         Ok(chunk)
     }
 
-    /// Writes chunks with placeholders only.
+    /// Like [`Self::chunk`], but a long run of placeholders at the end gets chunks of its own.
+    pub(super) async fn chunks(&mut self, all: Ref, mut slots: Vec<Slot>) -> Result<Vec<Ref>> {
+        while slots.pop_if(|slot| slot.is_none()).is_some() {}
+        let count = slots.len() as u64;
+        if all.count < count + PLACEHOLDERS_MAX {
+            return Ok(vec![self.chunk(all, slots).await?]);
+        }
+        let mut chunks = Vec::new();
+        let mut rest = all;
+        if let Some(Some((at_ms, last))) = slots.last() {
+            let timestamp = last
+                .timestamp
+                .min(all.last_timestamp)
+                .max(all.timestamp_floor);
+            let at_ms = all.last_arrival_ms.min(*at_ms).max(all.first_arrival_ms);
+            rest = span(
+                all.base_seq + count..all.end_seq(),
+                timestamp..=all.last_timestamp,
+                at_ms..=all.last_arrival_ms,
+            );
+            let known = Ref {
+                count,
+                last_timestamp: timestamp,
+                last_arrival_ms: at_ms,
+                ..all
+            };
+            chunks.push(self.chunk(known, slots).await?);
+        }
+        chunks.extend(self.lost_chunks(rest).await?);
+        Ok(chunks)
+    }
+
+    /// Writes chunks with placeholders only. Each is shorter than the one before, because a later repair would take
+    /// equal chunks for copies, and renumber the records behind them.
     pub(super) async fn lost_chunks(&mut self, mut rest: Ref) -> Result<Vec<Ref>> {
         check_gap(&rest.seq_nums(), GAP_RECORDS_MAX)?;
+        add_range(&mut self.tentative, rest.seq_nums());
         let mut chunks = Vec::new();
+        let mut count = PLACEHOLDERS_MAX;
         while rest.count > 0 {
-            let count = rest.count.min(PLACEHOLDERS_MAX.into());
+            // The sum of all these counts exceeds the longest gap.
+            count = rest.count.min(count - 1);
             let chunk = self.chunk(Ref { count, ..rest }, Vec::new()).await?;
             rest = span(
                 chunk.end_seq()..rest.end_seq(),
@@ -127,36 +251,74 @@ impl<'a, 'w> Writer<'a, 'w> {
         Ok(chunks)
     }
 
-    /// A commit with placeholders only. A long gap stays in one piece, too: its parts would be equal, so a later repair
-    /// would take them for copies, and renumber the records behind them.
-    pub(super) fn lost_commit(
+    /// Appends placeholders to a manifest, up to the sequence number `end`.
+    pub(super) async fn append_lost(
         &mut self,
-        lost: Range<u64>,
-        last_timestamp: u64,
+        next: &mut Manifest,
+        end: u64,
         arrival_ms: u64,
-    ) -> Result<InlineCommit> {
+    ) -> Result<()> {
+        let lost = next.log.next_seq_num..end;
+        if lost.is_empty() {
+            return Ok(());
+        }
         check_gap(&lost, LOST_RECORDS_MAX)?;
+        let last_timestamp = next.log.last_timestamp;
+        let count = end - lost.start;
+        if count >= PLACEHOLDERS_MAX {
+            let gap = span(
+                lost,
+                last_timestamp..=last_timestamp,
+                arrival_ms..=arrival_ms,
+            );
+            let chunks = self.lost_chunks(gap).await?;
+            return self.append_chunks(next, chunks).await;
+        }
         add_range(&mut self.lost, lost.clone());
         let record = placeholder(self.stream, last_timestamp);
         let mut run = RunWriter::default();
         for _ in lost {
             run.push(last_timestamp, &record.headers, &record.body);
         }
-        let count = run.count();
-        let metered_bytes = run.count() * metered_bytes(self.stream, &record);
-        Ok(InlineCommit {
+        let commit = InlineCommit {
             arrival_ms,
             last_timestamp,
             count,
-            metered_bytes,
+            metered_bytes: count * metered_bytes(self.stream, &record),
             run: run.finish(),
-        })
+        };
+        push_commit(next, commit);
+        Ok(())
+    }
+
+    /// Appends chunks to a manifest, after its inline tail.
+    pub(super) async fn append_chunks(&self, next: &mut Manifest, chunks: Vec<Ref>) -> Result<()> {
+        if !next.tail.0.is_empty() {
+            self.move_tail(next).await?;
+        }
+        for chunk in chunks {
+            next.push_chunk(chunk);
+            next.log.next_seq_num = chunk.end_seq();
+            next.log.last_timestamp = chunk.last_timestamp;
+            next.log.last_arrival_ms = chunk.last_arrival_ms;
+        }
+        Ok(())
+    }
+
+    async fn move_tail(&self, next: &mut Manifest) -> Result<()> {
+        let (chunk, bytes) = move_tail(next)
+            .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
+        self.work.put(&self.key(&chunk), bytes).await
     }
 
     /// Writes one index page with refs of this level.
     pub(super) async fn page(&self, level: u8, refs: Vec<Ref>) -> Result<Ref> {
-        let page_ref = Ref::over(ObjectId::fresh(), level, &refs)
+        let mut page_ref = Ref::over(ObjectId::fresh(), level, &refs)
             .expect("a ref has records, so something replaces it");
+        let is_in_page = |range| !intersection(range, &page_ref.seq_nums()).is_empty();
+        if self.tentative.iter().any(is_in_page) {
+            page_ref.id = tentative_id();
+        }
         let page = Page {
             incarnation: self.stream.header.incarnation,
             level,
@@ -179,9 +341,7 @@ impl<'a, 'w> Writer<'a, 'w> {
     pub(super) async fn shrink(&self, next: &mut Manifest) -> Result<()> {
         let limits = self.work.engine.options().manifest_limits;
         if next.tail.bytes() > limits.inline_bytes_max {
-            let (chunk, bytes) = move_tail(next)
-                .map_err(|why| storage::Error::damaged(key::manifest(&next.hash), why))?;
-            self.work.put(&self.key(&chunk), bytes).await?;
+            self.move_tail(next).await?;
         }
         let mut level = 0u8;
         while let Some(refs) = next

@@ -20,7 +20,7 @@ use crate::helpers::erasure::{
     secret, secrets,
 };
 use crate::helpers::faulty_store::Fault;
-use crate::helpers::objects::manifest_key;
+use crate::helpers::objects::{lose, manifest_key};
 use crate::helpers::repair::repair;
 use crate::helpers::requests::read;
 
@@ -164,6 +164,8 @@ async fn with_erased_trimmed_positions() -> Cluster {
     append_later(&process, note(5, 1_100)).await;
     let erased = erase(&process, &Erase::positions([0, 1, 2])).await;
     assert_eq!(erased.expect("erased").records, 0);
+    // An index page would keep the positions.
+    lose(&cluster, "index/").await;
     lose_manifest(&cluster, "s").await;
     cluster
 }

@@ -10,6 +10,7 @@ use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, name};
 use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::requests::call_path;
 use crate::helpers::timed_store::Timed;
 
 /// What happens to an object.
@@ -258,4 +259,14 @@ pub(crate) async fn manifest_of(cluster: &Cluster, stream: &str) -> Manifest {
         }
     }
     panic!("no manifest of {stream}");
+}
+
+/// The history of the stream `s`, which must have this position.
+pub(crate) async fn history(cluster: &Cluster, position: u64) -> String {
+    let path = format!("s/events?limit=1&after={position}");
+    let (_, page) = call_path(&cluster.process(), "GET", &path, &serde_json::Value::Null).await;
+    page["history"]
+        .as_str()
+        .unwrap_or_else(|| panic!("{page}"))
+        .to_owned()
 }

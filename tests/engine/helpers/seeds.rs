@@ -1,4 +1,4 @@
-//! Chooses the seeds of the random tests of models and views.
+//! Chooses the seeds of the random tests of models, views and repairs.
 
 /// The seeds that `LEAT_TEST_SEEDS` names, or else those of a range such as `1-8`.
 pub(crate) fn seeds_or(default: &str) -> impl Iterator<Item = u64> {

@@ -9,4 +9,5 @@ mod manifests;
 mod numbering;
 mod objects;
 mod restored;
+mod seeded;
 mod under_load;

@@ -1,15 +1,21 @@
-//! The sequence numbers of a journal's records, if the chunks before them have too few or too many records.
+//! The sequence numbers that a repair gives, if chunks have too few or too many records, or sources disagree.
 
+use leat::storage::format::index::Page;
 use leat::storage::key;
+use leat::types::id::ObjectId;
+use leat::{Erase, FeedConfig};
 
-use crate::helpers::cluster::{Cluster, Process, SMALL};
+use crate::helpers::backups::{keeping, small};
+use crate::helpers::cluster::{Cluster, Process, SMALL, basin};
+use crate::helpers::erasure::{erase, fill, lose_manifest};
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
 use crate::helpers::repair::{
-    Harm, assert_loss, body, copy, copy_keys, harm, keys, manifest_of, repair,
+    Harm, assert_loss, assert_stream, body, copy, copy_keys, edit, harm, keys, manifest_of, repair,
+    with_chunks,
 };
 
 /// More placeholders than a repair puts into one chunk in the place of a lost index page.
-const LOST: u64 = 100_001;
+const LOST: u64 = 400_001;
 
 /// A store whose stream `long` has lost all records before the one in its journal, and was repaired.
 async fn with_long_gap() -> Cluster {
@@ -31,8 +37,19 @@ async fn with_long_gap() -> Cluster {
     }
     overwrite_manifest(&damaged).await;
     let shown = repair(&damaged).await;
-    assert_loss(&shown, Some("records 0 to 100000:"));
-    assert!(!shown.contains("in a journal:"), "{shown}");
+    assert_loss(&shown, Some("records 0 to 400000:"));
+    for chunk in damaged.process().service_list("data/").await {
+        let object = damaged
+            .store
+            .get(&chunk.key)
+            .await
+            .expect("read")
+            .expect("listed");
+        assert!(
+            object.bytes.len() < 2_000_000,
+            "placeholders are built in bounded pieces"
+        );
+    }
     damaged
 }
 
@@ -82,14 +99,19 @@ async fn later_records_keep_their_numbers_if_the_index_page_of_the_gap_is_lost()
         append_number(&cluster, &process, seq_num).await;
     }
     process.service.wait_until_idle().await;
-    let page = manifest_of(&cluster, "long").await.levels[1][0];
-    assert!(page.count > LOST, "the page also has later records");
+    let pages = manifest_of(&cluster, "long").await.levels[1..].concat();
+    assert!(
+        pages
+            .iter()
+            .any(|page| page.base_seq < LOST && page.end_seq() > LOST),
+        "a page of the gap also has later records"
+    );
     remove_all(&cluster, "index/").await;
     assert_repaired(&cluster, end).await;
 }
 
 #[apply(simulated_test!)]
-async fn the_plan_names_a_record_whose_number_goes_to_the_chunk_of_a_failed_append() {
+async fn the_chunk_of_a_failed_append_displaces_no_record_of_a_journal() {
     let cluster = cluster_with_interval(1);
     let owner = with_journal(&cluster, &streams(2)).await;
     function(&cluster)
@@ -110,5 +132,107 @@ async fn the_plan_names_a_record_whose_number_goes_to_the_chunk_of_a_failed_appe
     let damaged = copy(&cluster).await;
     copy_keys(&uncommitted, &damaged, &keys(&uncommitted, "data/").await).await;
     overwrite_manifest(&damaged).await;
-    assert_loss(&repair(&damaged).await, Some("1 record in a journal:"));
+    let shown = repair(&damaged).await;
+    let records = damaged
+        .process()
+        .read_all("long", 2)
+        .await
+        .expect("readable");
+    assert!(
+        records.iter().map(|record| &record.body).eq([&body(2)]),
+        "{shown}"
+    );
+    assert!(shown.contains("without a certain place aside"), "{shown}");
+}
+
+#[apply(simulated_test!)]
+async fn a_damaged_chunk_and_its_replacement_count_once() {
+    let cluster = with_chunks(2).await;
+    let stream = manifest_of(&cluster, "s").await;
+    let first = stream.levels[0][0].key(&stream.hash, stream.header.incarnation);
+    edit(&cluster, &first, |bytes| bytes[100..200].fill(0)).await;
+    repair(&cluster).await;
+    lose_manifest(&cluster, "s").await;
+    repair(&cluster).await;
+    assert_stream(&cluster.process(), "s", 2, 0..1).await;
+}
+
+#[apply(simulated_test!)]
+async fn the_numbers_on_which_two_pages_disagree_are_a_guess() {
+    let cluster = with_chunks(6).await;
+    let stream = manifest_of(&cluster, "s").await;
+    let incarnation = stream.header.incarnation;
+    let stored = cluster
+        .store
+        .get(&stream.levels[1][0].key(&stream.hash, incarnation))
+        .await;
+    let mut page =
+        Page::decode(&stored.expect("read").expect("there").bytes, incarnation).expect("intact");
+    page.refs = vec![page.refs[1]];
+    page.refs[0].base_seq = 0;
+    let key = key::page(&stream.hash, incarnation, ObjectId::fresh());
+    cluster.clock.advance_ms(2_000);
+    cluster
+        .store
+        .put(&key, page.encode())
+        .await
+        .expect("written");
+    lose_manifest(&cluster, "s").await;
+    let shown = repair(&cluster).await;
+    assert_loss(
+        &shown,
+        Some("the sequence numbers of record 0: they are a guess"),
+    );
+    assert!(
+        shown.contains("set 1 record without a certain place aside"),
+        "{shown}"
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_guess_prefers_the_erased_copy_and_names_the_erasure_by_position() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[1_100, 1_100]).await;
+    let before = copy(&cluster).await;
+    erase(&process, &Erase::positions([1]))
+        .await
+        .expect("erased");
+    copy_keys(&before, &cluster, &keys(&before, "data/").await).await;
+    let stream = manifest_of(&cluster, "s").await;
+    remove_all(
+        &cluster,
+        &stream.levels[0][0].key(&stream.hash, stream.header.incarnation),
+    )
+    .await;
+    lose_manifest(&cluster, "s").await;
+    assert_loss(
+        &repair(&cluster).await,
+        Some("perhaps the erasure of the positions [1]"),
+    );
+    assert_eq!(cluster.process().bodies("s").await, [""]);
+}
+
+#[apply(simulated_test!)]
+async fn the_positions_of_a_feed_are_never_guessed() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process
+        .service
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
+        .await
+        .expect("enabled");
+    for seq_num in 0..8 {
+        append_number(&cluster, &process, seq_num).await;
+        process.tail("$all").await.expect("collected");
+    }
+    process.service.wait_until_idle().await;
+    let feed = manifest_of(&cluster, "$all").await;
+    remove_all(&cluster, &key::pages(&feed.hash, feed.header.incarnation)).await;
+    let shown = repair(&cluster).await;
+    assert_loss(&shown, Some("records 0 to"));
+    assert!(
+        !shown.contains("guess") && shown.contains("place aside"),
+        "{shown}"
+    );
 }

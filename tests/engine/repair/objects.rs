@@ -1,5 +1,7 @@
 //! Damaged and missing chunks, index pages and side objects.
 
+use std::sync::Arc;
+
 use leat::service::durable::{Append, Creation, ReadFrom, StreamSnapshot};
 use leat::service::s2::StreamRef;
 use leat::storage::format::index::Ref;
@@ -11,8 +13,8 @@ use crate::helpers::cluster::{Cluster, basin, batch, from_seq, record, target};
 use crate::helpers::durable_streams::{at, new, post, text};
 use crate::helpers::objects::manifest;
 use crate::helpers::repair::{
-    HARMS, Harm, assert_loss, assert_stream, body, copy, copy_keys, drill, edit, harm, keys,
-    repair, repairer, small, with_chunks,
+    HARMS, Harm, assert_loss, assert_stream, body, copy, copy_keys, drill, edit, harm, history,
+    keys, repair, repairer, small, with_chunks,
 };
 
 /// The oldest ref of a level in the manifest of `s`, and its key.
@@ -92,28 +94,38 @@ async fn the_intact_blocks_of_a_chunk_are_saved_with_their_timestamps() {
 }
 
 #[apply(simulated_test!)]
-async fn an_index_page_is_rebuilt_without_loss() {
+async fn an_index_page_is_rebuilt_in_another_history_unless_its_numbers_are_stored() {
+    const GUESS: &str = "the sequence numbers of records 0 to";
     for how in HARMS {
         let cluster = with_chunks(6).await;
-        harm(&cluster, &oldest(&cluster, 1).await.1, how).await;
-        assert_loss(
-            &drill(&cluster, async |process| {
-                assert_stream(process, "s", 6, 0..0).await;
-            })
-            .await,
-            None,
-        );
+        let before = history(&cluster, 5).await;
+        // The writer has uploaded its next page in advance, and that has the numbers, too.
+        for key in keys(&cluster, "index/").await {
+            harm(&cluster, &key, how).await;
+        }
+        let is_guess = how != Harm::FlippedBit;
+        // After an interruption, the page of the first attempt must not pass for stored numbers.
+        let shown = drill(&cluster, async |process| {
+            assert_stream(process, "s", 6, 0..0).await;
+            let repaired = Cluster {
+                store: Arc::new(process.faults.clone()),
+                clock: process.clock.clone(),
+                ..small()
+            };
+            assert_eq!(history(&repaired, 5).await != before, is_guess);
+        });
+        assert_loss(&shown.await, is_guess.then_some(GUESS));
     }
     let cluster = with_chunks(40).await;
-    for lost in [
-        vec![oldest(&cluster, 2).await.1],
-        keys(&cluster, "index/").await,
+    for (lost, loss) in [
+        (vec![oldest(&cluster, 2).await.1], None),
+        (keys(&cluster, "index/").await, Some(GUESS)),
     ] {
         let cluster = copy(&cluster).await;
         for key in lost {
             harm(&cluster, &key, Harm::Removed).await;
         }
-        assert_loss(&repair(&cluster).await, None);
+        assert_loss(&repair(&cluster).await, loss);
         assert_stream(&cluster.process(), "s", 40, 0..0).await;
     }
 }
@@ -156,6 +168,7 @@ async fn records_are_taken_from_the_chunks_before_or_after_a_merge() {
         copy_keys(manifest, &mixed, &keys(manifest, "manifest/").await).await;
         let shown = repair(&mixed).await;
         assert!(shown.contains("keep 33 of 33 records"), "{shown}");
+        assert_loss(&shown, None);
         assert_stream(&mixed.process(), "s", 33, 0..0).await;
     }
 }

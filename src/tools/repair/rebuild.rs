@@ -1,0 +1,161 @@
+//! Builds the content of a manifest that is lost, from the objects that remain of its stream.
+//!
+//! `numbering.rs` finds the records. The state of the log comes from the newest source that has one. What deletes
+//! records stays off, because a wrong guess about it could not be undone.
+
+use std::collections::HashSet;
+
+use crate::storage::format::manifest::{LogState, Manifest};
+use crate::storage::format::{durable_state::DurableState, erased::Form, maintenance::PendingCopy};
+use crate::storage::key::{self, StreamKind};
+use crate::tools::repair::journal::JournalRecords;
+use crate::tools::repair::loose::LooseChunks;
+use crate::tools::repair::numbering::{Numbering, unbounded};
+use crate::tools::repair::piece::{Piece, Source};
+use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::writer::{Writer, span};
+use crate::types::durable::{ContentType, Lifetime};
+use crate::types::{config::RetentionPolicy, display::count};
+
+/// Fills an empty manifest with what is left of its incarnation.
+pub(super) async fn from_remains(
+    work: &mut Work<'_>,
+    mut next: Manifest,
+    pending: Option<&JournalRecords>,
+) -> Result<Manifest> {
+    let known = pending.map(|pending| pending.log.clone());
+    let pieces = pending.map(JournalRecords::pieces).unwrap_or_default();
+    let end = known.as_ref().map(|log| {
+        span(
+            log.next_seq_num..log.next_seq_num,
+            log.last_timestamp..=log.last_timestamp,
+            log.last_arrival_ms..=log.last_arrival_ms,
+        )
+    });
+    next.log = known.unwrap_or_default();
+    next.config.retention_policy = RetentionPolicy::Infinite;
+    let side_objects: HashSet<_> = next.side_objects().map(|object| object.id).collect();
+    let mut loose = LooseChunks::load(work.store(), &next, &side_objects).await?;
+    if loose.has_feed_events() && !Form::of(&next).has_copies() {
+        work.loses(
+            "its role as a feed: no erasure reaches the copies in it, so delete it if you erase records",
+        );
+    }
+    if end.is_some() || !loose.is_empty() {
+        guess_settings(work, &mut next, &loose)?;
+    }
+
+    let stream = next.clone();
+    let mut writer = Writer::new(work, &stream);
+    let mut numbering = Box::pin(Numbering::load(
+        &mut writer,
+        &mut loose,
+        unbounded(),
+        pieces,
+    ))
+    .await?;
+    let mut pieces = Box::pin(numbering.lay_out_all(end)).await?;
+    let ends = pieces.first().zip(pieces.last());
+    let ends = ends.map(|(first, last)| (first.span.base_seq, last.span));
+    let inline = pieces.split_off(inline_from(&pieces));
+    let chunks = Box::pin(numbering.write(pieces)).await?;
+    writer.append_chunks(&mut next, chunks).await?;
+    for Piece { source, span, .. } in inline {
+        next.log.next_seq_num = span.base_seq;
+        next.log.last_timestamp = span.timestamp_floor;
+        match (source, pending) {
+            (Source::Journal(_), Some(pending)) => pending.push_commits(span.seq_nums(), &mut next),
+            _ => {
+                writer
+                    .append_lost(&mut next, span.end_seq(), span.last_arrival_ms)
+                    .await?
+            }
+        }
+    }
+    let trim_point = writer.needed_from;
+    next.log.trim_point = trim_point;
+    if let Some((start, last)) = ends {
+        if start > trim_point {
+            writer.work.loses(format!(
+                "the records before {start}, unless they were trimmed or have expired"
+            ));
+        }
+        if trim_point < stream.log.trim_point || last.end_seq() < stream.log.last_trim() {
+            next.log.pending_trims.clear();
+        }
+        next.log = LogState {
+            next_seq_num: last.end_seq(),
+            last_timestamp: last.last_timestamp,
+            last_arrival_ms: last.last_arrival_ms,
+            trim_point: trim_point.max(start).min(last.end_seq()),
+            ..next.log
+        };
+    } else {
+        next.log.trim_point = next.log.next_seq_num;
+    }
+    if next.refs().next().is_some() {
+        // Have the sweeper copy the chunks to the new data class, or lifecycle rules would delete them after the former
+        // retention.
+        next.maintenance.copy = Some(PendingCopy {
+            from: next.log.trim_point,
+            to: next.log.next_seq_num,
+            since_ms: writer.work.now_ms(),
+        });
+    }
+    writer.shrink(&mut next).await?;
+    writer.finish().await?;
+    if loose.unusable() > 0 {
+        work.loses(format!(
+            "the content of {}: later records may get its numbers",
+            count(loose.unusable(), "unusable chunk")
+        ));
+    }
+    loose.set_aside(work).await?;
+    Ok(next)
+}
+
+/// The index from which pieces go into the inline tail: the newest commits of a journal, and the gaps before them.
+fn inline_from(pieces: &[Piece]) -> usize {
+    let is_journal = |piece: &Piece| {
+        matches!(piece.source, Source::Journal(_)) && piece.is_whole() && !piece.is_guess
+    };
+    if !pieces.last().is_some_and(is_journal) {
+        return pieces.len();
+    }
+    let needs_chunk = |piece: &Piece| !is_journal(piece) && !matches!(piece.source, Source::Lost);
+    pieces
+        .iter()
+        .rposition(needs_chunk)
+        .map_or(0, |last| last + 1)
+}
+
+/// Derives from the chunks what a stream needs in order to be read.
+fn guess_settings(work: &mut Work<'_>, next: &mut Manifest, loose: &LooseChunks) -> Result<()> {
+    if next.identity.as_ref().map(|identity| identity.kind) == Some(StreamKind::Durable) {
+        let content_type =
+            ContentType::new(loose.content_type()).expect("these content types are valid");
+        let guessed = DurableState::new(content_type, Lifetime::Unlimited, work.now_ms());
+        let durable = next.log.durable.get_or_insert(Box::new(guessed));
+        work.loses(format!(
+            "perhaps its lifetime, producers, snapshot and closing: its content type is now {:?}",
+            durable.content_type.as_str()
+        ));
+    } else {
+        work.loses("its configuration, and perhaps trims and a fencing token: it now keeps its records for ever");
+    }
+    if next.cipher.is_some() && !loose.chunks.is_empty() {
+        // The key of a restored stream depends on the incarnation that wrote its oldest chunks.
+        let own = next.header.incarnation;
+        match loose.first_foreign_writer(own) {
+            Some(origin) => next.header.set_origin(origin),
+            None if key::is_restored(own) => {
+                let why =
+                    "its records could not be decrypted; delete the stream, and restore it again";
+                return Err(Error::Impossible(why.to_owned()));
+            }
+            None => {}
+        }
+        work.loses("perhaps the means to decrypt its records, if their numbers differ or it was restored from a backup");
+    }
+    Ok(())
+}
