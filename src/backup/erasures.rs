@@ -24,7 +24,7 @@ use crate::types::name::ContainerName;
 /// Erasures by their keys in a store.
 #[derive(Debug, Default)]
 pub(super) struct Erasures {
-    all: BTreeMap<String, Erasure>,
+    pub(super) all: BTreeMap<String, Erasure>,
     /// Keys of the erasures that the store has.
     stored: BTreeSet<String>,
     /// Keys of the erasures that had finished before the generation was saved.

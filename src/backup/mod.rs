@@ -25,6 +25,7 @@
 //! | `prune`, `verify` | removal and check of generations |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
+//! | `rescue`, `saved_stream` | find and read what a repair takes from a backup |
 //!
 //! `storage/format/backup.rs` has the format, `docs/backup.md` the manual.
 
@@ -41,10 +42,12 @@ mod marker;
 mod pass;
 mod prune;
 mod report;
+mod rescue;
 mod restore;
 mod restorer;
 mod run;
 mod save;
+mod saved_stream;
 mod schedule;
 mod selection;
 mod subscriptions;
@@ -55,9 +58,11 @@ mod verify;
 use std::sync::Arc;
 
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
+pub(crate) use rescue::Rescue;
 pub use restore::Restore;
 pub use restorer::Expired;
 pub use save::Copies;
+pub(crate) use saved_stream::{SavedStream, SavedVersion};
 pub(crate) use schedule::Schedule;
 pub use selection::Selection;
 

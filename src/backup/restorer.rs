@@ -19,7 +19,7 @@ use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
 use crate::backup::job::{Job, Outcome};
 use crate::backup::takeover::{Takeover, Vacancy};
-use crate::backup::{Error, Mode, Result, loss::StreamState};
+use crate::backup::{Error, Mode, Result, loss::StreamState, loss::flatten};
 use crate::engine::{self, Stream};
 use crate::runtime::cpu;
 use crate::runtime::progress::Progress;
@@ -40,6 +40,8 @@ use crate::types::{error::describe, id::Incarnation, id::ObjectId};
 const ATTEMPTS_MAX: usize = 4;
 /// Attempts while the store throttles. A catalog entry is never sent twice (I-20), so each 503 for one costs an attempt.
 const THROTTLED_ATTEMPTS_MAX: usize = 32;
+/// Chunks of one existing stream that are checked at the same time.
+const CHECKS_AT_ONCE: usize = 8;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// What happens to records and streams that have expired since the backup.
@@ -274,6 +276,7 @@ impl Restorer {
         let lost = async {
             let store = &**engine.store();
             let mut later = StreamState::live(&self.archive, store, live, now_ms).await?;
+            Box::pin(self.check_chunks(job, stream, &later.manifest)).await?;
             saved.first_lost(&mut later, store, &job.key, now_ms).await
         };
         let why = match lost.await {
@@ -285,7 +288,7 @@ impl Restorer {
         let is_unswept =
             |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
         let why = format!(
-            "it exists, but {why}: export its newer records, delete it, and restore it with --at"
+            "it exists, but {why}: `leat repair --from BACKUP` puts back what it has lost, and keeps its newer records"
         );
         let reloaded = stream.reload().await?;
         if reloaded.is_some_and(|now| is_unswept(&now.doc)) {
@@ -293,6 +296,56 @@ impl Restorer {
         } else {
             Ok(None)
         }
+    }
+
+    /// Fails if a live stream cannot deliver a chunk with saved records. A comparison alone trusts the refs that both
+    /// states share. `live` names all its chunks directly.
+    async fn check_chunks(&self, job: &Job, stream: &Stream, live: &Manifest) -> Result<()> {
+        let engine = self.target.engine();
+        let store = &**engine.store();
+        let now_ms = engine.clock().now_ms();
+        let removable = Removable::new(live, now_ms);
+        let with_records = live.refs().copied().filter(|chunk| {
+            chunk.base_seq < job.saved.log.next_seq_num && !removable.contains_all(chunk)
+        });
+        let side_objects = live
+            .side_objects()
+            .filter(|side| job.chunks.contains_key(&side.id));
+        let chunks: Vec<_> = with_records.chain(side_objects).collect();
+        let check = |chunk: Ref| async move {
+            self.check_chunk(live, chunk)
+                .await
+                .map_err(|error| (chunk.id, error))
+        };
+        let checks = stream::iter(chunks).map(check).buffered(CHECKS_AT_ONCE);
+        let Err((id, error)) = checks.try_collect::<()>().await else {
+            return Ok(());
+        };
+        // A merge or an erasure may have replaced the chunk meanwhile.
+        if let Some(now) = stream.reload().await? {
+            let now = flatten(store, &now.doc, now_ms).await?;
+            if backup::chunks(&now).any(|chunk| chunk.id == id) {
+                return Err(error);
+            }
+        }
+        let stream = backup::Subject::describe(&job.key);
+        Err(Error::Refused(format!(
+            "{stream} has changed while it was compared: run the restore again"
+        )))
+    }
+
+    async fn check_chunk(&self, live: &Manifest, chunk: Ref) -> Result<()> {
+        let store = &**self.target.engine().store();
+        let key = live.key_of(&chunk);
+        if self.is_saved_store {
+            let loaded = self
+                .archive
+                .load_chunk(store, &key, chunk, live.header.incarnation);
+            return loaded.await.map(drop);
+        }
+        // An interrupted restore into a new store must not download all that it has uploaded.
+        let found = store.get_range(&key, 0..1).await?;
+        found.map(drop).ok_or_else(|| missing(&key))
     }
 
     /// Copies a chunk, or what is left of it. `tail` is a chunk that was made of the inline tail.

@@ -162,7 +162,7 @@ async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
 }
 
 /// Opens a backup that exists.
-async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
+pub(super) async fn open(config: &BackupConfig, clock: &Clock) -> Result<Backup, BoxError> {
     let store = connect(config, clock).await?;
     let first = ListQuery {
         prefix: GENERATIONS.to_owned(),

@@ -6,7 +6,7 @@
 
 use std::{io::Write, sync::Arc};
 
-use crate::commands::output::Stdout;
+use crate::commands::{backup, output::Stdout};
 use crate::config::stores::{BoxError, open, open_mode};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::runtime::question::confirm;
@@ -24,11 +24,15 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     let clock = Clock::system();
     let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
     let store = Arc::new(Retrying::new(store));
-    let repairer = Repairer::new(store, clock, engine::Options::default()).with_progress();
+    let mut repairer =
+        Repairer::new(store, clock.clone(), engine::Options::default()).with_progress();
     if config.accept_feed
         && let Some(basin) = &config.container
     {
         return accept_feed(&repairer, basin).await;
+    }
+    if let Some(from) = &config.backup {
+        repairer = repairer.with_backup(Box::pin(backup::open(from, &clock)).await?);
     }
     repair(&repairer, &config).await.map_err(|error| {
         if config.new_history && !config.dry_run {
@@ -114,6 +118,19 @@ async fn repair(repairer: &Repairer, config: &RepairConfig) -> Result<(), BoxErr
         };
         out.write_all(plan.to_string().as_bytes())?;
         if plan.is_empty() {
+            // An earlier run may have been interrupted after its last commit.
+            if !config.dry_run
+                && let Some(problem) = repairer.remove_markers(&plan).await
+            {
+                return Err(problem.to_string().into());
+            }
+            if !config.dry_run
+                && config.backup.is_some()
+                && previous.is_none()
+                && let Some(problem) = repairer.repeat_erasures().await
+            {
+                return Err(problem.to_string().into());
+            }
             return Ok(());
         }
         if !plan.is_progress_after(previous.as_ref()) {

@@ -224,16 +224,7 @@ impl SharedArgs {
         url: &str,
         action: Action,
     ) -> ToolSettings {
-        let flag = format!("{flag} (LEAT_BACKUP)");
-        if url.starts_with("memory:") {
-            checker.problem(format!(
-                "{flag}: a backup in memory would end with the command; name a folder or a bucket"
-            ));
-        }
-        let url = checker.store(&flag, url);
-        if url.bucket().is_some() {
-            checker.aws();
-        }
+        let url = backup_url(checker, flag, url);
         let config = BackupConfig {
             url,
             profile: self.backup_profile,
@@ -325,6 +316,21 @@ impl RestoreArgs {
         self.shared
             .check(checker, "--from", &self.from, Action::Restore(config))
     }
+}
+
+/// Checks the value of a flag that names a backup.
+pub(super) fn backup_url(checker: &mut Checker<'_>, flag: &str, url: &str) -> StoreUrl {
+    let flag = format!("{flag} (LEAT_BACKUP)");
+    if url.starts_with("memory:") {
+        checker.problem(format!(
+            "{flag}: a backup in memory would end with the command; name a folder or a bucket"
+        ));
+    }
+    let url = checker.store(&flag, url);
+    if url.bucket().is_some() {
+        checker.aws();
+    }
+    url
 }
 
 /// Parses `--at`: a time in RFC 3339, or a date, which stands for its last millisecond in UTC.

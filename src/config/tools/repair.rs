@@ -5,13 +5,18 @@
 
 use clap::Args;
 
+use crate::config::tools::backup::{Action, BackupConfig, backup_url};
 use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
+use crate::runtime::telemetry::OutputFormat;
 use crate::types::name::{ContainerName, StreamName};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
   Show what is damaged, what can be saved and what is lost:
     leat repair --store s3://my-bucket/leat --dry-run
+
+  Put back what the store has lost, and keep everything newer:
+    leat repair --store s3://my-bucket/leat --from s3://my-backup/leat
 
   Repair one stream:
     leat repair --store s3://my-bucket/leat my-basin orders/42
@@ -20,6 +25,7 @@ Examples:
     leat repair --store s3://my-bucket/leat --new-history";
 
 #[derive(Debug, Args)]
+#[command(next_line_help = true)]
 pub(crate) struct RepairArgs {
     /// Repair only this basin, or with --bucket this bucket
     #[arg(value_name = "BASIN")]
@@ -27,6 +33,14 @@ pub(crate) struct RepairArgs {
 
     /// Repair only this stream
     stream: Option<String>,
+
+    /// Where the backup is, in the form of --store
+    #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
+    from: Option<String>,
+
+    /// Name of the AWS profile with the credentials, region and endpoint of the backup [default: the same as for the store]
+    #[arg(long, env = "LEAT_BACKUP_PROFILE", value_name = "NAME")]
+    backup_profile: Option<String>,
 
     /// Read the first argument as the name of a Durable Streams bucket instead of a basin
     #[arg(long, requires = "container")]
@@ -57,6 +71,8 @@ pub(crate) struct RepairArgs {
 pub(crate) struct RepairConfig {
     pub(crate) container: Option<ContainerName>,
     pub(crate) stream: Option<StreamName>,
+    /// The backup that has the lost data. It is only read, as for a listing.
+    pub(crate) backup: Option<BackupConfig>,
     pub(crate) new_history: bool,
     pub(crate) accept_feed: bool,
     pub(crate) dry_run: bool,
@@ -68,6 +84,12 @@ impl RepairArgs {
         let config = RepairConfig {
             container: checker.container(self.container.as_deref(), self.bucket),
             stream: checker.stream(self.stream.as_deref()),
+            backup: self.from.map(|url| BackupConfig {
+                url: backup_url(checker, "--from", &url),
+                profile: self.backup_profile,
+                format: OutputFormat::Text,
+                action: Action::List,
+            }),
             new_history: self.new_history,
             accept_feed: self.accept_feed,
             dry_run: self.dry_run,

@@ -385,6 +385,16 @@ impl ChunkEraser {
         rules.find_map(|rule| rule.remove_answer(self.form, record, arrival_ms))
     }
 
+    /// What the rules leave of a record, if they change it.
+    pub(crate) fn apply(
+        &self,
+        record: &SequencedRecord,
+        arrival_ms: u64,
+    ) -> Option<SequencedRecord> {
+        self.erase(record, arrival_ms)
+            .or_else(|| self.remove_answer(record, arrival_ms))
+    }
+
     /// Rewrites a chunk of this incarnation. The new one has only the records that the ref names.
     pub(crate) fn rewrite(
         &self,

@@ -126,6 +126,16 @@ impl Ref {
         self.base_seq..self.end_seq()
     }
 
+    /// Identifies the bytes of a chunk, whatever its key is. Refs of early releases lack the checksum for that.
+    pub(crate) fn content(&self) -> Option<(u32, u64)> {
+        match self.target {
+            Target::Chunk {
+                footer_crc, bytes, ..
+            } => Some((footer_crc?, bytes)),
+            Target::Page { .. } => None,
+        }
+    }
+
     pub(crate) fn is_page(&self) -> bool {
         matches!(self.target, Target::Page { .. })
     }

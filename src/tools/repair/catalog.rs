@@ -2,7 +2,8 @@
 //!
 //! Entries and markers can be derived from a manifest without loss. A destroyed record of a basin cannot: the new one
 //! takes the incarnation of the orphaned catalog, which keeps the streams reachable, but its settings are gone. It gets
-//! infinite retention and the cipher of its newest stream, so that a guess neither deletes nor exposes records.
+//! infinite retention and the cipher of its newest stream, so that a guess neither deletes nor exposes records. With a backup,
+//! it gets the saved settings, apart from those that delete.
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -18,6 +19,7 @@ use crate::storage::lost_container::LostContainer;
 use crate::store::{Object, Store, list_all};
 use crate::tools::repair::erasures::warn_of_revival;
 use crate::tools::repair::feed::header_with_feed;
+use crate::tools::repair::rebuild::describe_limits;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::encryption::Cipher;
@@ -107,6 +109,13 @@ async fn write_record(
     base: Option<&Object>,
 ) -> Result<()> {
     let header = DocumentHeader::first(id, State::Live).restored();
+    if let Some(backup) = work.backup
+        && let Some(saved) = Box::pin(backup.container(name, id)).await?
+    {
+        let header = header.with_protection_of(saved.header());
+        return Box::pin(write_saved_record(work, saved, header, base)).await;
+    }
+    work.ignores_backup("it has no readable record of this name and incarnation");
     let created_at_ms = work.now_ms();
     let name = match name {
         ContainerName::Basin(name) => name,
@@ -142,6 +151,52 @@ async fn write_record(
     record.header = header_with_feed(work, &Container::Basin(record.clone())).await?;
     work.put(&key::basin_entry(name, id), Bytes::new()).await?;
     work.overwrite(&key::basin(name), record.encode(), base)
+        .await
+}
+
+/// Writes the record that a backup has of a basin or bucket, with a new header.
+async fn write_saved_record(
+    work: &mut Work<'_>,
+    saved: Container,
+    header: DocumentHeader,
+    base: Option<&Object>,
+) -> Result<()> {
+    work.does("take its settings from the backup");
+    work.loses("changes of its protection and configuration since the backup");
+    let id = header.incarnation;
+    let mut record = match saved {
+        Container::Basin(saved) => BasinRecord { header, ..saved },
+        Container::Bucket(saved) => {
+            let mut record = BucketRecord { header, ..saved };
+            record.header = header_with_feed(work, &Container::Bucket(record.clone())).await?;
+            return work
+                .overwrite(&key::bucket(&record.name), record.encode(), base)
+                .await;
+        }
+    };
+    let defaults = &mut record.config.default_stream_config;
+    let limits = describe_limits(
+        defaults
+            .retention_policy
+            .replace(RetentionPolicy::Infinite)
+            .unwrap_or_default(),
+        defaults
+            .delete_on_empty_min_age_secs
+            .take()
+            .unwrap_or_default(),
+    );
+    work.loses(format!(
+        "the defaults that delete, which stay off: the backup has {limits}"
+    ));
+    // Encryption may have been turned on since the backup.
+    record.config.stream_cipher = record
+        .config
+        .stream_cipher
+        .or(newest_cipher(work.store(), id).await?);
+    record.header = header_with_feed(work, &Container::Basin(record.clone())).await?;
+    work.put(&key::basin_entry(&record.name, id), Bytes::new())
+        .await?;
+    work.overwrite(&key::basin(&record.name), record.encode(), base)
         .await
 }
 

@@ -10,7 +10,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::{metered_bytes, rebuild};
 use crate::storage::format::salvage::{Slot, bounded, fill_gaps, is_whole};
 use crate::tools::repair::overlap::{Digest, is_compatible};
-use crate::tools::repair::piece::{Source, content_of};
+use crate::tools::repair::piece::Source;
 use crate::tools::repair::{loose::LooseChunks, numbering::Numbering};
 use crate::tools::repair::{work::Result, writer::Writer};
 
@@ -69,7 +69,7 @@ pub(super) async fn complete_from_store(
         }
     }
     let is_usable = fits(&found);
-    let is_proven = || content_of(&rebuild(stream, *lost, found.clone()).chunk) == content_of(lost);
+    let is_proven = || rebuild(stream, *lost, found.clone()).chunk.content() == lost.content();
     if is_usable && (!is_guess || is_proven()) {
         fill_gaps(&mut remains, found);
         return Ok(remains);

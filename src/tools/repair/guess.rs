@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use crate::storage::format::index::Ref;
 use crate::tools::repair::loose::Chunk;
-use crate::tools::repair::overlap::{is_compatible, remainder, shared};
+use crate::tools::repair::overlap::{has_more_erased, is_compatible, remainder, shared};
 use crate::tools::repair::piece::{Digests, Piece, Source};
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{PLACEHOLDERS_MAX, Writer};
@@ -26,6 +26,8 @@ pub(super) struct Unnumbered {
     pieces: Vec<Piece>,
     /// For each chunk, how many of its records still need a place. A chunk is absent if it must be kept in any case.
     unplaced: HashMap<ObjectId, u64>,
+    /// Saved records of which the store has an erased copy, although no known erasure selects them.
+    pub(super) revived: Vec<Range<u64>>,
 }
 
 /// Whether the times of some records lie within those of a span.
@@ -80,6 +82,7 @@ impl Unnumbered {
             if chunk.lost != PLACEHOLDERS_MAX || !chunk.is_all_lost() {
                 copies = Copies::find(writer, digests, &piece, &known).await?;
             }
+            all.revived.extend(copies.revived);
             let mut parts = Vec::new();
             for free in remainder(piece.span.seq_nums(), copies.ranges) {
                 parts.push(digests.cut(writer, &piece, free).await?);
@@ -199,6 +202,8 @@ struct Copies {
     ranges: Vec<Range<u64>>,
     /// Whether some may be other records after all. Clients can append equal records within one millisecond.
     may_be_distinct: bool,
+    /// See [`Unnumbered::revived`].
+    revived: Vec<Range<u64>>,
 }
 
 impl Copies {
@@ -212,6 +217,7 @@ impl Copies {
         let whole = Self {
             ranges: Vec::from([span.seq_nums()]),
             may_be_distinct: true,
+            revived: Vec::new(),
         };
         if known.iter().any(|other| other.has_chunk_of(piece)) {
             return Ok(whole);
@@ -225,10 +231,16 @@ impl Copies {
             }
             let own = digests.load(writer, piece).await?;
             let others = digests.load(writer, other).await?;
+            if matches!(other.source, Source::Saved) && has_more_erased(&own, &others) {
+                copies.revived.push(other.span.seq_nums());
+            }
             // The replacement of a damaged chunk may share no record with it, but has its count and its last times.
             let shape = |span: &Ref| (span.count, span.last_arrival_ms, span.last_timestamp);
             if shape(span) == shape(&other.span) && is_compatible(&own, &others) {
-                return Ok(whole);
+                return Ok(Self {
+                    revived: copies.revived,
+                    ..whole
+                });
             }
             let range = shared(&own, &others);
             let records = own.get(range.clone()).unwrap_or_default();

@@ -26,9 +26,9 @@ use crate::storage::format::{identity::Identity, salvage::SalvageOutcome, tail::
 use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
 use crate::storage::{cas::document::load, damaged::salvage, key};
 use crate::tools::inspect::Damage;
-use crate::tools::repair::piece::Piece;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::writer::{Writer, push_commit};
+use crate::tools::repair::{piece::Piece, saved::append_newer};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::{display::count, time::Deadline};
 
@@ -265,7 +265,10 @@ pub(super) async fn detach(
     check_writer(&base.doc, identity)?;
     let pending = found.get(&base.doc.hash).ok_or(Error::Changed)?;
     let mut next = base.doc.next();
+    work.load_saved(&base.doc, Some(base.doc.header.history()))
+        .await?;
     let mut writer = Writer::new(work, &base.doc);
+    Box::pin(append_newer(&mut writer, &mut next)).await?;
     Box::pin(pending.append_to(&mut next, &mut writer)).await?;
     writer.shrink(&mut next).await?;
     let lost = writer.finish().await?.lost;

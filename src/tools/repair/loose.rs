@@ -20,7 +20,7 @@ use crate::storage::format::salvage::{self, SalvageOutcome};
 use crate::storage::format::{chunk::read_records, manifest::Manifest, record::StampedRecord};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::store::{Listed, Store, list_all};
-use crate::tools::repair::piece::{Piece, Source, content_of};
+use crate::tools::repair::piece::{Piece, Source};
 use crate::tools::repair::work::{Result, Work};
 use crate::tools::repair::writer::is_tentative;
 use crate::types::id::{Incarnation, ObjectId};
@@ -145,7 +145,7 @@ impl LooseChunks {
             let chunks: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
             for chunk in chunks.into_iter().flatten() {
                 let id = chunk.summary.id;
-                let content = content_of(&chunk.summary).filter(|_| chunk.is_intact);
+                let content = chunk.summary.content().filter(|_| chunk.is_intact);
                 loose.by_content.extend(content.zip(Some(id)));
                 loose.chunks.insert(id, chunk);
             }
@@ -177,9 +177,9 @@ impl LooseChunks {
 
     /// The records of a ref, in its own chunk or in a copy of it. `None` if the store has neither.
     pub(super) fn find(&self, named: &Ref) -> Option<Piece> {
-        let content = content_of(named);
+        let content = named.content();
         let is_usable = |chunk: &&Chunk| {
-            chunk.is_intact && content.is_none_or(|_| content == content_of(&chunk.summary))
+            chunk.is_intact && content.is_none_or(|_| content == chunk.summary.content())
         };
         if self.chunks.get(&named.id).filter(is_usable).is_some() {
             return Some(Piece::new(Source::Named, *named));

@@ -4,7 +4,7 @@
 //!
 //! 1. the original, if only one bit has flipped;
 //! 2. another version of an express stream, from its pointer or from the express store;
-//! 3. a manifest that is rebuilt from the chunks and the journals (`rebuild.rs`);
+//! 3. a manifest that is rebuilt from the chunks, the journals and a backup (`rebuild.rs`);
 //! 4. a tombstone, if no records remain.
 //!
 //! All but the first can lose the newest records, whose sequence numbers are then used again. A server may still append
@@ -38,6 +38,7 @@ use crate::tools::repair::{
     catalog::{find_by_marker, list_again},
     feed::feed_at,
     rebuild::from_remains,
+    saved::append_newer,
     writer::Writer,
 };
 use crate::types::display::records;
@@ -154,7 +155,7 @@ async fn restore(
         Err(error) if is_damaged_pointer(&error) => None,
         lost => lost?,
     };
-    let Some(lost) = lost else {
+    let Some(mut lost) = lost else {
         return found.map(Some).ok_or(Error::Changed);
     };
     if let Some(identity) = &lost.copy.identity {
@@ -164,6 +165,14 @@ async fn restore(
         journals.search(work, hash).await?;
     }
     work.does("return to the copy in the main store");
+    let copy = lost.copy.clone();
+    work.load_saved(&copy, Some(copy.header.history())).await?;
+    if work.saved.is_some() {
+        let mut writer = Writer::new(work, &copy);
+        Box::pin(append_newer(&mut writer, &mut lost.copy)).await?;
+        writer.shrink(&mut lost.copy).await?;
+        writer.finish().await?;
+    }
     work.loses_from(lost.copy.log.next_seq_num);
     if work.may_commit()? && !work.placement.restore(&lost).await? {
         return Err(Error::Changed);
@@ -217,6 +226,7 @@ pub(super) async fn replace_lost(
         Some(header) if header.state != State::Tombstone => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
             warn_of_new_name(work, identity).await?;
+            work.ignores_backup("the stream gets another name; `leat restore` can bring its saved state into another store");
             stop_appends(work, journals, identity, entry.incarnation).await?;
             // A lost feed gets the name of a former feed. Erasures then find the copies in it, and the new feed does
             // not collect them.
@@ -350,6 +360,7 @@ async fn rebuild(
     // A feed must not use sequence numbers a second time. The next plan builds a new one.
     if let Some(feed) = feed_at(work, identity).await? {
         work.loses("the newest events, and the positions of the readers of the feed: it is built again from the streams");
+        work.ignores_backup("a feed must not use the positions after the backup again");
         copy_to_free_name(work, identity, entry, former_feed_name(feed.id).as_str()).await?;
         if work.may_commit()? {
             found
@@ -379,7 +390,10 @@ async fn rebuild(
     let mut next = match newest_in_express(work, identity, found, entry).await? {
         Some(version) => {
             let mut next = version.clone();
+            work.load_saved(&version, Some(version.header.history()))
+                .await?;
             let mut writer = Writer::new(work, &version);
+            Box::pin(append_newer(&mut writer, &mut next)).await?;
             if let Some(pending) = pending {
                 Box::pin(pending.append_to(&mut next, &mut writer)).await?;
             }
@@ -392,7 +406,7 @@ async fn rebuild(
             Box::pin(from_remains(work, empty, pending)).await?
         }
     };
-    if next.log.next_seq_num == 0 && pending.is_none() {
+    if next.log.next_seq_num == 0 && pending.is_none() && work.saved.is_none() {
         work.does("remove the stream, because no records of it are left");
         work.loses(
             "its records, if it had any: a new stream of this name begins at sequence number 0",
@@ -424,7 +438,12 @@ async fn rebuild(
 /// Gives a rebuilt stream an event index if the lost one had one. Otherwise views would fail until the next append.
 async fn restart_index(work: &Work<'_>, identity: &Identity, rebuilt: &Manifest) -> Result<()> {
     let note = key::events_note(&rebuilt.hash, rebuilt.header.incarnation);
-    if rebuilt.header.event_index().is_none() && work.store().get(&note).await?.is_some() {
+    let is_saved = work
+        .saved_version()
+        .is_some_and(|saved| saved.manifest.header.event_index().is_some());
+    if rebuilt.header.event_index().is_none()
+        && (is_saved || work.store().get(&note).await?.is_some())
+    {
         let stream = work.engine.stream(identity);
         stream.reload().await?;
         Box::pin(StreamIndex(&stream).start()).await?;

@@ -18,6 +18,7 @@
 //! | `erasures` | records of erasures; erases again what a repair may have brought back |
 //! | `renewal` | begins another edition or history of streams that seem intact |
 //! | `chunk` | finds the records of a lost chunk in other chunks |
+//! | `saved` | takes lost records from a backup |
 //! | `loose` | lists the objects whose refs are lost |
 //! | `numbering`, `guess` | give their records the stored sequence numbers, or guessed ones |
 //! | `piece`, `overlap` | runs of records, and how their copies are recognised |
@@ -37,6 +38,7 @@ mod overlap;
 mod piece;
 mod rebuild;
 mod renewal;
+mod saved;
 mod work;
 mod writer;
 
@@ -47,6 +49,7 @@ use tokio::sync::Semaphore;
 
 pub(crate) use renewal::Renewal;
 
+use crate::backup::{Backup, Mode, Rescue};
 use crate::engine::{self, Engine};
 use crate::runtime::progress::Progress;
 use crate::service::{self, Service};
@@ -54,6 +57,7 @@ use crate::storage::placement::Placement;
 use crate::store::Store;
 use crate::tools::inspect::{self, Damage, Finding, Problem};
 use crate::tools::repair::journal::Journals;
+use crate::tools::repair::objects::Flaw;
 use crate::tools::repair::work::{Effect, Error, Work};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{display::count, error::describe, time::Clock};
@@ -69,12 +73,16 @@ pub struct Repairer {
     clock: Clock,
     options: engine::Options,
     shows_progress: bool,
+    backup: Option<Backup>,
 }
 
 /// Problems, how each is repaired, and what that loses. `Display` writes it for an operator.
 #[derive(Debug)]
 pub struct Plan {
     streams: u64,
+    /// The only basin or bucket that was checked.
+    scope: Option<ContainerName>,
+    has_backup: bool,
     /// Each finding with the effect of its repair, or with the reason why it cannot be repaired.
     steps: Vec<(Finding, Result<Effect, String>)>,
 }
@@ -92,6 +100,7 @@ impl Step<'_> {
         match self.finding.damage {
             Damage::Attached(..) => outcome.is_err(),
             Damage::Objects(..)
+            | Damage::Placeholders(..)
             | Damage::EventIndex(..)
             | Damage::LostEvents { .. }
             | Damage::Marker(_)
@@ -121,6 +130,16 @@ impl Repairer {
             clock,
             options,
             shows_progress: false,
+            backup: None,
+        }
+    }
+
+    /// Takes what the store has lost from this backup, and keeps everything newer.
+    #[must_use]
+    pub fn with_backup(self, backup: Backup) -> Self {
+        Self {
+            backup: Some(backup),
+            ..self
         }
     }
 
@@ -155,13 +174,16 @@ impl Repairer {
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
     ) -> inspect::Result<Plan> {
-        let verified = inspect::verify(
+        let mut verified = inspect::verify(
             &self.engine(),
             container,
             stream,
             self.progress("Verifying", "streams"),
         )
         .await?;
+        if self.backup.is_some() {
+            verified.findings.append(&mut verified.placeholders);
+        }
         let steps: Vec<_> = verified
             .findings
             .iter()
@@ -171,9 +193,16 @@ impl Repairer {
             })
             .collect();
         let effects = self.run(&steps, self.progress("Planning", "repairs")).await;
+        let mut steps: Vec<_> = verified.findings.into_iter().zip(effects).collect();
+        // Placeholders are no problem unless the backup has their records.
+        steps.retain(|(finding, effect)| {
+            !matches!(finding.damage, Damage::Placeholders(..)) || *effect != Ok(Effect::default())
+        });
         Ok(Plan {
             streams: verified.streams,
-            steps: verified.findings.into_iter().zip(effects).collect(),
+            scope: container.cloned(),
+            has_backup: self.backup.is_some(),
+            steps,
         })
     }
 
@@ -206,6 +235,7 @@ impl Repairer {
         let waits =
             "a journal is repaired after the other problems, which may hide streams that need it";
         effects.resize(others.len() + journals.len(), Err(waits.to_owned()));
+        let markers = self.remove_markers(plan).await;
         let erasures = self.repeat_erasures().await;
         let outcomes = others.iter().chain(&journals).zip(effects);
         outcomes
@@ -215,8 +245,27 @@ impl Repairer {
                     ..step.finding.problems.first()?.clone()
                 })
             })
+            .chain(markers)
             .chain(erasures)
             .collect()
+    }
+
+    /// Lets erasures begin again in the scope of a plan, also after an interrupted repair. Returns the problem if that fails.
+    pub(crate) async fn remove_markers(&self, plan: &Plan) -> Option<Problem> {
+        self.backup.as_ref()?;
+        let error = Rescue::remove_markers(&self.placement, plan.scope.as_ref())
+            .await
+            .err()?;
+        let message = format!(
+            "erasures are refused for a day, or until you repeat this command: {}",
+            describe(&error)
+        );
+        Some(Problem {
+            basin: None,
+            bucket: None,
+            stream: None,
+            message,
+        })
     }
 
     /// Begins a new edition or history for one stream, for all streams of a container, or for the whole store. Returns
@@ -268,6 +317,17 @@ impl Repairer {
         let engine = self.engine();
         let large = Semaphore::new(LARGE_STEPS_AT_ONCE);
         let journals = Journals::new(steps.iter().map(|step| &step.finding.damage));
+        let is_planned = steps.iter().all(|step| step.accepted.is_none());
+        let mode = if is_planned {
+            Mode::DryRun
+        } else {
+            Mode::Apply
+        };
+        let backup = self
+            .backup
+            .as_ref()
+            .map(|backup| Rescue::new(backup, &engine, mode));
+        let backup = backup.as_ref();
         let engine = &engine;
         let journals = &journals;
         let large = &large;
@@ -276,7 +336,10 @@ impl Repairer {
             let damage = &step.finding.damage;
             let is_large = matches!(
                 damage,
-                Damage::Objects(..) | Damage::Manifest(_) | Damage::LostManifest(..)
+                Damage::Placeholders(..)
+                    | Damage::Objects(..)
+                    | Damage::Manifest(_)
+                    | Damage::LostManifest(..)
             );
             let _permit = if is_large {
                 large.acquire().await.ok()
@@ -288,6 +351,9 @@ impl Repairer {
                 placement: &self.placement,
                 accepted: step.accepted,
                 effect: Effect::default(),
+                backup,
+                container: step.finding.container.clone(),
+                saved: None,
             };
             let done = repair(&mut work, journals, damage).await;
             progress.add(1);
@@ -326,7 +392,12 @@ fn repair<'a>(
         }
         Damage::Journal(id) => journal::repair(work, *id).boxed_local(),
         Damage::JournalMarker(id) => journal::add_marker(work, *id).boxed_local(),
-        Damage::Objects(identity, ids) => objects::replace(work, identity, ids).boxed_local(),
+        Damage::Objects(identity, ids) => {
+            objects::replace(work, identity, ids, Flaw::Damage).boxed_local()
+        }
+        Damage::Placeholders(identity, ids) => {
+            objects::replace(work, identity, ids, Flaw::Placeholders).boxed_local()
+        }
         Damage::EventIndex(identity, id) => {
             objects::renew_event_index(work, identity, *id).boxed_local()
         }
@@ -394,6 +465,12 @@ impl fmt::Display for Plan {
                 }
                 Err(why) => writeln!(f, "  stays as it is: {why}")?,
             }
+        }
+        if self.has_losses() && !self.has_backup {
+            writeln!(
+                f,
+                "If you have a backup, run `leat repair --from BACKUP` instead: it puts back what the backup has, with its numbers."
+            )?;
         }
         write!(f, "Checked {}: ", count(self.streams, "stream"))?;
         if self.is_empty() {

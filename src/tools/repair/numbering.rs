@@ -22,7 +22,7 @@ use crate::tools::repair::overlap::{intersection, is_compatible, remainder, skip
 use crate::tools::repair::piece::{Digests, Piece, Source};
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{Writer, check_gap, span};
-use crate::types::id::ObjectId;
+use crate::types::{display::records, id::ObjectId};
 
 const COPIES_AT_ONCE: usize = 16;
 
@@ -207,11 +207,18 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let mut rest = self.bounds;
         let mut pieces = self.lay_out_stored(&mut rest);
         pieces.extend(self.fill(rest));
-        // A page does not say to which history it belongs. Only an exact fit into the bounds shows that.
+        // A page does not say to which history it belongs. Only an exact fit into the bounds shows that, or a backup.
+        let saved = self
+            .writer
+            .work
+            .saved_version()
+            .filter(|saved| saved.obstacle.is_none());
+        let saved_end = saved.map_or(0, |saved| saved.manifest.log.next_seq_num);
         let has_guess = pieces.iter().any(|piece| piece.is_guess);
         if has_guess && !self.writer.stream.header.is_without_losses() {
             for piece in &mut pieces {
-                piece.is_guess |= matches!(piece.source, Source::Named | Source::Damaged);
+                piece.is_guess |= matches!(piece.source, Source::Named | Source::Damaged)
+                    && piece.span.end_seq() > saved_end;
             }
         }
         pieces
@@ -386,6 +393,12 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                     .set_records_aside(piece.chunk, slots.to_vec())
                     .await?;
             }
+        }
+        for range in &self.unnumbered.revived {
+            writer.work.loses(format!(
+                "perhaps an erasure in {}, whose record is lost: check these records, and erase them again",
+                records(range)
+            ));
         }
         // A guess can put records below the trim point, where no read finds them.
         let served = pieces

@@ -17,7 +17,7 @@ use crate::storage::format::{
 };
 use crate::storage::index_page::StoredPage;
 use crate::tools::repair::work::{Effect, Error, NEW_HISTORY, Result, Work};
-use crate::tools::repair::{chunk::complete_from_store, numbering::Numbering};
+use crate::tools::repair::{chunk::complete_from_store, numbering::Numbering, saved};
 use crate::tools::repair::{loose::LooseChunks, writer::Writer};
 use crate::types::{display::count, event::History, id::ObjectId};
 
@@ -26,27 +26,46 @@ const NEW_INDEX: &str = "start a new event index; queries are slower until a swe
 /// Attempts to replace objects whose refs a busy writer keeps moving into new index pages.
 const ATTEMPTS_MAX: usize = 4;
 
+/// What is wrong with the objects that a step replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flaw {
+    Damage,
+    /// They are intact chunks with placeholders. The step has no effect unless a backup has some of those records.
+    Placeholders,
+}
+
 /// Commits a version of a stream that names none of these objects. Appends may go on meanwhile.
 pub(super) async fn replace(
     work: &mut Work<'_>,
     identity: &Identity,
     damaged: &[ObjectId],
+    flaw: Flaw,
 ) -> Result<()> {
     for _ in 1..ATTEMPTS_MAX {
-        match Box::pin(try_replace(work, identity, damaged)).await {
+        match Box::pin(try_replace(work, identity, damaged, flaw)).await {
             Err(Error::Changed) if work.may_commit().is_ok() => work.effect = Effect::default(),
             done => return done,
         }
     }
-    Box::pin(try_replace(work, identity, damaged)).await
+    Box::pin(try_replace(work, identity, damaged, flaw)).await
 }
 
-async fn try_replace(work: &mut Work<'_>, identity: &Identity, damaged: &[ObjectId]) -> Result<()> {
+async fn try_replace(
+    work: &mut Work<'_>,
+    identity: &Identity,
+    damaged: &[ObjectId],
+    flaw: Flaw,
+) -> Result<()> {
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     check_writer(base, identity)?;
-    let mut index =
-        Rewrite::load(Writer::new(work, base), damaged.iter().copied().collect()).await?;
+    work.load_saved(base, Some(base.header.history())).await?;
+    let mut index = Rewrite::load(
+        Writer::new(work, base),
+        damaged.iter().copied().collect(),
+        flaw,
+    )
+    .await?;
     let mut replaced = HashMap::new();
     let mut rewritten = base.clone();
     for refs in rewritten.levels.iter_mut().rev() {
@@ -57,6 +76,10 @@ async fn try_replace(work: &mut Work<'_>, identity: &Identity, damaged: &[Object
             }
             refs.extend(new);
         }
+    }
+    if flaw == Flaw::Placeholders && replaced.is_empty() {
+        index.writer.work.effect = Effect::default();
+        return Ok(());
     }
     // A chunk of very many placeholders is replaced by several, which may need index pages.
     let has_more_refs = rewritten.refs().count() > base.refs().count();
@@ -150,6 +173,7 @@ pub(super) async fn end_history(
     if base.header.event_index().is_some() {
         work.does(NEW_INDEX);
     }
+    work.ignores_backup("other records may already have the positions of the lost ones");
     work.loses_from(lost_from);
     let end = |now: &Manifest| (now.header.history() == history).then(|| after_loss(now));
     work.update(&stream, end).await
@@ -162,10 +186,11 @@ struct Rewrite<'a, 'w> {
     /// Content of the index pages that can be read.
     pages: HashMap<ObjectId, Vec<Ref>>,
     loose: LooseChunks,
+    flaw: Flaw,
 }
 
 impl<'a, 'w> Rewrite<'a, 'w> {
-    async fn load(writer: Writer<'a, 'w>, damaged: HashSet<ObjectId>) -> Result<Self> {
+    async fn load(writer: Writer<'a, 'w>, damaged: HashSet<ObjectId>, flaw: Flaw) -> Result<Self> {
         let store = writer.work.store();
         let stream = writer.stream;
         let mut open = stream.levels.concat();
@@ -191,11 +216,15 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 None => return Err(Error::Changed),
             }
         }
-        let mut loose = LooseChunks::load(store, stream, &used).await?;
+        let mut loose = match flaw {
+            Flaw::Damage => LooseChunks::load(store, stream, &used).await?,
+            Flaw::Placeholders => LooseChunks::default(),
+        };
         // The damaged chunks have positions, so they must not fill the gap of a lost page.
         loose.placed.extend(&damaged);
         Ok(Self {
             loose,
+            flaw,
             writer,
             damaged,
             pages,
@@ -221,7 +250,8 @@ impl<'a, 'w> Rewrite<'a, 'w> {
                 return Ok(vec![object]);
             }
         } else {
-            let numbering = Numbering::load(&mut self.writer, &mut self.loose, object, Vec::new());
+            let saved = saved::pieces(self.writer.work, &self.loose, &object);
+            let numbering = Numbering::load(&mut self.writer, &mut self.loose, object, saved);
             let mut numbering = Box::pin(numbering).await?;
             let pieces = numbering.lay_out();
             refs = Box::pin(numbering.write(pieces)).await?;
@@ -239,7 +269,15 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     }
 
     async fn rewrite_chunk(&mut self, chunk: Ref) -> Result<Vec<Ref>> {
+        if self.flaw == Flaw::Placeholders {
+            return Ok(vec![
+                Box::pin(saved::replace_placeholders(&mut self.writer, chunk)).await?,
+            ]);
+        }
         let mut slots = self.salvage(&chunk).await?;
+        if !is_whole(&slots, &chunk) {
+            slots = Box::pin(saved::complete_by_numbers(&mut self.writer, &chunk, slots)).await?;
+        }
         if !is_whole(&slots, &chunk) {
             let completed = complete_from_store(&mut self.writer, &mut self.loose, &chunk, slots);
             slots = Box::pin(completed).await?;
@@ -260,9 +298,10 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         }))
     }
 
-    /// Sets a chunk aside, and reads what is left of it.
+    /// Sets a chunk aside, and reads what is left of it in the store and in the backup.
     async fn salvage(&self, chunk: &Ref) -> Result<Vec<Slot>> {
         self.writer.work.set_aside(&self.writer.key(chunk)).await?;
-        self.writer.remains(chunk).await
+        let remains = self.writer.remains(chunk).await?;
+        saved::complete_from_copy(self.writer.work, chunk, remains).await
     }
 }

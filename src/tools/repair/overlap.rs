@@ -3,6 +3,7 @@
 //! Merges, erasures, repairs and unused uploads leave several copies of a record, and no copy has a sequence number.
 //! A repair that counted each copy would move all later records. So it compares runs of records by their [`Digest`]s.
 
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
@@ -104,6 +105,25 @@ pub(super) fn shared(own: &[Option<Digest>], other: &[Option<Digest>]) -> Range<
         }
     }
     longest
+}
+
+/// Whether one of the `own` records is erased, although the `other` run, which has the same records, has its content.
+pub(super) fn has_more_erased(own: &[Option<Digest>], other: &[Option<Digest>]) -> bool {
+    let contents: HashSet<_> = other
+        .iter()
+        .flatten()
+        .map(|record| (record.timestamp, record.content))
+        .collect();
+    let erasable: HashSet<_> = other
+        .iter()
+        .flatten()
+        .map(|record| (record.timestamp, record.erased))
+        .collect();
+    let mut own = own
+        .iter()
+        .flatten()
+        .map(|record| (record.timestamp, record.content));
+    own.any(|record| erasable.contains(&record) && !contents.contains(&record))
 }
 
 /// The parts of `all` that lie in none of the `taken` ranges.

@@ -6,7 +6,8 @@
 use std::{collections::HashMap, ops::Range, rc::Rc};
 
 use crate::storage::format::index::{Ref, Target};
-use crate::storage::format::{record::decode_run, salvage::Slot, tail::InlineCommit};
+use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
+use crate::storage::format::{record::decode_run, tail::InlineCommit};
 use crate::tools::repair::overlap::{Digest, skip};
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{Writer, span};
@@ -24,6 +25,10 @@ pub(super) enum Source {
     Loose,
     /// A chunk in which some blocks may still be readable.
     Damaged,
+    /// An intact chunk that the backup has, too. The erasures since the backup must be applied to it.
+    Unerased,
+    /// The backup.
+    Saved,
     /// Records of a journal.
     Journal(Rc<[Slot]>),
     /// Nowhere, so the records become placeholders.
@@ -41,16 +46,6 @@ pub(super) struct Piece {
     pub(super) span: Ref,
     /// Whether nothing has stored the sequence numbers.
     pub(super) is_guess: bool,
-}
-
-/// Identifies the bytes of a chunk, whatever its key is. Refs of early releases lack the checksum for that.
-pub(super) fn content_of(chunk: &Ref) -> Option<(u32, u64)> {
-    match chunk.target {
-        Target::Chunk {
-            footer_crc, bytes, ..
-        } => Some((footer_crc?, bytes)),
-        Target::Page { .. } => None,
-    }
 }
 
 impl Piece {
@@ -90,8 +85,8 @@ impl Piece {
 
     /// Whether both pieces come from chunks with the same bytes.
     pub(super) fn has_chunk_of(&self, other: &Self) -> bool {
-        let content = content_of(&self.chunk);
-        self.chunk.id == other.chunk.id || content.is_some() && content == content_of(&other.chunk)
+        let content = self.chunk.content();
+        self.chunk.id == other.chunk.id || content.is_some() && content == other.chunk.content()
     }
 
     /// The sequence number that the first record in the object would have.
@@ -107,6 +102,7 @@ impl Piece {
     pub(super) async fn read(&self, writer: &Writer<'_, '_>) -> Result<Vec<Slot>> {
         let all = match &self.source {
             Source::Named | Source::Loose | Source::Damaged => writer.remains(&self.chunk).await?,
+            Source::Unerased | Source::Saved => Box::pin(self.read_saved(writer)).await?,
             Source::Journal(slots) => slots.to_vec(),
             Source::Lost => Vec::new(),
         };
@@ -115,6 +111,23 @@ impl Piece {
             .filter(|(index, _)| *index >= self.skipped)
             .map(|(_, slot)| slot)
             .collect())
+    }
+
+    /// Reads all records of a saved chunk or inline tail, from the backup or the store.
+    async fn read_saved(&self, writer: &Writer<'_, '_>) -> Result<Vec<Slot>> {
+        let chunk = &self.chunk;
+        let mut slots = Vec::new();
+        if let (Source::Saved, Some(saved)) = (&self.source, &writer.work.saved) {
+            slots = saved.read(chunk.seq_nums()).await?;
+        }
+        if !is_whole(&slots, chunk)
+            && !chunk.is_page()
+            && let Some(version) = writer.work.saved_version()
+        {
+            let remains = writer.remains(chunk).await?;
+            fill_gaps(&mut slots, version.erase(chunk.base_seq, remains));
+        }
+        Ok(slots)
     }
 
     /// The records with these sequence numbers, given the digests of all. It is [`Source::Lost`] if none is known.

@@ -12,10 +12,12 @@ use crate::tools::repair::journal::JournalRecords;
 use crate::tools::repair::loose::LooseChunks;
 use crate::tools::repair::numbering::{Numbering, unbounded};
 use crate::tools::repair::piece::{Piece, Source};
+use crate::tools::repair::saved;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::writer::{Writer, span};
+use crate::types::display::{count, duration};
 use crate::types::durable::{ContentType, Lifetime};
-use crate::types::{config::RetentionPolicy, display::count};
+use crate::types::{config::RetentionPolicy, time::rfc3339};
 
 /// Fills an empty manifest with what is left of its incarnation.
 pub(super) async fn from_remains(
@@ -23,8 +25,13 @@ pub(super) async fn from_remains(
     mut next: Manifest,
     pending: Option<&JournalRecords>,
 ) -> Result<Manifest> {
-    let known = pending.map(|pending| pending.log.clone());
-    let pieces = pending.map(JournalRecords::pieces).unwrap_or_default();
+    work.load_saved(&next, None).await?;
+    let saved = work.saved_version().map(|version| version.manifest.clone());
+    let logs = pending
+        .map(|pending| &pending.log)
+        .into_iter()
+        .chain(saved.as_ref().map(|saved| &saved.log));
+    let known = logs.max_by_key(|log| log.next_seq_num).cloned();
     let end = known.as_ref().map(|log| {
         span(
             log.next_seq_num..log.next_seq_num,
@@ -41,10 +48,14 @@ pub(super) async fn from_remains(
             "its role as a feed: no erasure reaches the copies in it, so delete it if you erase records",
         );
     }
-    if end.is_some() || !loose.is_empty() {
+    if let Some(saved) = &saved {
+        take_settings(work, &mut next, saved);
+    } else if end.is_some() || !loose.is_empty() {
         guess_settings(work, &mut next, &loose)?;
     }
 
+    let mut pieces = saved::pieces(work, &loose, &unbounded());
+    pieces.extend(pending.into_iter().flat_map(JournalRecords::pieces));
     let stream = next.clone();
     let mut writer = Writer::new(work, &stream);
     let mut numbering = Box::pin(Numbering::load(
@@ -103,7 +114,9 @@ pub(super) async fn from_remains(
         });
     }
     writer.shrink(&mut next).await?;
-    writer.finish().await?;
+    if writer.finish().await?.has_guess && saved.is_some() && next.cipher.is_some() {
+        work.loses("perhaps the means to decrypt the records at guessed positions");
+    }
     if loose.unusable() > 0 {
         work.loses(format!(
             "the content of {}: later records may get its numbers",
@@ -129,6 +142,48 @@ fn inline_from(pieces: &[Piece]) -> usize {
         .map_or(0, |last| last + 1)
 }
 
+/// Takes the settings from a backup, apart from those that delete: they may have been lifted since.
+fn take_settings(work: &mut Work<'_>, next: &mut Manifest, saved: &Manifest) {
+    next.config.storage_class = saved.config.storage_class;
+    next.config.timestamping = saved.config.timestamping;
+    next.creation_digest = saved.creation_digest;
+    next.log.trim_point = next.log.trim_point.max(saved.log.trim_point);
+    if saved.cipher.is_some() {
+        next.header.set_origin(saved.header.origin());
+    }
+    if let Some(durable) = &mut next.log.durable {
+        durable.lifetime = Lifetime::Unlimited;
+    }
+    let limits = match saved.log.durable.as_ref().map(|durable| durable.lifetime) {
+        None => describe_limits(
+            saved.config.retention_policy,
+            saved.config.delete_on_empty_min_age_secs,
+        ),
+        Some(Lifetime::Unlimited) => "an unlimited lifetime".to_owned(),
+        Some(Lifetime::IdleSecs(secs)) => {
+            format!("a lifetime of {} after the last use", duration(secs))
+        }
+        Some(Lifetime::UntilMs(at_ms)) => format!("a lifetime until {}", rfc3339(at_ms)),
+    };
+    work.does("take its configuration from the backup");
+    work.loses(format!(
+        "the settings that delete, which stay off: the backup has {limits}"
+    ));
+    work.loses("changes since the backup: its configuration, fencing token, producers, snapshot and closing may be stale, and trimmed records may return");
+}
+
+/// Describes the settings by which an S2 stream or its records are deleted.
+pub(super) fn describe_limits(retention: RetentionPolicy, delete_on_empty_secs: u64) -> String {
+    let retention = match retention {
+        RetentionPolicy::Age(secs) => format!("a retention of {}", duration(secs)),
+        RetentionPolicy::Infinite => "an infinite retention".to_owned(),
+    };
+    match delete_on_empty_secs {
+        0 => format!("{retention}, and no delete-on-empty"),
+        secs => format!("{retention}, and delete-on-empty after {}", duration(secs)),
+    }
+}
+
 /// Derives from the chunks what a stream needs in order to be read.
 fn guess_settings(work: &mut Work<'_>, next: &mut Manifest, loose: &LooseChunks) -> Result<()> {
     if next.identity.as_ref().map(|identity| identity.kind) == Some(StreamKind::Durable) {
@@ -149,8 +204,7 @@ fn guess_settings(work: &mut Work<'_>, next: &mut Manifest, loose: &LooseChunks)
         match loose.first_foreign_writer(own) {
             Some(origin) => next.header.set_origin(origin),
             None if key::is_restored(own) => {
-                let why =
-                    "its records could not be decrypted; delete the stream, and restore it again";
+                let why = "its records could not be decrypted; use `leat repair --from BACKUP`, or delete the stream, and restore it again";
                 return Err(Error::Impossible(why.to_owned()));
             }
             None => {}

@@ -7,10 +7,12 @@
 
 use bytes::Bytes;
 
+use crate::backup::{self, Rescue, SavedStream, SavedVersion};
 use crate::engine::{self, Engine, Stream, Updated};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, damaged, placement::Placement};
 use crate::store::{self, Object, Store};
+use crate::types::{event::History, name::ContainerName};
 
 /// The action of each step after which a position may name another record.
 pub(super) const NEW_HISTORY: &str =
@@ -25,6 +27,8 @@ pub(super) enum Error {
     Store(#[from] store::Error),
     #[error(transparent)]
     Engine(#[from] engine::Error),
+    #[error("cannot use the backup")]
+    Backup(#[from] backup::Error),
     #[error("it has changed since it was checked")]
     Changed,
     #[error("{0}")]
@@ -48,6 +52,11 @@ pub(super) struct Work<'a> {
     /// What the operator has accepted; `None` while the step is planned.
     pub(super) accepted: Option<&'a Effect>,
     pub(super) effect: Effect,
+    pub(super) backup: Option<&'a Rescue>,
+    /// The basin or bucket of the step, if it is known.
+    pub(super) container: Option<ContainerName>,
+    /// What the backup has of the step's stream, once [`Work::load_saved`] has run.
+    pub(super) saved: Option<SavedStream>,
 }
 
 impl<'a> Work<'a> {
@@ -57,6 +66,38 @@ impl<'a> Work<'a> {
 
     pub(super) fn now_ms(&self) -> u64 {
         self.engine.clock().now_ms()
+    }
+
+    /// Looks for a stream in the backup, and tells the operator what is found. `history` is `None` if it is lost.
+    pub(super) async fn load_saved(
+        &mut self,
+        stream: &Manifest,
+        history: Option<History>,
+    ) -> Result<()> {
+        let (Some(backup), Some(container)) = (self.backup, &self.container) else {
+            return Ok(());
+        };
+        self.saved = Box::pin(backup.stream(container, stream, history)).await?;
+        let action = match self.saved_version() {
+Some(SavedVersion { obstacle: Some(why), .. }) => format!("take only unchanged chunks from the backup, because {why}"),
+Some(SavedVersion { generation, manifest, .. }) => format!("use the backup of {generation}, which ends before record {}", manifest.log.next_seq_num),
+None if self.saved.is_some() => "take only unchanged chunks from the backup, which has another history".to_owned(),
+None => "do without the backup, which has no readable copy of this incarnation of the stream".to_owned(),
+};
+        self.does(action);
+        Ok(())
+    }
+
+    /// The newest saved version of the step's stream whose numbers count.
+    pub(super) fn saved_version(&self) -> Option<&SavedVersion> {
+        self.saved.as_ref()?.newest()
+    }
+
+    /// Tells an operator who has named a backup why the step does not use it.
+    pub(super) fn ignores_backup(&mut self, why: &str) {
+        if self.backup.is_some() {
+            self.does(format!("do without the backup, because {why}"));
+        }
     }
 
     /// Describes an action of the step for the operator.

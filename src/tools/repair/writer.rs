@@ -104,8 +104,18 @@ pub(super) fn check_gap(lost: &Range<u64>, placeholders_max: u64) -> Result<()> 
 
 impl<'a, 'w> Writer<'a, 'w> {
     pub(super) fn new(work: &'a mut Work<'w>, stream: &'a Manifest) -> Self {
+        let mut first = stream.log.trimmed_to(work.now_ms());
+        // A backup lacks only the records that were trimmed or had expired.
+        if let Some(saved) = work.saved_version().map(|version| &version.manifest)
+            && !saved
+                .config
+                .retention_policy
+                .is_shorter_than(stream.config.retention_policy)
+        {
+            first = first.max(saved.first_held());
+        }
         Self {
-            needed_from: stream.log.trimmed_to(work.now_ms()).min(kept_from(stream)),
+            needed_from: first.min(kept_from(stream)),
             work,
             stream,
             lost: Vec::new(),

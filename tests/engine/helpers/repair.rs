@@ -2,6 +2,7 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
+use leat::backup::Backup;
 use leat::engine::Options;
 use leat::repair::Repairer;
 use leat::storage::format::manifest::Manifest;
@@ -90,7 +91,19 @@ pub(crate) fn repairer(cluster: &Cluster, store: Arc<dyn Store>) -> Repairer {
 
 /// Repairs until a verification finds nothing. Returns what the operator has seen.
 pub(crate) async fn repair_through(cluster: &Cluster, store: Arc<dyn Store>) -> String {
-    let repairer = repairer(cluster, store);
+    repair_with(&repairer(cluster, store)).await
+}
+
+/// A repairer that uses the backup which lies in the same store.
+pub(crate) fn healer(cluster: &Cluster, store: Arc<dyn Store>) -> Repairer {
+    repairer(cluster, store.clone()).with_backup(Backup::new(store))
+}
+
+pub(crate) async fn heal(cluster: &Cluster) -> String {
+    repair_with(&healer(cluster, cluster.store.clone())).await
+}
+
+pub(crate) async fn repair_with(repairer: &Repairer) -> String {
     let mut shown = String::new();
     for _ in 0..8 {
         let Ok(plan) = repairer.plan(None, None).await else {

@@ -3,6 +3,7 @@
 mod catalogs;
 mod feed_folds;
 mod feeds;
+mod from_backup;
 mod inspection;
 mod journals;
 mod manifests;

@@ -18,7 +18,7 @@ use crate::helpers::faulty_store::Fault;
 use crate::helpers::journals::eager;
 use crate::helpers::objects::manifest;
 use crate::helpers::repair::{
-    Harm, copy, copy_keys, edit, empty_like, harm, history, keys, repair,
+    Harm, copy, copy_keys, edit, empty_like, harm, heal, history, keys, repair,
 };
 use crate::helpers::seeds::seeds_or;
 
@@ -290,12 +290,25 @@ fn named_positions(shown: &str) -> Vec<Range<u64>> {
 
 async fn run(seed: u64) {
     let mut scene = Box::pin(Scene::new(seed)).await;
-    Box::pin(scene.work(5..70)).await;
+    Box::pin(scene.work(5..60)).await;
+    scene.writers[0].save().await;
+    let saved_tail = scene.tail();
+    Box::pin(scene.work(0..25)).await;
     for _ in 0..3 {
         let (damaged, lost) = scene.damaged().await;
         let mut intact = keys(&damaged, "data/").await;
         intact.retain(|key| !lost.contains(key));
         let survivors = secrets_under(&damaged, &intact).await;
+        let healed = copy(&damaged).await;
+        let shown = format!(
+            "seed {seed} with its backup, {lost:?}\n{}",
+            heal(&healed).await
+        );
+        let is_saved =
+            |range: &Range<u64>| range.start.max(scene.trim_point) < range.end.min(saved_tail);
+        assert!(!named_positions(&shown).iter().any(is_saved), "{shown}");
+        Box::pin(scene.check(&healed, &survivors, &shown)).await;
+
         let shown = format!("seed {seed}, {lost:?}\n{}", repair(&damaged).await);
         Box::pin(scene.check(&damaged, &survivors, &shown)).await;
     }

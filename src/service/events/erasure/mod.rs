@@ -207,7 +207,7 @@ impl<'a> Erasures<'a> {
         }
         let message = format!(
             "nothing was erased, because a restore of {container} could bring it back: repeat the request when `leat restore` \
-             has run to its end, or a day after it was interrupted"
+             or `leat repair --from` has run to its end, or a day after it was interrupted"
         );
         Err(Error::Unfinished(message))
     }

@@ -40,6 +40,8 @@ pub(crate) enum Damage {
     Attached(Identity, Attachment),
     /// Chunks, index pages or side objects of a stream are damaged or missing.
     Objects(Identity, Vec<ObjectId>),
+    /// Intact chunks of a stream have placeholders, for which a backup may have the records.
+    Placeholders(Identity, Vec<ObjectId>),
     /// Segments of the event index with this id do not have the terms of their records, or its list of erased positions is wrong.
     EventIndex(Identity, ObjectId),
     /// A segment, a state, a feed or a subscription shows that a stream has lost its records `from` a position on, in this history.
@@ -72,6 +74,7 @@ pub(crate) enum Damage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) damage: Damage,
+    pub(crate) container: Option<ContainerName>,
     pub(crate) problems: Vec<Problem>,
 }
 
@@ -140,6 +143,9 @@ pub struct Verification {
     /// The problems with their causes.
     #[serde(skip)]
     pub(crate) findings: Vec<Finding>,
+    /// The streams with placeholders. They are no problem, but a repair with a backup looks at them.
+    #[serde(skip)]
+    pub(crate) placeholders: Vec<Finding>,
 }
 
 impl fmt::Display for Verification {
@@ -149,6 +155,16 @@ impl fmt::Display for Verification {
         }
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
+        }
+        if self
+            .findings
+            .iter()
+            .any(|finding| !matches!(finding.damage, Damage::Unchecked | Damage::Inconsistent))
+        {
+            writeln!(
+                f,
+                "Run `leat repair --from BACKUP` to put back what is lost, or `leat repair` if you have no backup."
+            )?;
         }
         let streams = count(self.streams, "stream");
         let objects = count(self.objects, "object");
@@ -176,8 +192,34 @@ impl Verification {
         let problems: Vec<_> = messages.into_iter().map(problem).collect();
         if !problems.is_empty() {
             self.problems.extend_from_slice(&problems);
-            self.findings.push(Finding { damage, problems });
+            self.findings.push(Finding {
+                damage,
+                container: container.cloned(),
+                problems,
+            });
         }
+    }
+
+    /// Records which chunks of a stream have placeholders.
+    pub(super) fn note_placeholders(
+        &mut self,
+        container: Option<&ContainerName>,
+        stream: &Identity,
+        chunks: Vec<ObjectId>,
+    ) {
+        if chunks.is_empty() {
+            return;
+        }
+        let message = "it has placeholders for lost records".to_owned();
+        self.placeholders.push(Finding {
+            damage: Damage::Placeholders(stream.clone(), chunks),
+            container: container.cloned(),
+            problems: vec![Problem::new(
+                container,
+                Some(stream.name.to_string()),
+                message,
+            )],
+        });
     }
 
     /// Records damage that affects no result and needs no operator.
@@ -197,5 +239,6 @@ impl Verification {
         self.problems.extend(other.problems);
         self.notes.extend(other.notes);
         self.findings.extend(other.findings);
+        self.placeholders.extend(other.placeholders);
     }
 }

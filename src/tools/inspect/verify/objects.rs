@@ -12,10 +12,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::storage::format::expiry::Removable;
 use crate::storage::format::index::{Page, Ref, Target};
+use crate::storage::format::placeholder::placeholder;
 use crate::storage::format::{chunk::read_records, manifest::Manifest, record::decode_run};
 use crate::store;
 use crate::tools::inspect::verify::CheckContext;
-use crate::types::id::{Incarnation, ObjectId};
+use crate::types::id::ObjectId;
 
 /// Bytes that all streams read at the same time.
 pub(super) const READ_BYTES_MAX: u32 = 48 * 1024 * 1024;
@@ -30,6 +31,8 @@ pub(super) struct ObjectCheck<'a> {
     intact: HashSet<ObjectId>,
     /// Objects that have failed for an earlier version.
     failed: HashSet<ObjectId>,
+    /// The intact chunks with placeholders that a repair could replace.
+    pub(super) with_placeholders: Vec<ObjectId>,
 }
 
 /// What the check of one manifest version has read and found.
@@ -41,6 +44,13 @@ pub(super) struct VersionReport {
     pub(super) expired: u64,
     pub(super) damaged: Vec<(ObjectId, String)>,
     pub(super) inconsistent: Vec<String>,
+}
+
+/// What an intact object has.
+#[derive(Default)]
+struct Content {
+    refs: Vec<Ref>,
+    has_placeholder: bool,
 }
 
 /// Why an object cannot be read.
@@ -66,6 +76,7 @@ impl<'a> ObjectCheck<'a> {
             shared,
             intact: HashSet::new(),
             failed: HashSet::new(),
+            with_placeholders: Vec::new(),
         }
     }
 
@@ -95,7 +106,7 @@ impl<'a> ObjectCheck<'a> {
             let Some(page) = open.pop() else { break };
             read.objects += 1;
             match read_object(self.shared, manifest, page).await? {
-                Ok(refs) => open.extend(refs.into_iter().rev()),
+                Ok(content) => open.extend(content.refs.into_iter().rev()),
                 Err(flaw) => read.add_damage(manifest, &page, flaw),
             }
         }
@@ -130,6 +141,9 @@ impl<'a> ObjectCheck<'a> {
             .buffered(CHUNKS_AT_ONCE)
             .boxed();
         while let Some((chunk, found)) = checks.try_next().await? {
+            if found.as_ref().is_ok_and(|content| content.has_placeholder) {
+                self.with_placeholders.push(chunk.id);
+            }
             let Err(flaw) = found else {
                 self.intact.insert(chunk.id);
                 continue;
@@ -153,12 +167,12 @@ fn may_have_expired(manifest: &Manifest, chunk: &Ref, now_ms: u64) -> bool {
     has_records && Removable::new(manifest, now_ms).may_be_missing(chunk)
 }
 
-/// Reads a chunk or an index page. Yields the refs in it, or its problem.
+/// Reads a chunk or an index page. Yields its content, or its problem.
 async fn read_object(
     shared: &CheckContext,
     manifest: &Manifest,
     named_by: Ref,
-) -> store::Result<Result<Vec<Ref>, Flaw>> {
+) -> store::Result<Result<Content, Flaw>> {
     let bytes = u32::try_from(named_by.chunk_bytes())
         .unwrap_or(u32::MAX)
         .clamp(READ_BYTES_MIN, READ_BYTES_MAX);
@@ -169,18 +183,19 @@ async fn read_object(
         return Ok(Err(Flaw::Missing));
     };
     shared.progress.add_bytes(object.bytes.len() as u64);
-    let refs = match named_by.target {
-        Target::Chunk { .. } => {
-            check_chunk(&object.bytes, &named_by, incarnation).map(|()| Vec::new())
-        }
+    let content = match named_by.target {
+        Target::Chunk { .. } => check_chunk(&object.bytes, &named_by, manifest),
         Target::Page { .. } => Page::decode_named(&object.bytes, incarnation, &named_by)
-            .map(|page| page.refs)
+            .map(|page| Content {
+                refs: page.refs,
+                has_placeholder: false,
+            })
             .map_err(|error| error.to_string()),
     };
-    Ok(refs.map_err(Flaw::Damaged))
+    Ok(content.map_err(Flaw::Damaged))
 }
 
-fn check_chunk(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Result<(), String> {
+fn check_chunk(object: &Bytes, chunk: &Ref, manifest: &Manifest) -> Result<Content, String> {
     if object.len() as u64 != chunk.chunk_bytes() {
         return Err(format!(
             "it has {} bytes instead of {}",
@@ -189,12 +204,20 @@ fn check_chunk(object: &Bytes, chunk: &Ref, incarnation: Incarnation) -> Result<
         ));
     }
     let mut last = chunk.timestamp_floor;
-    let read = read_records(object, chunk, incarnation, |_, record| {
+    // In an encrypted stream, an erased record looks like a placeholder. A feed may have collected its lost events again.
+    let is_replaceable = manifest.cipher.is_none()
+        && !manifest.is_feed()
+        && manifest.side_objects().all(|side| side.id != chunk.id);
+    let lost = placeholder(manifest, 0);
+    let mut content = Content::default();
+    let read = read_records(object, chunk, manifest.header.incarnation, |_, record| {
+        content.has_placeholder |=
+            is_replaceable && record.body == lost.body && record.headers == lost.headers;
         last = record.timestamp;
     });
     match read {
         Err(damaged) => Err(damaged.to_string()),
-        Ok(()) if last == chunk.last_timestamp => Ok(()),
+        Ok(()) if last == chunk.last_timestamp => Ok(content),
         Ok(()) => Err(format!(
             "it ends with timestamp {last} instead of {}",
             chunk.last_timestamp

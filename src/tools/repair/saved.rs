@@ -1,0 +1,197 @@
+//! Takes from a backup the records that a stream has lost.
+//!
+//! `backup/saved_stream.rs` reads them, without their erased content. This file checks them against what the store still
+//! knows, because a backup has no authority over an intact ref. See `docs/design/repairs.md`.
+
+use bytes::Bytes;
+
+use crate::backup::SavedVersion;
+use crate::storage::format::manifest::{LogState, Manifest};
+use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
+use crate::storage::format::{erased::Form, index::Ref, placeholder::is_placeholder};
+use crate::storage::{damaged::SET_ASIDE, key};
+use crate::tools::repair::chunk::{has_same_records, has_times_of, size_of_records};
+use crate::tools::repair::numbering::unbounded;
+use crate::tools::repair::piece::{Digests, Piece, Source};
+use crate::tools::repair::work::{Result, Work};
+use crate::tools::repair::{loose::LooseChunks, overlap::intersection, writer::Writer};
+use crate::types::display::records;
+
+/// The records within `bounds` whose numbers the backup has. A chunk that the store still has is not downloaded.
+pub(super) fn pieces(work: &Work<'_>, loose: &LooseChunks, bounds: &Ref) -> Vec<Piece> {
+    let Some(version) = work.saved_version() else {
+        return Vec::new();
+    };
+    let saved = &version.manifest;
+    let is_wanted = |span: &Ref| !intersection(&span.seq_nums(), &bounds.seq_nums()).is_empty();
+    let mut pieces = Vec::new();
+    for chunk in saved.refs().filter(|chunk| is_wanted(chunk)) {
+        pieces.push(
+            match loose.find(chunk).filter(|found| loose.is_complete(found)) {
+                Some(found) if version.has_erasures() => Piece::new(Source::Unerased, found.chunk),
+                Some(found) => Piece::new(Source::Loose, found.chunk),
+                None => Piece::new(Source::Saved, *chunk),
+            },
+        );
+    }
+    let tail =
+        Piece::of_commits(saved.tail_base(), &saved.tail.0).filter(|tail| is_wanted(&tail.span));
+    pieces.extend(tail.map(|tail| Piece::new(Source::Saved, tail.span)));
+    pieces.retain(|piece| version.obstacle.is_none() || !matches!(piece.source, Source::Saved));
+    pieces
+}
+
+/// Completes the `remains` of a chunk from the saved copies of that very chunk.
+pub(super) async fn complete_from_copy(
+    work: &Work<'_>,
+    lost: &Ref,
+    remains: Vec<Slot>,
+) -> Result<Vec<Slot>> {
+    let Some(saved) = &work.saved else {
+        return Ok(remains);
+    };
+    // The copy comes first, because remains without a footer have only estimated arrival times.
+    let mut slots = Box::pin(saved.read_copy(lost)).await?;
+    fill_gaps(&mut slots, remains);
+    Ok(slots)
+}
+
+/// Completes the `remains` of a chunk with the saved records that have its numbers.
+pub(super) async fn complete_by_numbers(
+    writer: &mut Writer<'_, '_>,
+    lost: &Ref,
+    remains: Vec<Slot>,
+) -> Result<Vec<Slot>> {
+    let stream = writer.stream;
+    let work = &mut *writer.work;
+    let Some(found) = read_fitting(work, stream, lost, &remains).await? else {
+        work.does(format!(
+            "ignore what the backup has as {}, because the store contradicts it",
+            records(&lost.seq_nums())
+        ));
+        return Ok(remains);
+    };
+    let mut slots = remains.clone();
+    fill_gaps(&mut slots, found);
+    if !work
+        .saved_version()
+        .is_some_and(|version| lacks_erasure(version, &slots, lost))
+    {
+        return Ok(slots);
+    }
+    if let (Some(container), Some(identity)) = (&work.container, &stream.identity) {
+        // The placeholders will not show the former size. So this note keeps later repairs from filling them.
+        let note = format!(
+            "{SET_ASIDE}{}unknown",
+            key::erasures(container, Some(&identity.name))
+        );
+        work.loses(format!(
+            "what the backup has as {}: its size differs, so the record of an erasure may be lost; \
+             to use it anyway, delete `{note}`, repair again, and repeat your erasures",
+            records(&lost.seq_nums())
+        ));
+        work.put(&note, Bytes::new()).await?;
+    }
+    Ok(remains)
+}
+
+/// Whether the size in a ref shows that an unknown erasure has changed its records since the backup.
+fn lacks_erasure(version: &SavedVersion, slots: &[Slot], lost: &Ref) -> bool {
+    let stream = &version.manifest;
+    let size = size_of_records(stream, slots);
+    let has_other_size = if Form::of(stream).has_copies() {
+        // Saved copies are selected by time, which can erase more than in the store.
+        size > lost.metered_bytes
+    } else {
+        // Durable Streams have no erasures, and the sizes in a fork are estimates.
+        stream.log.durable.is_none() && size != lost.metered_bytes
+    };
+    has_other_size && is_whole(slots, lost) && !version.has_unfinished_erasure
+}
+
+/// The saved records with the numbers of a ref; `None` if they contradict its times, or the `known` records.
+async fn read_fitting(
+    work: &Work<'_>,
+    stream: &Manifest,
+    chunk: &Ref,
+    known: &[Slot],
+) -> Result<Option<Vec<Slot>>> {
+    let Some(saved) = &work.saved else {
+        return Ok(Some(Vec::new()));
+    };
+    let found = Box::pin(saved.read(chunk.seq_nums())).await?;
+    Ok((has_times_of(&found, chunk) && has_same_records(stream, &found, known)).then_some(found))
+}
+
+/// Puts saved records in the place of the placeholders that an earlier repair has left in an intact chunk.
+pub(super) async fn replace_placeholders(writer: &mut Writer<'_, '_>, chunk: Ref) -> Result<Ref> {
+    let stream = writer.stream;
+    let mut slots = writer.remains(&chunk).await?;
+    let found = read_fitting(writer.work, stream, &chunk, &slots).await?;
+    let is_lost = |slot: &Slot| {
+        slot.as_ref()
+            .is_none_or(|(_, record)| is_placeholder(stream, record))
+    };
+    let mut is_changed = false;
+    for ((seq_num, slot), saved) in chunk
+        .seq_nums()
+        .zip(&mut slots)
+        .zip(found.unwrap_or_default())
+    {
+        if seq_num >= writer.needed_from && is_lost(slot) && !is_lost(&saved) {
+            *slot = saved;
+            is_changed = true;
+        }
+    }
+    if !is_changed {
+        return Ok(chunk);
+    }
+    writer.work.does(format!(
+        "replace placeholders in {} by the saved records; readers and feeds that have passed them do not get them",
+        records(&chunk.seq_nums())
+    ));
+    writer.chunk(chunk, slots).await
+}
+
+/// Appends the saved records that are newer than a version, whose successors were in a journal or the express store.
+pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifest) -> Result<()> {
+    let Some(log) = writer
+        .work
+        .saved_version()
+        .map(|version| version.manifest.log.clone())
+    else {
+        return Ok(());
+    };
+    let start = next.log.next_seq_num;
+    for piece in pieces(writer.work, &LooseChunks::default(), &unbounded()) {
+        let newer = intersection(&piece.span.seq_nums(), &(start..u64::MAX));
+        if newer.is_empty() {
+            continue;
+        }
+        let piece = Digests::default().cut(writer, &piece, newer).await?;
+        let slots = Box::pin(piece.read(writer)).await?;
+        let mut span = piece.span;
+        if !is_whole(&slots, &span)
+            || span.first_arrival_ms < next.log.last_arrival_ms
+            || span.last_timestamp < next.log.last_timestamp
+        {
+            writer.work.does(format!(
+                "ignore the backup from record {} on, because it is damaged or does not fit",
+                span.base_seq
+            ));
+            return Ok(());
+        }
+        span.timestamp_floor = span.timestamp_floor.max(next.log.last_timestamp);
+        let arrival_ms = next.log.last_arrival_ms;
+        writer.append_lost(next, span.base_seq, arrival_ms).await?;
+        let chunks = writer.chunks(span, slots).await?;
+        writer.append_chunks(next, chunks).await?;
+    }
+    if next.log.next_seq_num > start && next.log.next_seq_num == log.next_seq_num {
+        next.log = LogState {
+            trim_point: log.trim_point.max(next.log.trim_point),
+            ..log
+        };
+    }
+    Ok(())
+}

@@ -1,0 +1,387 @@
+//! Repairs that take the lost records from a backup.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use leat::backup::Expired;
+use leat::service::durable::StreamSnapshot;
+use leat::service::s2::StreamRef;
+use leat::storage::key;
+use leat::store::Operation;
+use leat::types::config::RetentionPolicy;
+use leat::types::encryption::{Cipher, EncryptionKey};
+
+use crate::helpers::backups::{for_good, keeping, restore, whole_basin};
+use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, record, target};
+use crate::helpers::durable_streams::{at, new, post, text};
+use crate::helpers::erasure::{
+    clean_up, delete, erase, fill, lose_manifest, odd, secrets, with_feed,
+};
+use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
+use crate::helpers::objects::{lose, manifest};
+use crate::helpers::repair::{
+    Harm, assert_loss, assert_stream, body, copy, harm, heal, healer, history, is_write, keys,
+    repair, repair_with, small, with_chunks,
+};
+
+async fn saved(count: u64) -> Cluster {
+    let cluster = with_chunks(count).await;
+    cluster.process().save().await;
+    cluster
+}
+
+/// The secrets that the store has outside its backup, which this removes.
+async fn secrets_in_store(cluster: &Cluster) -> Vec<usize> {
+    lose(cluster, "objects/").await;
+    secrets(&cluster.process()).await
+}
+
+#[apply(simulated_test!)]
+async fn chunks_and_pages_return_in_the_same_history_after_a_crash_at_any_write() {
+    for prefixes in [&["data/"][..], &["index/"], &["data/", "index/"]] {
+        let damaged = saved(6).await;
+        damaged
+            .process()
+            .append("s", &["6"])
+            .await
+            .expect("appended");
+        let before = history(&damaged, 6).await;
+        let former_keys = keys(&damaged, prefixes[0]).await;
+        for prefix in prefixes {
+            lose(&damaged, prefix).await;
+        }
+        let store = Faulty::over(copy(&damaged).await.store);
+        let repairer = healer(&damaged, Arc::new(store.clone()));
+        repairer.plan(None, None).await.expect("planned");
+        assert!(!store.log().iter().any(is_write), "a plan changes nothing");
+        let planned = store.log().len();
+        assert_loss(&repair_with(&repairer).await, None);
+        for (index, request) in store
+            .log()
+            .iter()
+            .skip(planned)
+            .enumerate()
+            .filter(|(_, request)| is_write(request))
+        {
+            assert!(!former_keys.contains(&request.1), "{request:?}");
+            let cluster = copy(&damaged).await;
+            let store = Faulty::over(cluster.store.clone());
+            store.die_after(index, Fault::DropAfterApply);
+            let dying = healer(&cluster, Arc::new(store));
+            tokio::time::timeout(Duration::from_secs(600), repair_with(&dying))
+                .await
+                .expect_err("it has died");
+            assert_loss(&heal(&cluster).await, None);
+            assert_eq!(history(&cluster, 6).await, before);
+            assert_stream(&cluster.process(), "s", 7, 0..0).await;
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_chunk_that_was_merged_after_the_backup_loses_only_its_newer_records() {
+    for saved in [30, 33] {
+        let cluster = Cluster::timed();
+        let process = cluster.process_with_basin().await;
+        for n in 0..33 {
+            cluster.clock.advance_ms(10);
+            process
+                .append("s", &[&format!("{n:<33000}")])
+                .await
+                .expect("appended");
+            if n + 1 == saved {
+                process.save().await;
+            }
+        }
+        cluster.clock.advance_ms(2 * 86_400_000);
+        assert!(process.sweep().await.expect("swept").chunks_merged > 0);
+        lose(&cluster, "data/").await;
+        assert_loss(
+            &heal(&cluster).await,
+            (saved < 33).then_some("records 30 to 32:"),
+        );
+        assert_stream(&cluster.process(), "s", 33, saved..33).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_lost_manifest_gets_the_saved_numbers_but_not_the_retention() {
+    let cluster = with_chunks(0).await;
+    let process = cluster.process();
+    process.append("s", &["0", "1"]).await.expect("appended");
+    process.save().await;
+    process.append("s", &[&body(2)]).await.expect("appended");
+    let before = history(&cluster, 2).await;
+    lose_manifest(&cluster, "s").await;
+    let shown = heal(&cluster).await;
+    for part in [
+        "numbers of record 2: they are a guess",
+        "a retention of 7 days",
+        "fencing token, producers",
+        "trimmed records may return",
+    ] {
+        assert!(shown.contains(part), "{shown}");
+    }
+    assert_eq!(
+        manifest(&cluster).await.config.retention_policy,
+        RetentionPolicy::Infinite
+    );
+    assert_ne!(history(&cluster, 2).await, before);
+    assert_stream(&cluster.process(), "s", 3, 0..0).await;
+}
+
+#[apply(simulated_test!)]
+async fn the_placeholders_of_an_earlier_repair_are_replaced_from_a_kept_generation() {
+    let cluster = saved(2).await;
+    lose(&cluster, "data/").await;
+    assert!(repair(&cluster).await.contains("leat repair --from"));
+    for _ in 0..6 {
+        cluster.process().save().await;
+    }
+    assert_loss(&heal(&cluster).await, None);
+    assert_stream(&cluster.process(), "s", 2, 0..0).await;
+    assert_eq!(cluster.process().save().await.generation.damage.count, 0);
+}
+
+#[apply(simulated_test!)]
+async fn a_deleted_stream_neither_returns_nor_lends_its_records_to_its_successor() {
+    let cluster = saved(2).await;
+    let process = cluster.process();
+    delete(&process).await;
+    assert_eq!(heal(&cluster).await, "");
+    process.append("s", &[&body(0)]).await.expect("appended");
+    lose(&cluster, "data/").await;
+    assert!(heal(&cluster).await.contains("do without the backup"));
+    assert_stream(&cluster.process(), "s", 1, 0..1).await;
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_that_is_cleaned_up_stays_in_effect_in_a_stream_and_its_feed() {
+    for loses_manifest in [false, true] {
+        let (cluster, process) = with_feed().await;
+        process.save().await;
+        erase(&process, &odd()).await.expect("erased");
+        clean_up(&cluster).await;
+        let read =
+            async |process: Process| [process.bodies("s").await, process.bodies("$all").await];
+        let before = read(cluster.process()).await;
+        lose(&cluster, "data/").await;
+        if loses_manifest {
+            lose_manifest(&cluster, "s").await;
+        }
+        let shown = heal(&cluster).await;
+        assert_loss(&shown, loses_manifest.then_some("records from"));
+        let after = read(cluster.process()).await;
+        assert!(
+            after[0] == before[0] && after[1].starts_with(&before[1]),
+            "{shown}"
+        );
+        assert_eq!(secrets_in_store(&cluster).await, [0, 2]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_whose_record_is_lost_leaves_placeholders() {
+    for how in [Harm::Overwritten, Harm::Removed] {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        fill(&process, &[1_100, 1_100]).await;
+        process.save().await;
+        erase(&process, &odd()).await.expect("erased");
+        clean_up(&cluster).await;
+        harm(&cluster, &keys(&cluster, "meta/erasures/").await[0], how).await;
+        lose(&cluster, "data/").await;
+        let shown = heal(&cluster).await;
+        assert_loss(&shown, Some("record 1:"));
+        assert!(shown.contains("the record of an erasure"), "{shown}");
+        assert_eq!(secrets_in_store(&cluster).await, [0]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn no_erasure_begins_while_saved_records_are_written() {
+    let cluster = saved(2).await;
+    lose(&cluster, "data/").await;
+    let store = Faulty::over(cluster.store.clone());
+    store.hold(Operation::Put, "data/");
+    let repairer = healer(&cluster, Arc::new(store.clone()));
+    let refused = async {
+        store.seen(1, Operation::Put, "data/").await;
+        let error = erase(&cluster.process(), &odd())
+            .await
+            .expect_err("refused");
+        assert!(error.to_string().contains("leat repair --from"), "{error}");
+        store.release();
+    };
+    tokio::join!(repair_with(&repairer), refused);
+    erase(&cluster.process(), &odd()).await.expect("erased");
+}
+
+#[apply(simulated_test!)]
+async fn an_outage_of_the_backup_gives_up_nothing() {
+    let cluster = saved(2).await;
+    lose(&cluster, "data/").await;
+    let store = Faulty::over(cluster.store.clone());
+    let repairer = healer(&cluster, Arc::new(store.clone()));
+    let plan = repairer.plan(None, None).await.expect("planned");
+    store.inject(
+        Operation::GetRange,
+        "objects/",
+        usize::MAX,
+        Fault::Unavailable,
+    );
+    assert_eq!(repairer.apply(&plan).await.len(), 1);
+    store.heal();
+    lose(&cluster, "objects/").await;
+    assert_eq!(repairer.apply(&plan).await.len(), 1);
+}
+
+#[apply(simulated_test!)]
+async fn an_encrypted_stream_that_was_once_restored_can_be_decrypted() {
+    for loses_manifest in [false, true] {
+        let cluster = small();
+        let process = cluster.process();
+        process
+            .service
+            .ensure_basin(&basin(), for_good(Some(Cipher::Aegis256)))
+            .await
+            .expect("created");
+        let stream = StreamRef {
+            key: EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").ok(),
+            ..target("s")
+        };
+        let input = batch(vec![record(body(0).as_bytes()), record(b"erased")]);
+        process
+            .service
+            .append(&stream, input)
+            .boxed()
+            .await
+            .expect("appended");
+        process.save().await;
+        delete(&process).await;
+        restore(&process, whole_basin(), Expired::Remove)
+            .await
+            .expect("restored");
+        process.save().await;
+        erase(&process, &leat::Erase::positions([1]))
+            .await
+            .expect("erased");
+        clean_up(&cluster).await;
+        lose(&cluster, "data/").await;
+        if loses_manifest {
+            lose_manifest(&cluster, "s").await;
+        }
+        let shown = heal(&cluster).await;
+        let read = cluster
+            .process()
+            .service
+            .read(&stream, from_seq(0))
+            .await
+            .expect("readable")
+            .records;
+        assert!(
+            read[0].body == body(0) && read[1].headers[0].value == "trim",
+            "{shown}"
+        );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_durable_stream_gets_its_messages_and_its_snapshot_back() {
+    for loses_manifest in [false, true] {
+        let cluster = small();
+        let process = cluster.process();
+        process.create("s", &new("a")).await.expect("created");
+        process
+            .post("s", post(body(1).as_bytes()))
+            .await
+            .expect("appended");
+        let snapshot = StreamSnapshot {
+            at: 1,
+            content_type: text(),
+            bytes: body(0).into(),
+        };
+        process
+            .service
+            .put_snapshot(&at("s"), &snapshot)
+            .await
+            .expect("stored");
+        process.save().await;
+        lose(&cluster, "data/").await;
+        if loses_manifest {
+            lose_manifest(&cluster, "s").await;
+        }
+        let shown = heal(&cluster).await;
+        assert_loss(&shown, loses_manifest.then_some("records from 2 on"));
+        assert!(!shown.contains("the snapshot at"), "{shown}");
+        let from = leat::service::durable::ReadFrom::At(1);
+        assert_eq!(
+            cluster
+                .process()
+                .text_from("s", from)
+                .await
+                .expect("readable"),
+            body(1)
+        );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_saved_records_of_a_lost_express_store_or_journal_return() {
+    let cluster = Cluster::timed().with_express();
+    let process = cluster.process_with_basin().await;
+    for body in ["0", "1", "2"] {
+        process.append("s", &[body]).await.expect("appended");
+    }
+    process.save().await;
+    lose(&cluster, "express/manifest/").await;
+    assert_loss(&heal(&cluster).await, Some("records from 3 on"));
+    assert_stream(&cluster.process(), "s", 3, 0..0).await;
+
+    let cluster = cluster_with_interval(1);
+    let owner = with_journal(&cluster, &streams(2)).await;
+    owner.append("s0", &["3"]).await.expect("appended");
+    function(&cluster).save().await;
+    let damaged = copy(&cluster).await;
+    lose(&damaged, "journal/").await;
+    assert_loss(&heal(&damaged).await, Some("records from 4 on"));
+    assert_stream(&damaged.process(), "s0", 4, 0..0).await;
+}
+
+#[apply(simulated_test!)]
+async fn a_basin_gets_its_saved_settings_but_not_its_retention() {
+    let cluster = saved(1).await;
+    harm(&cluster, &key::basin(&basin()), Harm::Overwritten).await;
+    assert_loss(&heal(&cluster).await, Some("the defaults that delete"));
+    let config = cluster
+        .process()
+        .service
+        .basin_config(&basin())
+        .await
+        .expect("found");
+    assert!(config.create_stream_on_append);
+    assert_eq!(
+        config.default_stream_config.retention_policy,
+        Some(RetentionPolicy::Infinite)
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_reports_a_lost_object_of_an_existing_stream() {
+    for prefix in ["data/", "index/"] {
+        for how in [Harm::Removed, Harm::FlippedBit] {
+            let cluster = saved(6).await;
+            for key in keys(&cluster, prefix).await {
+                harm(&cluster, &key, how).await;
+            }
+            let report = restore(&cluster.process(), whole_basin(), Expired::Remove)
+                .await
+                .expect("compared");
+            assert!(
+                report.problems.count == 1 && report.to_string().contains("leat repair --from"),
+                "{report}"
+            );
+        }
+    }
+}
