@@ -27,6 +27,7 @@
 //! | `prune`, `unused`, `verify` | removal of generations and of their objects, and their check |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
+//! | `rescue`, `saved_stream` | find and read what a repair takes from a backup |
 //!
 //! `storage/format/backup.rs` has the format, `docs/backup.md` the manual.
 
@@ -46,10 +47,12 @@ mod opening;
 mod pass;
 mod prune;
 mod report;
+mod rescue;
 mod restore;
 mod restorer;
 mod run;
 mod save;
+mod saved_stream;
 mod scan;
 mod schedule;
 mod selection;
@@ -62,9 +65,11 @@ mod verify;
 use std::sync::Arc;
 
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
+pub(crate) use rescue::Rescue;
 pub use restore::Restore;
 pub use restorer::Expired;
 pub use save::Copies;
+pub(crate) use saved_stream::{SavedStream, SavedVersion};
 pub(crate) use schedule::Schedule;
 pub use selection::Selection;
 

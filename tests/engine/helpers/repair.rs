@@ -2,6 +2,7 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
+use leat::backup::Backup;
 use leat::engine::Options;
 use leat::repair::Repairer;
 use leat::storage::format::manifest::Manifest;
@@ -10,6 +11,7 @@ use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, name};
 use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::requests::call_path;
 use crate::helpers::timed_store::Timed;
 
 /// What happens to an object.
@@ -89,7 +91,19 @@ pub(crate) fn repairer(cluster: &Cluster, store: Arc<dyn Store>) -> Repairer {
 
 /// Repairs until a verification finds nothing. Returns what the operator has seen.
 pub(crate) async fn repair_through(cluster: &Cluster, store: Arc<dyn Store>) -> String {
-    let repairer = repairer(cluster, store);
+    repair_with(&repairer(cluster, store)).await
+}
+
+/// A repairer that uses the backup which lies in the same store.
+pub(crate) fn healer(cluster: &Cluster, store: Arc<dyn Store>) -> Repairer {
+    repairer(cluster, store.clone()).with_backup(Backup::new(store))
+}
+
+pub(crate) async fn heal(cluster: &Cluster) -> String {
+    repair_with(&healer(cluster, cluster.store.clone())).await
+}
+
+pub(crate) async fn repair_with(repairer: &Repairer) -> String {
     let mut shown = String::new();
     for _ in 0..8 {
         let Ok(plan) = repairer.plan(None, None).await else {
@@ -258,4 +272,14 @@ pub(crate) async fn manifest_of(cluster: &Cluster, stream: &str) -> Manifest {
         }
     }
     panic!("no manifest of {stream}");
+}
+
+/// The history of the stream `s`, which must have this position.
+pub(crate) async fn history(cluster: &Cluster, position: u64) -> String {
+    let path = format!("s/events?limit=1&after={position}");
+    let (_, page) = call_path(&cluster.process(), "GET", &path, &serde_json::Value::Null).await;
+    page["history"]
+        .as_str()
+        .unwrap_or_else(|| panic!("{page}"))
+        .to_owned()
 }

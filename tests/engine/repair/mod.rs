@@ -3,10 +3,12 @@
 mod catalogs;
 mod feed_folds;
 mod feeds;
+mod from_backup;
 mod inspection;
 mod journals;
 mod manifests;
 mod numbering;
 mod objects;
 mod restored;
+mod seeded;
 mod under_load;
