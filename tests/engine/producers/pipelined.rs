@@ -166,7 +166,8 @@ fn a_producer_in_the_producer_page_waits_too() {
 
 #[test]
 fn a_real_gap_is_refused_soon_without_a_write_and_delays_nobody() {
-    simulate(STANDARD, async |cluster| {
+    // The refusal waits for several GETs, so random latencies would decide the test.
+    simulate(STANDARD.with_get_ms(15.0), async |cluster| {
         let server = with_stream(&cluster).await;
         assert_eq!(send(&server, by("p", 0, 0)).await, APPENDED);
         let before = server.meter.counts();
