@@ -33,6 +33,7 @@ pub use finding::{Problem, Verification};
 
 use crate::engine::Engine;
 use crate::runtime::concurrent::each;
+use crate::runtime::priority::Priority;
 use crate::runtime::progress::Progress;
 use crate::runtime::task::spawned;
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
@@ -51,7 +52,8 @@ impl Inspector {
         stream: Option<&StreamName>,
         progress: Progress,
     ) -> Result<Verification> {
-        verify(&self.engine, container, stream, progress).await
+        let verification = verify(&self.engine, container, stream, progress);
+        Priority::Background.scope(verification).await
     }
 }
 
