@@ -4,8 +4,13 @@
 //! a backup of the half-restored store. The marker also keeps erasures from beginning, since they would miss records
 //! that are not back yet. It expires after a day, so a long restore renews it.
 
+use std::time::Duration;
+
+use futures::future::{Either, select};
+
 use crate::backup::{Result, Selection};
 use crate::engine::Engine;
+use crate::runtime::timeout::within;
 use crate::service::Service;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{Generation, RestoreMarker};
@@ -13,6 +18,8 @@ use crate::storage::key;
 
 /// Age at which a long restore writes its marker again.
 const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
+/// How often a restore checks that age. The check needs no request, and a long timer would miss the time that a laptop sleeps.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A handle on the marker for the restore of one [`Selection`].
 pub(super) struct Marker<'a> {
@@ -84,6 +91,27 @@ impl<'a> Marker<'a> {
             self.written_ms = Some(now_ms);
         }
         Ok(())
+    }
+
+    /// Renews the marker while a step runs, which can take days on a slow line. A dry run has written no marker, and gets none.
+    pub(super) async fn renew_during<T>(
+        &mut self,
+        generation: &Generation,
+        mut step: impl Future<Output = Result<T>> + Unpin,
+    ) -> Result<T> {
+        if self.written_ms.is_none() {
+            return step.await;
+        }
+        loop {
+            if let Some(done) = within(CHECK_EVERY, &mut step).await {
+                return done;
+            }
+            match select(Box::pin(self.renew(generation)), &mut step).await {
+                Either::Left((renewed, _)) => renewed?,
+                // An abandoned write could bring the marker back after its removal.
+                Either::Right((done, renewal)) => return renewal.await.and(done),
+            }
+        }
     }
 
     /// Keeps an interrupted restore of a deleted basin or bucket from continuing. The restore of one stream calls this before it

@@ -192,7 +192,8 @@ impl Restore {
                 rows => {
                     let mut rows = rows?;
                     rows.retain(|key, _| selection.contains(generation, key));
-                    pass.rows(generation, rows.into_values().collect()).await?;
+                    let step = Box::pin(pass.rows(generation, rows.into_values().collect()));
+                    marker.renew_during(generation, step).await?;
                 }
             }
             if matches!(selection, Selection::Stream(..))
@@ -201,7 +202,9 @@ impl Restore {
                 break;
             }
         }
-        pass.finish().await
+        marker
+            .renew_during(generation, Box::pin(pass.finish()))
+            .await
     }
 
     /// Names the selected rows whose basin, bucket or stream was damaged in the store when the generation was saved.

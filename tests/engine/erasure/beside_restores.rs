@@ -201,6 +201,22 @@ async fn an_erasure_is_refused_until_a_restore_has_ended() {
 }
 
 #[apply(simulated_test!)]
+async fn a_restore_keeps_refusing_erasures_while_one_stream_takes_over_a_day() {
+    for selection in [whole_basin(), one_stream()] {
+        let (process, slow) = with_slow_restore().await;
+        let mut running = restore(&slow, selection, Expired::Remove).boxed_local();
+        for _ in 0..2 {
+            tokio::time::timeout(Duration::from_millis(1_500), &mut running)
+                .await
+                .expect_err("still running");
+            process.clock.advance_ms(DAY * 3 / 4);
+        }
+        let error = delete_and_erase(&process).await.expect_err("refused");
+        assert!(error.to_string().contains("`leat restore`"), "{error}");
+    }
+}
+
+#[apply(simulated_test!)]
 async fn an_interrupted_restore_delays_erasures_for_a_day() {
     let (process, slow) = with_slow_restore().await;
     let stopped = restore(&slow, whole_basin(), Expired::Remove).boxed_local();
