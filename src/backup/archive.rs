@@ -4,6 +4,7 @@
 //! from an outage. Generations change by conditional writes only, so of two processes that continue the same
 //! generation, one fails. All chunks in flight share one memory budget.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use futures::{TryStreamExt, future::ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::backup::{Error, Result};
+use crate::runtime::concurrent::ITEMS_AT_ONCE;
 use crate::runtime::cpu;
 use crate::runtime::progress::Progress;
 use crate::service::walk;
@@ -31,6 +33,8 @@ const PACK_BYTES: u64 = 4 * 1024 * 1024;
 const CHUNKS_BYTES_MAX: u32 = 48 * 1024 * 1024;
 /// The least memory that a chunk reserves. It limits the number of concurrent requests for small chunks.
 const CHUNK_BYTES_MIN: u32 = CHUNKS_BYTES_MAX / 64;
+/// Stored size of the generation documents that are loaded at the same time.
+const GENERATIONS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Attempts to commit one version of a generation.
 const SENDS_MAX: usize = 6;
 const SEND_PAUSE: Duration = Duration::from_millis(500);
@@ -43,6 +47,8 @@ pub(super) struct Archive {
     pub(super) shows_progress: bool,
     corrects_bits: bool,
     memory: Arc<Semaphore>,
+    /// Size of the largest generation document that a listing has shown.
+    generation_bytes: Arc<AtomicU64>,
 }
 
 /// A validated chunk, which holds its share of the memory budget until it is dropped.
@@ -60,6 +66,7 @@ impl Archive {
             shows_progress: false,
             corrects_bits: true,
             memory,
+            generation_bytes: Arc::default(),
         }
     }
 
@@ -81,11 +88,23 @@ impl Archive {
 
     /// Keys of all generations, oldest first.
     pub(super) async fn generations(&self) -> Result<Vec<String>> {
-        let keys = walk::objects(&*self.store, GENERATIONS, None).map_ok(|listed| listed.key);
+        let keys = walk::objects(&*self.store, GENERATIONS, None).map_ok(|listed| {
+            self.generation_bytes
+                .fetch_max(listed.size, Ordering::Relaxed);
+            listed.key
+        });
         Ok(keys
             .try_filter(|key| ready(backup::started_ms(key).is_some()))
             .try_collect()
             .await?)
+    }
+
+    /// How many of the generations that [`Self::generations`] has listed fit into memory together.
+    pub(super) fn generations_at_once(&self) -> usize {
+        let fitting = GENERATIONS_BYTES_MAX / self.generation_bytes.load(Ordering::Relaxed).max(1);
+        usize::try_from(fitting)
+            .unwrap_or(usize::MAX)
+            .clamp(1, ITEMS_AT_ONCE)
     }
 
     /// Loads a generation; `None` if it was pruned.
@@ -245,7 +264,8 @@ impl Archive {
     }
 }
 
-/// Reads a whole object with a range request, because the timeout of such a request grows with its size.
+/// Reads a whole object with a range request, so that a store with timeouts can allow for its size. The commands limit
+/// only the time without progress.
 async fn read(store: &dyn Store, key: &str, bytes: u64) -> Result<Bytes> {
     store
         .get_range(key, 0..bytes)

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::backup::{Result, Selection, archive::Archive, scan::batches, table::section_of};
-use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
+use crate::runtime::concurrent::each;
 use crate::storage::format::backup::{Generation, PackRef};
 
 /// Whether a generation was complete at `at_ms`, or began exactly then.
@@ -71,10 +71,11 @@ impl<'a> Candidates<'a> {
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<&'a String>> {
+        let at_once = self.archive.generations_at_once();
         while self.found.is_empty() && !self.unread.is_empty() {
             let (unread, keys) = self
                 .unread
-                .split_at(self.unread.len().saturating_sub(ITEMS_AT_ONCE));
+                .split_at(self.unread.len().saturating_sub(at_once));
             self.unread = unread;
             let prospects: Vec<_> = each(keys, |key| self.load_prospect(key))
                 .try_collect()

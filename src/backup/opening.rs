@@ -3,6 +3,8 @@
 //! The steps for each keep their order: its erasures are in the store before its record, and its record is there before
 //! `pass.rs` restores its streams.
 
+use std::collections::VecDeque;
+
 use futures::TryStreamExt;
 
 use crate::backup::erasures::Erasures;
@@ -30,20 +32,34 @@ pub(super) struct OpenedContainer {
     pub(super) shown: Option<FeedCoverage>,
 }
 
-/// Opens the basins and buckets among these sorted rows.
-pub(super) async fn open_all(restorer: &Restorer, rows: &[Row]) -> Result<Vec<OpenedContainer>> {
-    let mut own_rows = Vec::new();
+/// The erasures that the backup has for each basin and bucket among these sorted rows.
+pub(super) async fn load_erasures(
+    restorer: &Restorer,
+    rows: &[Row],
+) -> Result<VecDeque<(ContainerName, Erasures)>> {
     let mut erasures = Vec::new();
     for row in rows {
         if let Ok(Subject::Container(name)) = Subject::parse(&row.key) {
-            own_rows.push(row);
             erasures.push((name, Erasures::new(Some(row))));
         }
     }
-    if own_rows.is_empty() {
-        return Ok(Vec::new());
+    if !erasures.is_empty() {
+        Erasures::add_later(&mut erasures, &restorer.archive, &restorer.generation).await?;
     }
-    Erasures::add_later(&mut erasures, &restorer.archive, &restorer.generation).await?;
+    Ok(erasures.into())
+}
+
+/// Opens the basins and buckets among the next rows, and takes their entries from the result of [`load_erasures`].
+pub(super) async fn open_all(
+    restorer: &Restorer,
+    rows: &[Row],
+    unopened: &mut VecDeque<(ContainerName, Erasures)>,
+) -> Result<Vec<OpenedContainer>> {
+    let own_rows: Vec<_> = rows
+        .iter()
+        .filter(|row| matches!(Subject::parse(&row.key), Ok(Subject::Container(_))))
+        .collect();
+    let erasures: Vec<_> = unopened.drain(..own_rows.len()).collect();
     // Each basin can have many erasures, so their requests share a limit. A quarter of it is for writes.
     let store = &BoundedStore::new(restorer.target.engine().store().clone(), 4 * ITEMS_AT_ONCE);
     let opened = each(

@@ -16,7 +16,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesUnordered};
 use crate::backup::erasures::begun_since;
 use crate::backup::feed::SavedFeed;
 use crate::backup::job::{Job, Outcome};
-use crate::backup::opening::{OpenedContainer, open_all, open_one};
+use crate::backup::opening::{OpenedContainer, load_erasures, open_all, open_one};
 use crate::backup::restorer::Restorer;
 use crate::backup::subscriptions::SavedSubscriptions;
 use crate::backup::table::manifest_in;
@@ -35,6 +35,9 @@ use crate::types::{
 
 /// Streams that are restored at the same time.
 const STREAMS_AT_ONCE: usize = 64;
+/// Rows whose basins and buckets are opened together. In a basin that is open long before its turn, clients could take
+/// the names of its streams.
+const ROWS_AT_ONCE: usize = 256;
 
 /// Restores the rows that it is given, and at the end what depends on other rows.
 pub(super) struct Pass {
@@ -83,7 +86,23 @@ impl Pass {
 
     /// Restores the next rows, or notes them for [`Self::finish`].
     pub(super) async fn rows(&mut self, generation: &Generation, rows: Vec<Row>) -> Result<()> {
-        let mut opened = open_all(&self.restorer, &rows).await?.into_iter();
+        let mut unopened = load_erasures(&self.restorer, &rows).await?;
+        let mut rows = rows.into_iter();
+        while !rows.as_slice().is_empty() {
+            let next: Vec<_> = rows.by_ref().take(ROWS_AT_ONCE).collect();
+            let opened = open_all(&self.restorer, &next, &mut unopened).await?;
+            self.opened_rows(generation, next, opened).await?;
+        }
+        Ok(())
+    }
+
+    async fn opened_rows(
+        &mut self,
+        generation: &Generation,
+        rows: Vec<Row>,
+        opened: Vec<OpenedContainer>,
+    ) -> Result<()> {
+        let mut opened = opened.into_iter();
         for row in rows {
             match Subject::parse(&row.key).map_err(|why| Error::damaged(&row.key, why))? {
                 Subject::Token(_) => {}

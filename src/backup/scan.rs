@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use futures::stream::{self, BoxStream, StreamExt};
 
 use crate::backup::{Error, Result, archive::Archive};
-use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
+use crate::runtime::concurrent::{each, each_up_to};
 use crate::storage::cas::document::Versioned;
 use crate::storage::format::backup::{Generation, PackRef};
 use crate::storage::format::index::Ref;
@@ -17,14 +17,21 @@ use crate::types::id::Incarnation;
 /// Size of the rows of the packs that are read together.
 const BATCH_ROW_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// The readable ones of the generations with these sorted keys, newest first. Most searches end at the newest
-/// generation, so that one is loaded alone. No request is under way while the consumer handles a generation.
+/// The readable ones of the generations with these sorted keys, newest first. Most searches end early, so the
+/// groups that are loaded together begin with one, and double. No request is under way while the consumer handles a generation.
 pub(super) fn newest_first<'a>(
     archive: &'a Archive,
     keys: &'a [String],
 ) -> BoxStream<'a, Result<Versioned<Generation>>> {
-    let (older, newest) = keys.split_at(keys.len().saturating_sub(1));
-    let groups = [newest].into_iter().chain(older.rchunks(ITEMS_AT_ONCE));
+    let mut groups = Vec::new();
+    let mut unread = keys;
+    let mut size = 1;
+    while !unread.is_empty() {
+        let (older, group) = unread.split_at(unread.len().saturating_sub(size));
+        groups.push(group);
+        unread = older;
+        size = archive.generations_at_once().min(2 * size);
+    }
     stream::iter(groups)
         .then(move |group| {
             each(group.iter().rev(), move |key| archive.load_readable(key)).collect::<Vec<_>>()
@@ -44,7 +51,8 @@ pub(super) struct Outlines {
 
 impl Outlines {
     pub(super) async fn load(archive: &Archive) -> Result<Self> {
-        let mut loads = each(archive.generations().await?, |key| async move {
+        let listed = archive.generations().await?;
+        let mut loads = each_up_to(listed, archive.generations_at_once(), |key| async move {
             let found = archive.load(&key).await;
             (
                 key,

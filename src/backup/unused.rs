@@ -13,7 +13,7 @@ use futures::{StreamExt, TryStreamExt, future::ready};
 
 use crate::backup::scan::{batches, chunks_in};
 use crate::backup::{Error, Result, archive::Archive};
-use crate::runtime::concurrent::each;
+use crate::runtime::concurrent::each_up_to;
 use crate::runtime::progress::Progress;
 use crate::service::walk;
 use crate::storage::format::backup::{OBJECTS, PackRef, parse_object_key};
@@ -64,7 +64,9 @@ impl Unused {
             kept: kept.len() as u64,
             lost: None,
         };
-        let loads = each(&kept, |key| load_needs(archive, key, &kept, newest));
+        let loads = each_up_to(&kept, archive.generations_at_once(), |key| {
+            load_needs(archive, key, &kept, newest)
+        });
         let needs: Vec<_> = loads.try_collect().await?;
         let mut kept_runs = HashSet::new();
         let mut marked_packs = HashSet::new();

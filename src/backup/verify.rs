@@ -9,14 +9,15 @@ use futures::StreamExt;
 
 use crate::backup::scan::{RowChunks, batches, chunks_in};
 use crate::backup::{Error, Generations, Result, Summary, Verified, archive::Archive};
-use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
+use crate::runtime::concurrent::{each, each_up_to};
 use crate::runtime::progress::Progress;
 use crate::storage::format::backup::{self, Generation, PackRef, Subject, parse_object_key};
 use crate::types::{error::describe, id::ObjectId, time::rfc3339};
 
 pub(super) async fn list(archive: &Archive) -> Result<Generations> {
     let mut list = Generations::default();
-    let mut loads = each(archive.generations().await?, |key| async move {
+    let listed = archive.generations().await?;
+    let mut loads = each_up_to(listed, archive.generations_at_once(), |key| async move {
         let found = archive.load(&key).await;
         found.map(|found| found.map(|found| Summary::from(&found.doc)))
     });
@@ -34,7 +35,7 @@ pub(super) async fn verify(archive: &Archive) -> Result<Verified> {
     let strict = archive.strict();
     let mut keys = archive.generations().await?;
     keys.reverse();
-    for keys in keys.chunks(ITEMS_AT_ONCE) {
+    for keys in keys.chunks(archive.generations_at_once()) {
         let loaded: Vec<_> = each(keys, |key| strict.load(key)).collect().await;
         let mut complete: Vec<_> = loaded
             .iter()

@@ -7,7 +7,7 @@
 use std::{io::Write, sync::Arc};
 
 use crate::commands::{backup, output::Stdout};
-use crate::config::stores::{BoxError, open, open_mode};
+use crate::config::stores::{BoxError, TRANSFER_WRITE_TIMEOUT, open, open_mode};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::runtime::question::confirm;
 use crate::storage::damaged::SET_ASIDE;
@@ -23,9 +23,12 @@ const PLANS_MAX: usize = 12;
 pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
     let clock = Clock::system();
     let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
-    let store = Arc::new(Retrying::new(store));
-    let mut repairer =
-        Repairer::new(store, clock.clone(), engine::Options::default()).with_progress();
+    let store = Arc::new(Retrying::without_timeouts(store));
+    let options = engine::Options {
+        write_timeout: TRANSFER_WRITE_TIMEOUT,
+        ..engine::Options::default()
+    };
+    let mut repairer = Repairer::new(store, clock.clone(), options).with_progress();
     if config.accept_feed
         && let Some(basin) = &config.container
     {

@@ -10,6 +10,9 @@ use crate::runtime::memory::Budget;
 use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::types::config::StorageClass;
 
+/// The shortest `write_timeout` of a command.
+const PATIENT_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+
 /// Settings of the engine.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -78,6 +81,11 @@ impl Options {
     /// Size of the access tokens that stay in memory.
     pub(crate) fn tokens_bytes_max(&self) -> u64 {
         self.memory.bytes_max() as u64 / 16
+    }
+
+    /// Whether the engine waits as long for the store as that of a command, to which a late response does no harm.
+    pub(super) fn is_patient(&self) -> bool {
+        self.write_timeout >= PATIENT_TIMEOUT_MIN
     }
 
     pub(super) fn flush_interval(&self, class: StorageClass) -> Duration {

@@ -22,10 +22,19 @@ pub(crate) fn each<'a, T, F>(
 where
     F: Future<Output: Send> + Send + 'a,
 {
-    stream::iter(items)
-        .map(work)
-        .buffered(ITEMS_AT_ONCE)
-        .boxed()
+    each_up_to(items, ITEMS_AT_ONCE, work)
+}
+
+/// Like [`each`], for items of which only `at_once` fit into memory.
+pub(crate) fn each_up_to<'a, T, F>(
+    items: impl IntoIterator<Item = T, IntoIter: Send + 'a>,
+    at_once: usize,
+    work: impl FnMut(T) -> F + Send + 'a,
+) -> BoxStream<'a, F::Output>
+where
+    F: Future<Output: Send> + Send + 'a,
+{
+    stream::iter(items).map(work).buffered(at_once).boxed()
 }
 
 /// Like [`each`], for work that is concurrent itself. The weight of an item is about the number of requests that its

@@ -31,10 +31,14 @@ pub(crate) async fn hedged<F: Future>(after: Duration, read: impl Fn() -> F) -> 
     }
 }
 
-/// Like [`hedged`] for a large read, which background work sends only once. Such work can fill a slow line, on which
-/// every read would be hedged, and would then take twice as long.
-pub(crate) async fn hedged_download<F: Future>(after: Duration, read: impl Fn() -> F) -> F::Output {
-    if Priority::of_task().is_background() {
+/// Like [`hedged`] for a large read, which a command sends only once. A command can fill a slow line, on which every
+/// read would be hedged, and would then take twice as long. Its work is in the background, and its engine is patient.
+pub(crate) async fn hedged_download<F: Future>(
+    after: Duration,
+    is_patient: bool,
+    read: impl Fn() -> F,
+) -> F::Output {
+    if is_patient && Priority::of_task().is_background() {
         read().await
     } else {
         hedged(after, read).await
@@ -84,15 +88,19 @@ mod tests {
     use crate::store::{Fault, SimulatedBucket};
 
     #[tokio::test(start_paused = true)]
-    async fn background_work_sends_a_slow_download_only_once() {
-        for (priority, expected) in [(Priority::New, 2), (Priority::Background, 1)] {
+    async fn only_patient_background_work_sends_a_slow_download_once() {
+        for (priority, is_patient, expected) in [
+            (Priority::New, true, 2),
+            (Priority::Background, false, 2),
+            (Priority::Background, true, 1),
+        ] {
             let reads = Cell::new(0);
             let read = || {
                 reads.set(reads.get() + 1);
                 tokio::time::sleep(Duration::from_secs(5))
             };
             priority
-                .scope(hedged_download(Duration::from_secs(1), read))
+                .scope(hedged_download(Duration::from_secs(1), is_patient, read))
                 .await;
             assert_eq!(reads.get(), expected, "{priority:?}");
         }

@@ -119,6 +119,7 @@ impl<'a> ChunkReader<'a> {
             cache: self.shared.objects.clone(),
             // A large part takes longer than a manifest.
             hedge_after: self.shared.latency.hedge_after() * 4,
+            is_patient: self.shared.options.is_patient(),
             id: self.chunk_ref.id,
             key: self.key(),
         }
@@ -230,6 +231,7 @@ struct StoredChunk {
     store: Arc<dyn Store>,
     cache: Arc<ObjectCache>,
     hedge_after: Duration,
+    is_patient: bool,
     id: ObjectId,
     key: String,
 }
@@ -237,7 +239,7 @@ struct StoredChunk {
 impl StoredChunk {
     async fn get(&self, range: Range<u64>) -> Result<Bytes> {
         let read = || self.store.get_range(&self.key, range.clone());
-        let bytes = hedged_download(self.hedge_after, read)
+        let bytes = hedged_download(self.hedge_after, self.is_patient, read)
             .await
             .map_err(storage::Error::Store)?
             .ok_or(Error::Missing(self.id))?;

@@ -173,7 +173,7 @@ async fn generations_are_not_read_one_by_one_and_pruning_reads_few_of_their_pack
             .service
             .delete_stream(&basin(), &name(stream))
             .await
-            .expect("deleted")
+            .expect("deleted");
     };
     writer.append_chunks("old", 1).await;
     let first = writer.save().await;

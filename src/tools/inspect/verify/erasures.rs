@@ -3,6 +3,9 @@
 //! Without its due marker, an erasure would leave erased bytes in the store for ever. A concurrent sweep replaces
 //! markers, so one counts as missing only if two listings lack it and the erasure has not changed meanwhile.
 
+use futures::StreamExt;
+
+use crate::runtime::concurrent::each;
 use crate::storage::Error;
 use crate::storage::erasures::{Listing, StoredErasure, drop_scheduled};
 use crate::store::Store;
@@ -24,11 +27,12 @@ pub(super) async fn check_all(store: &dyn Store) -> Result<Verification, Error> 
             .await
             .map_err(Error::Store)?;
     }
-    for StoredErasure { key, doc, .. } in erasures {
-        if StoredErasure::load(store, &key)
-            .await?
-            .is_some_and(|now| now.doc == doc)
-        {
+    let mut loads = each(erasures, |listed: StoredErasure| async move {
+        let current = StoredErasure::load(store, &listed.key).await;
+        (listed, current)
+    });
+    while let Some((StoredErasure { key, doc, .. }, current)) = loads.next().await {
+        if current?.is_some_and(|now| now.doc == doc) {
             let message = format!(
                 "the erasure `{key}` has no due marker, so no sweep removes its last bytes"
             );

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::engine::Engine;
+use tokio::sync::Semaphore;
+
+use crate::engine::{self, Engine};
 use crate::service::walk::{self, Container};
 use crate::storage::cas::{document::load, header::Document};
 use crate::storage::feed_role::FeedLink;
@@ -16,6 +18,7 @@ use crate::storage::format::feed_checkpoint::{Checkpoint, CollectionProgress};
 use crate::storage::format::feed_marker::MarkerSubject;
 use crate::storage::format::feed_position::{end, position_after};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::placement::{is_damaged_pointer, is_lost};
 use crate::storage::{Error, key};
 use crate::store::{Store, list_all};
 use crate::tools::inspect::verify::finding::Damage;
@@ -48,15 +51,22 @@ impl FeedCheck {
         })
     }
 
-    /// Reads the checkpoint and the events after it, before any stream is loaded. The check of the feed's own stream reports what
-    /// cannot be read.
-    pub(super) async fn load_positions(&mut self, engine: &Engine) {
+    /// Reads the checkpoint and the events after it, before any stream is loaded. The check of the feed's own stream reports
+    /// damage, so only a failed request is an error.
+    pub(super) async fn load_positions(
+        &mut self,
+        engine: &Engine,
+        memory: &Semaphore,
+    ) -> engine::Result<()> {
         let collected = match load::<Checkpoint>(&**engine.store(), &self.link.feed.id).await {
             Ok(Some(found)) => found.doc.collected,
+            Err(error @ Error::Store(_)) => return Err(error.into()),
             Ok(None) | Err(_) => CollectionProgress::default(),
         };
-        let Ok(Some(version)) = walk::load_stream(engine, &self.events).await else {
-            return;
+        let version = match walk::load_stream(engine, &self.events).await {
+            Ok(Some(version)) => version,
+            Err(error) if is_failed_request(&error) => return Err(error),
+            Ok(None) | Err(_) => return Ok(()),
         };
         let mut from = collected.end;
         let mut positions: BTreeMap<_, _> = collected
@@ -65,7 +75,10 @@ impl FeedCheck {
             .map(|(name, position)| (name, (position.shown_as, position.next)))
             .collect();
         let events = engine.stream(&self.events);
+        let batch_bytes =
+            u32::try_from(BATCH_METERED_BYTES_MAX).expect("a batch is far below 4 GiB");
         while version.doc.is_feed() && from < version.doc.log.next_seq_num {
+            let _memory = memory.acquire_many(batch_bytes).await;
             let read = events.read_batch(
                 &version,
                 from,
@@ -74,6 +87,7 @@ impl FeedCheck {
             );
             let batch = match Box::pin(read).await {
                 Ok(batch) if batch.next_seq_num > from => batch,
+                Err(error) if is_failed_request(&error) => return Err(error),
                 _ => break,
             };
             for event in batch.records.iter().filter_map(FeedEvent::parse) {
@@ -83,6 +97,7 @@ impl FeedCheck {
             from = batch.next_seq_num;
         }
         self.positions = Arc::new(positions);
+        Ok(())
     }
 
     /// Detects a stream that ends before the position that the feed has collected. The feed would skip new records that
@@ -218,5 +233,17 @@ impl FeedCheck {
             .and_then(Self::of)
             .filter(|now| now.link.feed == self.link.feed)
             .map(|_| (damage, message)))
+    }
+}
+
+/// Whether a read has failed for another reason than damage.
+fn is_failed_request(error: &engine::Error) -> bool {
+    match error {
+        engine::Error::Storage(error) => match &**error {
+            Error::Store(error) => !is_lost(error) && !is_damaged_pointer(error),
+            other => !other.is_damaged(),
+        },
+        engine::Error::Overloaded(_) | engine::Error::Indefinite { .. } => true,
+        _ => false,
     }
 }

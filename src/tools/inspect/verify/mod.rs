@@ -301,8 +301,18 @@ impl Run {
         } = self;
         let name = container.name();
         let mut feed = FeedCheck::of(container);
-        if let Some(feed) = &mut feed {
-            Box::pin(feed.load_positions(&shared.engine)).await;
+        if let Some(feed) = &mut feed
+            && let Err(error) = Box::pin(feed.load_positions(&shared.engine, &shared.memory)).await
+        {
+            let message = format!(
+                "the streams were not compared with this feed: {}",
+                describe(&error)
+            );
+            done.report(
+                (Some(&name), Some(&feed.events.name)),
+                Damage::Unchecked,
+                [message],
+            );
         }
         let check = |found: CatalogItem| match found {
             CatalogItem::Stream(found) => {
