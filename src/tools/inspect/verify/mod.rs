@@ -33,6 +33,7 @@ pub use finding::{Problem, Verification};
 
 use crate::engine::Engine;
 use crate::runtime::concurrent::each;
+use crate::runtime::priority::Priority;
 use crate::runtime::progress::Progress;
 use crate::runtime::task::spawned;
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names, STREAMS_AT_ONCE};
@@ -51,7 +52,8 @@ impl Inspector {
         stream: Option<&StreamName>,
         progress: Progress,
     ) -> Result<Verification> {
-        verify(&self.engine, container, stream, progress).await
+        let verification = verify(&self.engine, container, stream, progress);
+        Priority::Background.scope(verification).await
     }
 }
 
@@ -299,8 +301,18 @@ impl Run {
         } = self;
         let name = container.name();
         let mut feed = FeedCheck::of(container);
-        if let Some(feed) = &mut feed {
-            Box::pin(feed.load_positions(&shared.engine)).await;
+        if let Some(feed) = &mut feed
+            && let Err(error) = Box::pin(feed.load_positions(&shared.engine, &shared.memory)).await
+        {
+            let message = format!(
+                "the streams were not compared with this feed: {}",
+                describe(&error)
+            );
+            done.report(
+                (Some(&name), Some(&feed.events.name)),
+                Damage::Unchecked,
+                [message],
+            );
         }
         let check = |found: CatalogItem| match found {
             CatalogItem::Stream(found) => {
