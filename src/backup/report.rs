@@ -15,9 +15,9 @@ use crate::types::time::rfc3339;
 /// Number of findings that are described.
 const DESCRIBED_MAX: usize = 100;
 /// Introduces the damage of a generation.
-pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair`. To get a stream back from \
-    the backup, delete it and run `leat restore`, with --at for a generation that is named here. `leat backup --accept-losses` gives \
-    the records up";
+pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair --from BACKUP`. \
+    If that does not bring a stream back, export its newer records, delete it and run `leat restore`, with --at for a generation \
+    that is named here. `leat backup --accept-losses` gives the records up";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -3,8 +3,8 @@
 //! It looks at the newest generations, and at those that they keep for records which the store has lost (I-29).
 //!
 //! Like a restore, a repair applies only the erasures that it has loaded. So it first writes the marker that keeps
-//! further ones from beginning (I-38). The next repair removes the marker of an interrupted one, which also expires
-//! after a day. See `docs/design/repairs.md`.
+//! further ones from beginning (I-38). The next repair from a backup removes the marker of an interrupted one, which
+//! also expires after a day. So only one may run at a time. See `docs/design/repairs.md`.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,8 @@ use crate::backup::{Backup, Mode, Result, archive::Archive, erasures::Erasures};
 use crate::engine::Engine;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, RestoreMarker, Row, Subject};
-use crate::storage::format::{
-    erased::Form, erasure::Erasure, erasure_rule::ChunkEraser, manifest::Manifest,
-};
+use crate::storage::format::erasure_rule::{ChunkEraser, Rule};
+use crate::storage::format::{erased::Form, erasure::Erasure, manifest::Manifest};
 use crate::storage::{damaged::SET_ASIDE, key};
 use crate::store::{Store, list_all};
 use crate::types::name::{ContainerName, StreamName};
@@ -248,7 +247,10 @@ impl Table {
         };
         // The history depends on the version number, which only the row has.
         saved.header.version = row.version;
-        let is_unfinished = |erasure: &Erasure| erasure.finished_ms.is_none();
+        let is_unfinished = |erasure: &Erasure| {
+            erasure.finished_ms.is_none()
+                && Rule::for_saved(erasure, &saved, &saved.header).is_some()
+        };
         SavedVersion {
             generation: rfc3339(self.generation.began_ms()),
             keys: row.chunk_keys(&saved),
@@ -279,7 +281,7 @@ impl Table {
         let renumbered = self.erasures.all.values().find(|erasure| {
             !erasure.positions.is_empty()
                 && !erasure.only_accepts_losses()
-                && erasure.started_ms >= saved_ms
+                && erasure.started_ms.saturating_add(CLOCK_ERROR_MS_MAX) >= saved_ms
                 && erasure.own().incarnation() == saved.header.incarnation
                 && erasure
                     .origin

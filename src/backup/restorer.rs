@@ -288,7 +288,8 @@ impl Restorer {
         let is_unswept =
             |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
         let why = format!(
-            "it exists, but {why}: `leat repair --from BACKUP` puts back what it has lost, and keeps its newer records"
+            "it exists, but {why}: `leat repair --from BACKUP` puts back what it has lost, and keeps its newer records; \
+             if that does not help, export its newer records, delete it, and restore it with --at"
         );
         let reloaded = stream.reload().await?;
         if reloaded.is_some_and(|now| is_unswept(&now.doc)) {

@@ -11,7 +11,8 @@ use crate::storage::cas::header::Document;
 use crate::storage::format::salvage::SalvageOutcome;
 use crate::store::{self, ETag, Object, Store};
 
-/// Prefix of the copies of damaged objects. Nothing reads them, and only an erasure removes them.
+/// Prefix of the copies of damaged objects. Only an erasure removes them. A repair lists the copies of the records of
+/// erasures, so that it takes no erased content from a backup.
 pub(crate) const SET_ASIDE: &str = "meta/damaged/";
 
 /// Loads a document that may be damaged, with its raw object. A newer format is an error, so that it is not replaced.

@@ -224,7 +224,7 @@ impl SharedArgs {
         url: &str,
         action: Action,
     ) -> ToolSettings {
-        let url = backup_url(checker, flag, url);
+        let url = backup_url(checker, &format!("{flag} (LEAT_BACKUP)"), url);
         let config = BackupConfig {
             url,
             profile: self.backup_profile,
@@ -320,13 +320,12 @@ impl RestoreArgs {
 
 /// Checks the value of a flag that names a backup.
 pub(super) fn backup_url(checker: &mut Checker<'_>, flag: &str, url: &str) -> StoreUrl {
-    let flag = format!("{flag} (LEAT_BACKUP)");
     if url.starts_with("memory:") {
         checker.problem(format!(
             "{flag}: a backup in memory would end with the command; name a folder or a bucket"
         ));
     }
-    let url = checker.store(&flag, url);
+    let url = checker.store(flag, url);
     if url.bucket().is_some() {
         checker.aws();
     }

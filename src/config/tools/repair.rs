@@ -35,7 +35,7 @@ pub(crate) struct RepairArgs {
     stream: Option<String>,
 
     /// Where the backup is, in the form of --store
-    #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
+    #[arg(long, value_name = "URL")]
     from: Option<String>,
 
     /// Name of the AWS profile with the credentials, region and endpoint of the backup [default: the same as for the store]

@@ -20,11 +20,12 @@ use crate::storage::format::salvage::{self, SalvageOutcome};
 use crate::storage::format::{chunk::read_records, manifest::Manifest, record::StampedRecord};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::store::{Listed, Store, list_all};
+use crate::tools::repair::erased_copies::is_erased;
 use crate::tools::repair::piece::{Piece, Source};
 use crate::tools::repair::work::{Result, Work};
 use crate::tools::repair::writer::is_tentative;
 use crate::types::id::{Incarnation, ObjectId};
-use crate::types::{display::count, erasure::ERASED, feed::FeedEvent};
+use crate::types::{display::count, feed::FeedEvent};
 
 const READS_AT_ONCE: usize = 4;
 
@@ -100,9 +101,7 @@ impl Chunk {
         self.is_json = self.is_json && is_json_message(&record.body);
         self.is_text = self.is_text && std::str::from_utf8(&record.body).is_ok();
         let is_placeholder = is_placeholder(stream, record);
-        // In an encrypted stream, an erased record looks like a placeholder. In doubt it must stay erased.
-        let is_erased = is_placeholder && stream.cipher.is_some()
-            || record.headers.iter().any(|header| header.name == ERASED);
+        let is_erased = is_erased(stream, record);
         self.erased += u64::from(is_erased);
         self.lost -= u64::from(is_erased || !is_placeholder);
     }

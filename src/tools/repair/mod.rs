@@ -19,6 +19,7 @@
 //! | `renewal` | begins another edition or history of streams that seem intact |
 //! | `chunk` | finds the records of a lost chunk in other chunks |
 //! | `saved` | takes lost records from a backup |
+//! | `erased_copies` | keeps saved records erased if only a chunk shows their erasure |
 //! | `loose` | lists the objects whose refs are lost |
 //! | `numbering`, `guess` | give their records the stored sequence numbers, or guessed ones |
 //! | `piece`, `overlap` | runs of records, and how their copies are recognised |
@@ -26,6 +27,7 @@
 
 mod catalog;
 mod chunk;
+mod erased_copies;
 mod erasures;
 mod feed;
 mod guess;
@@ -85,6 +87,8 @@ pub struct Plan {
     has_backup: bool,
     /// Each finding with the effect of its repair, or with the reason why it cannot be repaired.
     steps: Vec<(Finding, Result<Effect, String>)>,
+    /// The streams whose placeholders stay, each with the reason.
+    notes: Vec<String>,
 }
 
 /// The repair of one finding.
@@ -195,14 +199,26 @@ impl Repairer {
         let effects = self.run(&steps, self.progress("Planning", "repairs")).await;
         let mut steps: Vec<_> = verified.findings.into_iter().zip(effects).collect();
         // Placeholders are no problem unless the backup has their records.
+        let mut notes = Vec::new();
         steps.retain(|(finding, effect)| {
-            !matches!(finding.damage, Damage::Placeholders(..)) || *effect != Ok(Effect::default())
+            let idle = effect
+                .as_ref()
+                .ok()
+                .filter(|effect| effect.actions.is_empty());
+            let Some(why) = idle.and_then(|effect| effect.refusal.as_ref()) else {
+                return true;
+            };
+            for problem in &finding.problems {
+                notes.push(format!("{problem}; they stay, because {why}"));
+            }
+            false
         });
         Ok(Plan {
             streams: verified.streams,
             scope: container.cloned(),
             has_backup: self.backup.is_some(),
             steps,
+            notes,
         })
     }
 
@@ -340,7 +356,8 @@ impl Repairer {
                     | Damage::Objects(..)
                     | Damage::Manifest(_)
                     | Damage::LostManifest(..)
-            );
+            ) || backup.is_some()
+                && matches!(damage, Damage::Attached(..) | Damage::StrayManifest(_));
             let _permit = if is_large {
                 large.acquire().await.ok()
             } else {
@@ -455,7 +472,9 @@ impl fmt::Display for Plan {
                 writeln!(f, "{problem}")?;
             }
             match effect {
-                Ok(Effect { actions, losses }) => {
+                Ok(Effect {
+                    actions, losses, ..
+                }) => {
                     for action in actions {
                         writeln!(f, "  repair: {action}")?;
                     }
@@ -465,6 +484,9 @@ impl fmt::Display for Plan {
                 }
                 Err(why) => writeln!(f, "  stays as it is: {why}")?,
             }
+        }
+        for note in &self.notes {
+            writeln!(f, "note: {note}")?;
         }
         if self.has_losses() && !self.has_backup {
             writeln!(

@@ -9,13 +9,14 @@
 //!
 //! This file only writes new objects, which count once the caller commits a manifest. See `docs/design/repairs.md`.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::storage::format::{index::Ref, salvage::is_whole};
+use crate::storage::format::{index::Ref, placeholder::add_range, salvage::is_whole};
 use crate::storage::ranges::LOST_RECORDS_MAX;
+use crate::tools::repair::erased_copies;
 use crate::tools::repair::guess::{Unnumbered, is_within};
 use crate::tools::repair::loose::{Chunk, LooseChunks, moved};
 use crate::tools::repair::overlap::{intersection, is_compatible, remainder, skip};
@@ -36,6 +37,8 @@ pub(super) struct Numbering<'n, 'a, 'w> {
     stored: BTreeMap<u64, Piece>,
     /// The chunks whose stored numbers were accepted.
     numbered: HashSet<ObjectId>,
+    /// The chunks with records that the preferred source of their numbers lacks. They never count as placed.
+    covered: HashSet<ObjectId>,
     /// The pieces whose stored numbers contradict those of a preferred source.
     rejected: Vec<Piece>,
     unnumbered: Unnumbered,
@@ -76,6 +79,33 @@ fn place(mut piece: Piece, rest: &mut Ref) -> Piece {
     piece
 }
 
+/// Names the saved records that were `erased` again, and the `suspected` ranges in which none could be singled out.
+fn declare_lost_erasures(
+    writer: &mut Writer<'_, '_>,
+    erased: &BTreeSet<u64>,
+    suspected: &[Range<u64>],
+) {
+    let mut ranges = Vec::new();
+    for at in erased.range(writer.needed_from..) {
+        add_range(&mut ranges, *at..at + 1);
+    }
+    for range in ranges {
+        writer.work.loses(format!(
+            "{}: the saved content stays out, because the store has an erased copy with the same times; \
+             the record of that erasure is lost, so request it again",
+            records(&range)
+        ));
+    }
+    for range in suspected {
+        if erased.range(range.clone()).next().is_none() {
+            writer.work.loses(format!(
+                "perhaps an erasure in {}, whose record is lost: check these records, and erase them again",
+                records(range)
+            ));
+        }
+    }
+}
+
 impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
     /// Finds the records within `bounds`. `others` are the pieces whose numbers are stored outside index pages.
     pub(super) async fn load(
@@ -109,6 +139,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             bounds,
             stored: BTreeMap::new(),
             numbered: HashSet::new(),
+            covered: HashSet::new(),
             rejected: Vec::new(),
             unnumbered: Unnumbered::default(),
             digests: Digests::default(),
@@ -171,6 +202,9 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             parts.push((free.start, part));
         }
         if disputed.is_empty() {
+            for rival in rivals {
+                Box::pin(self.back_up(rival, &piece)).await?;
+            }
             self.stored.extend(parts);
             if piece.is_whole() {
                 self.numbered.insert(piece.chunk.id);
@@ -180,6 +214,31 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                 self.stored.entry(at).and_modify(|won| won.is_guess = true);
             }
             self.rejected.push(piece);
+        }
+        Ok(())
+    }
+
+    /// Keeps the records of a piece that a compatible `rival` lacks, although it has won their numbers.
+    async fn back_up(&mut self, mut rival: Piece, piece: &Piece) -> Result<()> {
+        if !matches!(rival.source, Source::Saved | Source::Damaged | Source::Lost) {
+            return Ok(());
+        }
+        let both = intersection(&rival.span.seq_nums(), &piece.span.seq_nums());
+        let won = self.digests.load(self.writer, &rival).await?;
+        let offered = self.digests.load(self.writer, piece).await?;
+        let has_more = both.into_iter().any(|at| {
+            matches!(skip(&offered, at - piece.span.base_seq), [Some(_), ..])
+                && !matches!(skip(&won, at - rival.span.base_seq), [Some(_), ..])
+        });
+        if !has_more {
+            return Ok(());
+        }
+        self.covered.insert(piece.chunk.id);
+        if matches!(rival.source, Source::Saved) && !piece.is_guess {
+            rival.fallbacks.push(piece.clone());
+            // The digests under the former id are outdated.
+            rival.span.id = ObjectId::fresh();
+            self.stored.insert(rival.span.base_seq, rival);
         }
         Ok(())
     }
@@ -341,6 +400,8 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             mut numbered,
             ..
         } = self;
+        numbered.retain(|id| !self.covered.contains(id));
+        let erased = Box::pin(erased_copies::find(writer, loose, &pieces, &self.bounds)).await?;
         let mut refs = Vec::new();
         let mut copies = Vec::new();
         for piece in &mut pieces {
@@ -363,10 +424,11 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                 id: piece.chunk.id,
                 ..span
             };
+            let is_unchanged = piece.is_whole() && erased.range(span.seq_nums()).next().is_none();
             match piece.source {
                 Source::Lost => refs.extend(writer.lost_chunks(span).await?),
-                Source::Named if piece.is_whole() && !piece.is_guess => refs.push(whole),
-                Source::Named | Source::Loose if piece.is_whole() => {
+                Source::Named if is_unchanged && !piece.is_guess => refs.push(whole),
+                Source::Named | Source::Loose if is_unchanged => {
                     let copy = moved(&whole, ObjectId::fresh(), writer.stream.data_class());
                     copies.push((writer.key(&whole), writer.key(&copy)));
                     refs.push(copy);
@@ -375,7 +437,8 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                     if let Source::Damaged = piece.source {
                         writer.work.set_aside(&writer.key(&piece.chunk)).await?;
                     }
-                    let slots = Box::pin(piece.read(writer)).await?;
+                    let mut slots = Box::pin(piece.read(writer)).await?;
+                    erased_copies::erase(writer.stream, &erased, span.base_seq, &mut slots);
                     loose.has_doubts |= !is_whole(&slots, &span);
                     refs.extend(writer.chunks(span, slots).await?);
                 }
@@ -394,12 +457,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                     .await?;
             }
         }
-        for range in &self.unnumbered.revived {
-            writer.work.loses(format!(
-                "perhaps an erasure in {}, whose record is lost: check these records, and erase them again",
-                records(range)
-            ));
-        }
+        declare_lost_erasures(writer, &erased, &self.unnumbered.revived);
         // A guess can put records below the trim point, where no read finds them.
         let served = pieces
             .iter()

@@ -22,6 +22,7 @@ use crate::tools::repair::{loose::LooseChunks, writer::Writer};
 use crate::types::{display::count, event::History, id::ObjectId};
 
 const NEW_INDEX: &str = "start a new event index; queries are slower until a sweep has built it";
+const NO_RECORDS: &str = "the backup has no readable records for them";
 
 /// Attempts to replace objects whose refs a busy writer keeps moving into new index pages.
 const ATTEMPTS_MAX: usize = 4;
@@ -78,7 +79,13 @@ async fn try_replace(
         }
     }
     if flaw == Flaw::Placeholders && replaced.is_empty() {
-        index.writer.work.effect = Effect::default();
+        let work = index.writer.work;
+        let why = work.backup_obstacle().or(work.effect.refusal.as_deref());
+        let refusal = Some(why.unwrap_or(NO_RECORDS).to_owned());
+        work.effect = Effect {
+            refusal,
+            ..Effect::default()
+        };
         return Ok(());
     }
     // A chunk of very many placeholders is replaced by several, which may need index pages.

@@ -18,7 +18,7 @@ use crate::types::record::SequencedRecord;
 pub(super) struct Digest {
     pub(super) arrival_ms: u64,
     pub(super) timestamp: u64,
-    content: u64,
+    pub(super) content: u64,
     /// The hash of the content after an erasure.
     erased: u64,
 }

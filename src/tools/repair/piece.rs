@@ -6,8 +6,10 @@
 use std::{collections::HashMap, ops::Range, rc::Rc};
 
 use crate::storage::format::index::{Ref, Target};
+use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
 use crate::storage::format::{record::decode_run, tail::InlineCommit};
+use crate::tools::repair::erased_copies::is_erased;
 use crate::tools::repair::overlap::{Digest, skip};
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{Writer, span};
@@ -46,6 +48,8 @@ pub(super) struct Piece {
     pub(super) span: Ref,
     /// Whether nothing has stored the sequence numbers.
     pub(super) is_guess: bool,
+    /// Other pieces with stored numbers, which have records that a damaged backup lacks.
+    pub(super) fallbacks: Vec<Self>,
 }
 
 impl Piece {
@@ -58,6 +62,7 @@ impl Piece {
             skipped: 0,
             span: Ref { id, ..chunk },
             is_guess: false,
+            fallbacks: Vec::new(),
         }
     }
 
@@ -126,6 +131,27 @@ impl Piece {
         {
             let remains = writer.remains(chunk).await?;
             fill_gaps(&mut slots, version.erase(chunk.base_seq, remains));
+        }
+        for fallback in &self.fallbacks {
+            let first = fallback.span.base_seq;
+            let mut found = Box::pin(fallback.read(writer)).await?;
+            if let Some(version) = writer.work.saved_version() {
+                found = version.erase(first, found);
+            }
+            let mut found: HashMap<_, _> = (first..).zip(found).collect();
+            let mut own = slots.into_iter();
+            let best = |seq_num: u64| {
+                let slot: Slot = own.next().flatten();
+                let is_lost = slot.as_ref().is_none_or(|(_, record)| {
+                    is_placeholder(writer.stream, record) && !is_erased(writer.stream, record)
+                });
+                found
+                    .remove(&seq_num)
+                    .flatten()
+                    .filter(|_| is_lost)
+                    .or(slot)
+            };
+            slots = chunk.seq_nums().map(best).collect();
         }
         Ok(slots)
     }

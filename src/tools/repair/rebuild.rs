@@ -15,7 +15,7 @@ use crate::tools::repair::piece::{Piece, Source};
 use crate::tools::repair::saved;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::writer::{Writer, span};
-use crate::types::display::{count, duration};
+use crate::types::display::{count, duration, records};
 use crate::types::durable::{ContentType, Lifetime};
 use crate::types::{config::RetentionPolicy, time::rfc3339};
 
@@ -66,6 +66,7 @@ pub(super) async fn from_remains(
     ))
     .await?;
     let mut pieces = Box::pin(numbering.lay_out_all(end)).await?;
+    let doubts = saved.as_ref().map(|saved| describe_doubts(saved, &pieces));
     let ends = pieces.first().zip(pieces.last());
     let ends = ends.map(|(first, last)| (first.span.base_seq, last.span));
     let inline = pieces.split_off(inline_from(&pieces));
@@ -79,7 +80,7 @@ pub(super) async fn from_remains(
             _ => {
                 writer
                     .append_lost(&mut next, span.end_seq(), span.last_arrival_ms)
-                    .await?
+                    .await?;
             }
         }
     }
@@ -117,6 +118,7 @@ pub(super) async fn from_remains(
     if writer.finish().await?.has_guess && saved.is_some() && next.cipher.is_some() {
         work.loses("perhaps the means to decrypt the records at guessed positions");
     }
+    work.effect.losses.extend(doubts.unwrap_or_default());
     if loose.unusable() > 0 {
         work.loses(format!(
             "the content of {}: later records may get its numbers",
@@ -125,6 +127,30 @@ pub(super) async fn from_remains(
     }
     loose.set_aside(work).await?;
     Ok(next)
+}
+
+/// What may have happened to a stream since it was saved. Only the lost manifest could tell.
+fn describe_doubts(saved: &Manifest, pieces: &[Piece]) -> Vec<String> {
+    let deletion = "perhaps its deletion: if it was deleted since the backup, but kept for its forks or a feed, \
+                    it returns, so delete it again; forks since the backup are unknown to it";
+    let mut doubts = vec![deletion.to_owned()];
+    let held = saved.first_held()..saved.log.next_seq_num;
+    if !held.is_empty() {
+        doubts.push(format!(
+            "perhaps the positions of {}: if the stream has begun another history since the backup, they are a guess, \
+             and newer records that had them move or are set aside; in that case, repair without --from",
+            records(&held)
+        ));
+    }
+    let next = pieces.iter().find(|piece| piece.span.end_seq() > held.end);
+    if let Some(gap) = next.filter(|piece| matches!(piece.source, Source::Lost)) {
+        doubts.push(format!(
+            "perhaps a trim or the expiry of {}: if so, repair without --from, \
+             which needs no placeholders before the first surviving index page",
+            records(&gap.span.seq_nums())
+        ));
+    }
+    doubts
 }
 
 /// The index from which pieces go into the inline tail: the newest commits of a journal, and the gaps before them.

@@ -79,6 +79,17 @@ pub(super) async fn complete_by_numbers(
     {
         return Ok(slots);
     }
+    if work
+        .saved_version()
+        .is_some_and(|version| version.has_unfinished_erasure)
+    {
+        work.loses(format!(
+            "perhaps an erasure in {}: their saved size differs, which an unfinished erasure can explain; \
+             if the record of another one is lost, erase them again",
+            records(&lost.seq_nums())
+        ));
+        return Ok(slots);
+    }
     if let (Some(container), Some(identity)) = (&work.container, &stream.identity) {
         // The placeholders will not show the former size. So this note keeps later repairs from filling them.
         let note = format!(
@@ -86,11 +97,14 @@ pub(super) async fn complete_by_numbers(
             key::erasures(container, Some(&identity.name))
         );
         work.loses(format!(
-            "what the backup has as {}: its size differs, so the record of an erasure may be lost; \
+            "what the backup has as {}: its size differs, so the record of an erasure may be lost, \
+             unless the chunk had placeholders; this stream, its feed and parked events then get only unchanged chunks; \
              to use it anyway, delete `{note}`, repair again, and repeat your erasures",
             records(&lost.seq_nums())
         ));
-        work.put(&note, Bytes::new()).await?;
+        if work.may_commit()? {
+            work.put(&note, Bytes::new()).await?;
+        }
     }
     Ok(remains)
 }
@@ -106,7 +120,7 @@ fn lacks_erasure(version: &SavedVersion, slots: &[Slot], lost: &Ref) -> bool {
         // Durable Streams have no erasures, and the sizes in a fork are estimates.
         stream.log.durable.is_none() && size != lost.metered_bytes
     };
-    has_other_size && is_whole(slots, lost) && !version.has_unfinished_erasure
+    has_other_size && is_whole(slots, lost)
 }
 
 /// The saved records with the numbers of a ref; `None` if they contradict its times, or the `known` records.
@@ -128,6 +142,9 @@ pub(super) async fn replace_placeholders(writer: &mut Writer<'_, '_>, chunk: Ref
     let stream = writer.stream;
     let mut slots = writer.remains(&chunk).await?;
     let found = read_fitting(writer.work, stream, &chunk, &slots).await?;
+    if found.is_none() {
+        writer.work.effect.refusal = Some("the store contradicts the saved records".to_owned());
+    }
     let is_lost = |slot: &Slot| {
         slot.as_ref()
             .is_none_or(|(_, record)| is_placeholder(stream, record))

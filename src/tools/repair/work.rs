@@ -18,6 +18,9 @@ use crate::types::{event::History, name::ContainerName};
 pub(super) const NEW_HISTORY: &str =
     "begin another history; subscriptions of the stream fail until you set their `position`";
 
+const NOT_SAVED: &str =
+    "do without the backup, which has no readable copy of this incarnation of the stream";
+
 /// Why a step cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -43,6 +46,8 @@ pub(super) struct Effect {
     pub(super) actions: Vec<String>,
     /// What is lost or uncertain afterwards.
     pub(super) losses: Vec<String>,
+    /// Why placeholders stay. It is shown as a note if the step has no action.
+    pub(super) refusal: Option<String>,
 }
 
 /// The store and the effect of one step.
@@ -78,14 +83,24 @@ impl<'a> Work<'a> {
             return Ok(());
         };
         self.saved = Box::pin(backup.stream(container, stream, history)).await?;
-        let action = match self.saved_version() {
-Some(SavedVersion { obstacle: Some(why), .. }) => format!("take only unchanged chunks from the backup, because {why}"),
-Some(SavedVersion { generation, manifest, .. }) => format!("use the backup of {generation}, which ends before record {}", manifest.log.next_seq_num),
-None if self.saved.is_some() => "take only unchanged chunks from the backup, which has another history".to_owned(),
-None => "do without the backup, which has no readable copy of this incarnation of the stream".to_owned(),
-};
+        let action = match (self.saved_version(), self.backup_obstacle()) {
+            (Some(saved), None) => format!(
+                "use the backup of {}, which ends before record {}",
+                saved.generation, saved.manifest.log.next_seq_num
+            ),
+            (_, Some(why)) => format!("take only unchanged chunks from the backup, because {why}"),
+            (None, None) => NOT_SAVED.to_owned(),
+        };
         self.does(action);
         Ok(())
+    }
+
+    /// Why the records of a stream that the backup has cannot be read by their numbers.
+    pub(super) fn backup_obstacle(&self) -> Option<&str> {
+        let newest = self.saved.as_ref()?.newest();
+        newest.map_or(Some("the saved stream has another history"), |saved| {
+            saved.obstacle.as_deref()
+        })
     }
 
     /// The newest saved version of the step's stream whose numbers count.

@@ -16,7 +16,8 @@ use crate::helpers::backups::{DAY, delete_basin, keeping, restore, sweep_all, wh
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::feed_folds::{accept, assert_refused, fold, stream};
 use crate::helpers::feeds::container;
-use crate::helpers::repair::{Harm, body, harm, manifest_of, repair, small};
+use crate::helpers::objects::lose;
+use crate::helpers::repair::{Harm, body, harm, heal, manifest_of, repair, small};
 use crate::helpers::requests::{call, call_path};
 use crate::helpers::restored_feeds::{assert_agrees, enable, former};
 
@@ -280,6 +281,30 @@ async fn a_subscription_gets_a_restored_stream_again_as_records_but_not_as_event
         let received: Value = events.iter().map(|event| event[field].clone()).collect();
         assert_eq!(received, expected);
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_goes_on_after_its_chunks_were_healed() {
+    let cluster = small();
+    let process = shop(&cluster).await;
+    let mailer = "/v1/basins/test-basin/subscriptions/mailer";
+    let settings = json!({"url": "receiver", "stream": "open", "position": 0, "format": "events"});
+    let receiver = Arc::new(Receiver::default());
+    process.service.set_webhooks(receiver.clone());
+    call(&process, "PUT", mailer, &settings.to_string()).await;
+    process.save().await;
+    lose(&cluster, "data/").await;
+    heal(&cluster).await;
+
+    let process = cluster.process();
+    process.service.set_webhooks(receiver.clone());
+    pay(&process, "open", 3).await;
+    let deadline = Deadline::after(Duration::from_secs(60));
+    let delivery = process.service.deliver(&container(), deadline).await;
+    delivery.expect("delivered");
+    let events = receiver.0.lock();
+    let received: Value = events.iter().map(|event| event["data"].clone()).collect();
+    assert_eq!(received, json!([2, 3]));
 }
 
 #[apply(simulated_test!)]

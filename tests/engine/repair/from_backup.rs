@@ -13,7 +13,7 @@ use leat::types::encryption::{Cipher, EncryptionKey};
 
 use crate::helpers::backups::{for_good, keeping, restore, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, record, target};
-use crate::helpers::durable_streams::{at, new, post, text};
+use crate::helpers::durable_streams::{at, fork_of, new, post, text};
 use crate::helpers::erasure::{
     clean_up, delete, erase, fill, lose_manifest, odd, secrets, with_feed,
 };
@@ -21,8 +21,8 @@ use crate::helpers::faulty_store::{Fault, Faulty};
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
 use crate::helpers::objects::{lose, manifest};
 use crate::helpers::repair::{
-    Harm, assert_loss, assert_stream, body, copy, harm, heal, healer, history, is_write, keys,
-    repair, repair_with, small, with_chunks,
+    Harm, assert_loss, assert_stream, body, copy, edit, harm, heal, healer, history, is_write,
+    keys, manifest_of, repair, repair_with, small, with_chunks,
 };
 
 async fn saved(count: u64) -> Cluster {
@@ -384,4 +384,150 @@ async fn a_restore_reports_a_lost_object_of_an_existing_stream() {
             );
         }
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_damaged_backup_displaces_no_record_of_the_store() {
+    let cluster = with_chunks(0).await;
+    let process = cluster.process();
+    let [first, second] = ["0", "1"].map(|n| n.to_owned() + &" ".repeat(70_000));
+    process
+        .append("s", &[&first, &second])
+        .await
+        .expect("appended");
+    let chunk = keys(&cluster, "data/").await.remove(0);
+    for n in 2..8 {
+        cluster.clock.advance_ms(10);
+        process.append("s", &[&body(n)]).await.expect("appended");
+    }
+    process.service.wait_until_idle().await;
+    process.save().await;
+    let bytes = async |key: &str| {
+        cluster
+            .store
+            .get(key)
+            .await
+            .expect("read")
+            .expect("there")
+            .bytes
+    };
+    for key in keys(&cluster, "objects/").await {
+        if bytes(&key).await == bytes(&chunk).await {
+            harm(&cluster, &key, Harm::Removed).await;
+        }
+    }
+    edit(&cluster, &chunk, |bytes| bytes[14..24].fill(0xff)).await;
+    assert_loss(&repair(&cluster).await, Some("record 0:"));
+    harm(&cluster, &chunk, Harm::Removed).await;
+    lose_manifest(&cluster, "s").await;
+    heal(&cluster).await;
+    assert_stream(&cluster.process(), "s", 8, 0..1).await;
+}
+
+#[apply(simulated_test!)]
+async fn the_plan_names_the_positions_that_a_backup_of_an_earlier_history_can_change() {
+    let cluster = with_chunks(1).await;
+    cluster
+        .process()
+        .append("s", &["old"])
+        .await
+        .expect("appended");
+    cluster.process().save().await;
+    lose_manifest(&cluster, "s").await;
+    repair(&cluster).await;
+    cluster.clock.advance_ms(10);
+    cluster
+        .process()
+        .append("s", &[&body(1)])
+        .await
+        .expect("appended");
+    lose_manifest(&cluster, "s").await;
+    assert_loss(
+        &heal(&cluster).await,
+        Some("perhaps the positions of records 0 to 1:"),
+    );
+}
+
+#[apply(simulated_test!)]
+async fn an_erased_copy_wins_over_the_backup_if_the_record_of_its_erasure_is_lost() {
+    for cipher in [None, Some(Cipher::Aegis256)] {
+        for is_cleaned_up in [false, true] {
+            let cluster = small();
+            let process = cluster.process();
+            process
+                .service
+                .ensure_basin(&basin(), for_good(cipher))
+                .await
+                .expect("created");
+            let key = EncryptionKey::new("AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=").ok();
+            let stream = StreamRef {
+                key: cipher.and(key),
+                ..target("s")
+            };
+            let input = batch(vec![record(body(0).as_bytes()), record(b"secret")]);
+            process
+                .service
+                .append(&stream, input)
+                .boxed()
+                .await
+                .expect("appended");
+            process.save().await;
+            erase(&process, &leat::Erase::positions([1]))
+                .await
+                .expect("erased");
+            if is_cleaned_up {
+                clean_up(&cluster).await;
+            }
+            lose(&cluster, "meta/erasures/").await;
+            lose_manifest(&cluster, "s").await;
+            let shown = heal(&cluster).await;
+            let read = cluster
+                .process()
+                .service
+                .read(&stream, from_seq(0))
+                .await
+                .expect("readable")
+                .records;
+            assert!(
+                read.len() == 2 && read[0].body == body(0) && read[1].body != "secret",
+                "{shown}"
+            );
+            assert_loss(&shown, Some("record 1: the saved content stays out"));
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_plan_warns_that_the_deleted_source_of_a_fork_returns() {
+    let cluster = small();
+    let process = cluster.process();
+    process.create("s", &new("a")).await.expect("created");
+    let source = key::manifest(&manifest_of(&cluster, "s").await.hash);
+    process
+        .create("fork", &fork_of("s", None))
+        .await
+        .expect("forked");
+    process.save().await;
+    process
+        .service
+        .delete_durable(&at("s"))
+        .await
+        .expect("deleted");
+    harm(&cluster, &source, Harm::Overwritten).await;
+    assert_loss(&heal(&cluster).await, Some("perhaps its deletion"));
+}
+
+#[apply(simulated_test!)]
+async fn the_plan_says_why_placeholders_stay() {
+    let cluster = saved(2).await;
+    lose(&cluster, "data/").await;
+    repair(&cluster).await;
+    lose_manifest(&cluster, "s").await;
+    repair(&cluster).await;
+    let plan = healer(&cluster, cluster.store.clone())
+        .plan(None, None)
+        .await
+        .expect("planned");
+    let note = "they stay, because the saved stream has another history";
+    assert!(plan.is_empty() && plan.to_string().contains(note), "{plan}");
 }
