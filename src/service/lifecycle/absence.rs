@@ -49,7 +49,9 @@ async fn look(lifecycle: &Lifecycle, stream: &Identity, current: Option<&Manifes
     let name = &stream.name;
     let entries = catalog_entries(&*store, stream).await?;
     if let Some(lost) = LostStream::find_among(&*store, stream, &entries, current).await? {
-        let message = format!("a stream named `{name}` has lost its manifest: run `leat repair`");
+        let message = format!(
+            "a stream named `{name}` has lost its manifest: run `leat repair`, with `--from` if there is a backup"
+        );
         return Err(Error::lost_stream(message, lost));
     }
     if let Some(live) = live_incarnation(current) {

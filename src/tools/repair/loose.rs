@@ -251,7 +251,7 @@ impl LooseChunks {
                 None => "an object".to_owned(),
             };
             work.does(format!(
-                "set {content} without a certain place aside, as `{SET_ASIDE}{key}.*`"
+                "set {content} without a certain place aside, as `{SET_ASIDE}{key}.*`; they may only be copies"
             ));
             work.set_aside(key).await?;
         }
