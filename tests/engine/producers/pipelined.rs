@@ -171,6 +171,7 @@ fn a_real_gap_is_refused_soon_without_a_write_and_delays_nobody() {
         let server = with_stream(&cluster).await;
         assert_eq!(send(&server, by("p", 0, 0)).await, APPENDED);
         let before = server.meter.counts();
+        let wait = ms(500).max(server.service.engine().latency().estimate() * 10);
         let gaps = send_all(&server, 0, [by("p", 0, 2), by("p", 0, 3), by("p", 1, 1)]);
         let others = async {
             sleep(ms(50)).await;
@@ -185,7 +186,10 @@ fn a_real_gap_is_refused_soon_without_a_write_and_delays_nobody() {
         let ((outcomes, took), ()) = tokio::join!(timed(gaps), others);
         let new_epoch = Err(Refusal::EpochStartsAboveZero { seq: 1 });
         assert_eq!(outcomes, [gap(1, 2), gap(1, 3), new_epoch]);
-        assert!((ms(450)..ms(650)).contains(&took), "{took:?}");
+        assert!(
+            (wait..wait + ms(60)).contains(&took),
+            "{took:?} for {wait:?}"
+        );
         assert_eq!(writes(server.meter.counts() - before), 2);
     });
 }
