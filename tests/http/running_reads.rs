@@ -339,8 +339,11 @@ async fn a_read_notices_an_erasure_during_its_wait_for_memory() {
             let whole = all[0].begin(read).await.finish().await;
             assert!(whole.contains("xxxx"), "{read:?}");
             let budget = all[0].service.memory();
-            // The rest is enough for the request that erases, but not for a page.
-            let held = budget.share().take(budget.bytes_max() - 500_000).await;
+            // The events that followers share may still hold memory, so take whatever is free.
+            let mut held: Vec<_> =
+                std::iter::from_fn(|| budget.share().try_take(100_000)).collect();
+            // This much is enough for the request that erases, but not for a page.
+            held.truncate(held.len() - 5);
             let erase = async {
                 sleep(Duration::from_millis(100)).await;
                 let other = &all[changer];
