@@ -22,6 +22,7 @@ use crate::tools::repair::{loose::LooseChunks, writer::Writer};
 use crate::types::{display::count, event::History, id::ObjectId};
 
 const NEW_INDEX: &str = "start a new event index; queries are slower until a sweep has built it";
+const INLINE: &str = "they lie in the manifest, and a repair replaces only those in chunks";
 const NO_RECORDS: &str = "the backup has no readable records for them";
 
 /// Attempts to replace objects whose refs a busy writer keeps moving into new index pages.
@@ -42,6 +43,10 @@ pub(super) async fn replace(
     damaged: &[ObjectId],
     flaw: Flaw,
 ) -> Result<()> {
+    if flaw == Flaw::Placeholders && damaged.is_empty() {
+        work.effect.refusal = Some(INLINE.to_owned());
+        return Ok(());
+    }
     for _ in 1..ATTEMPTS_MAX {
         match Box::pin(try_replace(work, identity, damaged, flaw)).await {
             Err(Error::Changed) if work.may_commit().is_ok() => work.effect = Effect::default(),

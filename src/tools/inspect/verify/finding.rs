@@ -200,16 +200,13 @@ impl Verification {
         }
     }
 
-    /// Records which chunks of a stream have placeholders.
+    /// Records which chunks of a stream have placeholders. Without chunks, they lie in its inline tail.
     pub(super) fn note_placeholders(
         &mut self,
         container: Option<&ContainerName>,
         stream: &Identity,
         chunks: Vec<ObjectId>,
     ) {
-        if chunks.is_empty() {
-            return;
-        }
         let message = "it has placeholders for lost records".to_owned();
         self.placeholders.push(Finding {
             damage: Damage::Placeholders(stream.clone(), chunks),

@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::storage::format::expiry::Removable;
 use crate::storage::format::index::{Page, Ref, Target};
-use crate::storage::format::placeholder::placeholder;
+use crate::storage::format::placeholder::{is_placeholder, placeholder};
 use crate::storage::format::{chunk::read_records, manifest::Manifest, record::decode_run};
 use crate::store;
 use crate::tools::inspect::verify::CheckContext;
@@ -33,6 +33,7 @@ pub(super) struct ObjectCheck<'a> {
     failed: HashSet<ObjectId>,
     /// The intact chunks with placeholders that a repair could replace.
     pub(super) with_placeholders: Vec<ObjectId>,
+    pub(super) has_inline_placeholder: bool,
 }
 
 /// What the check of one manifest version has read and found.
@@ -77,6 +78,7 @@ impl<'a> ObjectCheck<'a> {
             intact: HashSet::new(),
             failed: HashSet::new(),
             with_placeholders: Vec::new(),
+            has_inline_placeholder: false,
         }
     }
 
@@ -113,6 +115,7 @@ impl<'a> ObjectCheck<'a> {
         let side_objects = manifest.side_objects().collect();
         self.read_chunks(manifest, side_objects, &mut read).await?;
         check_inline_records(manifest, &mut read);
+        self.has_inline_placeholder = has_inline_placeholder(manifest);
         let failed_before = self.failed.len();
         self.failed.extend(read.damaged.iter().map(|(id, _)| *id));
         Ok((self.failed.len() == failed_before).then_some(read))
@@ -223,6 +226,14 @@ fn check_chunk(object: &Bytes, chunk: &Ref, manifest: &Manifest) -> Result<Conte
             chunk.last_timestamp
         )),
     }
+}
+
+/// Whether the inline tail has a placeholder that cannot be an erased record.
+fn has_inline_placeholder(manifest: &Manifest) -> bool {
+    let commits = manifest.tail.0.iter();
+    let mut records =
+        commits.flat_map(|commit| decode_run(&commit.run, commit.count).unwrap_or_default());
+    manifest.cipher.is_none() && records.any(|record| is_placeholder(manifest, &record))
 }
 
 fn check_inline_records(manifest: &Manifest, read: &mut VersionReport) {

@@ -224,7 +224,9 @@ impl StreamCheck<'_> {
                 }
                 // Segments cannot be compared with damaged records, whose repair renews the event index anyway.
                 if !is_intact || self.check_event_index(&version.doc).await?.is_some() {
-                    if self.done.problems.is_empty() {
+                    let has_placeholder =
+                        objects.has_inline_placeholder || !objects.with_placeholders.is_empty();
+                    if has_placeholder && self.done.problems.is_empty() {
                         self.done.note_placeholders(
                             self.container.as_ref(),
                             self.identity,
