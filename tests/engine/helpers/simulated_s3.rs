@@ -43,6 +43,16 @@ pub(crate) const EXPRESS: Class = Class {
 };
 
 impl Class {
+    /// This class with requests that always take their median time.
+    pub(crate) fn without_jitter(self) -> Self {
+        Self {
+            put: (self.put.0, self.put.0),
+            get: (self.get.0, self.get.0),
+            list: (self.list.0, self.list.0),
+            ..self
+        }
+    }
+
     /// The same with GETs that take this time.
     pub(crate) fn with_get_ms(self, ms: f64) -> Self {
         Self {

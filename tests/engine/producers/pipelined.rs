@@ -166,12 +166,11 @@ fn a_producer_in_the_producer_page_waits_too() {
 
 #[test]
 fn a_real_gap_is_refused_soon_without_a_write_and_delays_nobody() {
-    // The refusal waits for several GETs, so random latencies would decide the test.
-    simulate(STANDARD.with_get_ms(15.0), async |cluster| {
+    // The refusal waits for the time of ten PUTs and three GETs, so random latencies would decide the test.
+    simulate(STANDARD.without_jitter(), async |cluster| {
         let server = with_stream(&cluster).await;
         assert_eq!(send(&server, by("p", 0, 0)).await, APPENDED);
         let before = server.meter.counts();
-        let wait = ms(500).max(server.service.engine().latency().estimate() * 10);
         let gaps = send_all(&server, 0, [by("p", 0, 2), by("p", 0, 3), by("p", 1, 1)]);
         let others = async {
             sleep(ms(50)).await;
@@ -186,10 +185,7 @@ fn a_real_gap_is_refused_soon_without_a_write_and_delays_nobody() {
         let ((outcomes, took), ()) = tokio::join!(timed(gaps), others);
         let new_epoch = Err(Refusal::EpochStartsAboveZero { seq: 1 });
         assert_eq!(outcomes, [gap(1, 2), gap(1, 3), new_epoch]);
-        assert!(
-            (wait..wait + ms(60)).contains(&took),
-            "{took:?} for {wait:?}"
-        );
+        assert!((ms(500)..ms(570)).contains(&took), "{took:?}");
         assert_eq!(writes(server.meter.counts() - before), 2);
     });
 }
