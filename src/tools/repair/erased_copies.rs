@@ -6,12 +6,11 @@
 use std::collections::{BTreeSet, HashMap};
 
 use crate::storage::format::erased::{Form, is_accepted_loss};
-use crate::storage::format::{index::Ref, manifest::Manifest, placeholder::is_placeholder};
-use crate::storage::format::{record::StampedRecord, salvage::Slot};
+use crate::storage::format::{index::Ref, manifest::Manifest, salvage::Slot};
+use crate::tools::repair::loose::LooseChunks;
+use crate::tools::repair::overlap::{Digest, is_erased, is_within};
 use crate::tools::repair::piece::{Piece, Source};
-use crate::tools::repair::{guess::is_within, loose::LooseChunks, overlap::Digest};
 use crate::tools::repair::{work::Result, writer::Writer};
-use crate::types::erasure::ERASED;
 
 /// The positions in a layout that must be erased before it is written.
 pub(super) async fn find(
@@ -104,10 +103,4 @@ fn key_of(stream: &Manifest, slot: &Slot) -> Option<(u64, Option<u64>)> {
         return Some((record.timestamp, None));
     }
     Some((record.timestamp, Some(Digest::of(stream, slot)?.content)))
-}
-
-/// In an encrypted stream, an erased record looks like a placeholder. In doubt it must stay erased.
-pub(super) fn is_erased(stream: &Manifest, record: &StampedRecord) -> bool {
-    stream.cipher.is_some() && is_placeholder(stream, record)
-        || record.headers.iter().any(|header| header.name == ERASED)
 }

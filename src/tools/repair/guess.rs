@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use crate::storage::format::index::Ref;
 use crate::tools::repair::loose::Chunk;
-use crate::tools::repair::overlap::{has_more_erased, is_compatible, remainder, shared};
+use crate::tools::repair::overlap::{has_more_erased, is_compatible, is_within, remainder, shared};
 use crate::tools::repair::piece::{Digests, Piece, Source};
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{PLACEHOLDERS_MAX, Writer};
@@ -28,13 +28,6 @@ pub(super) struct Unnumbered {
     unplaced: HashMap<ObjectId, u64>,
     /// Saved records of which the store has an erased copy, although no known erasure selects them.
     pub(super) revived: Vec<Range<u64>>,
-}
-
-/// Whether the times of some records lie within those of a span.
-pub(super) fn is_within(records: &Ref, span: &Ref) -> bool {
-    records.first_arrival_ms >= span.first_arrival_ms
-        && records.last_arrival_ms <= span.last_arrival_ms
-        && records.last_timestamp <= span.last_timestamp
 }
 
 /// Whether a chunk may be that of an append which arrived before a span, but was committed in it.

@@ -20,7 +20,7 @@ use crate::storage::format::salvage::{self, SalvageOutcome};
 use crate::storage::format::{chunk::read_records, manifest::Manifest, record::StampedRecord};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::store::{Listed, Store, list_all};
-use crate::tools::repair::erased_copies::is_erased;
+use crate::tools::repair::overlap::is_erased;
 use crate::tools::repair::piece::{Piece, Source};
 use crate::tools::repair::work::{Result, Work};
 use crate::tools::repair::writer::is_tentative;

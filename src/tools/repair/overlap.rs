@@ -10,7 +10,10 @@ use std::ops::Range;
 use crate::storage::format::erased::{Form, is_accepted_loss};
 use crate::storage::format::parked_answer::without_answer;
 use crate::storage::format::placeholder::is_placeholder;
-use crate::storage::format::{manifest::Manifest, salvage::Slot};
+use crate::storage::format::{
+    index::Ref, manifest::Manifest, record::StampedRecord, salvage::Slot,
+};
+use crate::types::erasure::ERASED;
 use crate::types::record::SequencedRecord;
 
 /// What a comparison needs of a record.
@@ -124,6 +127,19 @@ pub(super) fn has_more_erased(own: &[Option<Digest>], other: &[Option<Digest>]) 
         .flatten()
         .map(|record| (record.timestamp, record.content));
     own.any(|record| erasable.contains(&record) && !contents.contains(&record))
+}
+
+/// Whether the times of some records lie within those of a span.
+pub(super) fn is_within(records: &Ref, span: &Ref) -> bool {
+    records.first_arrival_ms >= span.first_arrival_ms
+        && records.last_arrival_ms <= span.last_arrival_ms
+        && records.last_timestamp <= span.last_timestamp
+}
+
+/// In an encrypted stream, an erased record looks like a placeholder. In doubt it must stay erased.
+pub(super) fn is_erased(stream: &Manifest, record: &StampedRecord) -> bool {
+    stream.cipher.is_some() && is_placeholder(stream, record)
+        || record.headers.iter().any(|header| header.name == ERASED)
 }
 
 /// The parts of `all` that lie in none of the `taken` ranges.
