@@ -33,7 +33,8 @@ struct Scene {
     sent: usize,
     /// The body at each acknowledged position. That of an erased record is empty.
     bodies: BTreeMap<u64, Bytes>,
-    erased: BTreeSet<usize>,
+    /// The number of each erased record, and the words by which a plan would name its erasure.
+    erased: BTreeMap<usize, String>,
     trim_point: u64,
 }
 
@@ -73,7 +74,7 @@ impl Scene {
             cluster,
             sent: 0,
             bodies: BTreeMap::new(),
-            erased: BTreeSet::new(),
+            erased: BTreeMap::new(),
             trim_point: 0,
         };
         scene.append(LARGE).await;
@@ -136,9 +137,16 @@ impl Scene {
             return;
         };
         let is_by_tag = self.random.bool();
-        let request = match is_by_tag {
-            true => Erase::matching(Query::tag((chosen % TAGS).to_string())),
-            false => Erase::positions([position]),
+        let query = Query::tag((chosen % TAGS).to_string());
+        let (selection, request) = match is_by_tag {
+            true => (
+                serde_json::to_string(&query).expect("JSON"),
+                Erase::matching(query),
+            ),
+            false => (
+                format!("the positions [{position}]"),
+                Erase::positions([position]),
+            ),
         };
         assert!(
             erase(&self.writers[0], &request)
@@ -150,7 +158,8 @@ impl Scene {
             if let Some(number) = number_of(body)
                 && (number == chosen || is_by_tag && number % TAGS == chosen % TAGS)
             {
-                self.erased.insert(number);
+                self.erased
+                    .insert(number, format!("the erasure of {selection}"));
                 body.clear();
             }
         }
@@ -247,17 +256,20 @@ impl Scene {
             let is_new = history(repaired, last).await != history(&self.cluster, last).await;
             assert_eq!(is_new, shown.contains("a guess"), "{shown}");
         }
-        if !shown.contains("erase them again") {
-            assert_eq!(&served & &self.erased, BTreeSet::new(), "{shown}");
-            clean_up(repaired).await;
-            let mut in_store = keys(repaired, "").await;
-            in_store.retain(|key| !key.starts_with("objects/"));
-            assert_eq!(
-                &secrets_under(repaired, &in_store).await & &self.erased,
-                BTreeSet::new(),
-                "{shown}"
-            );
-        }
+        let unnamed = self
+            .erased
+            .iter()
+            .filter(|(_, erasure)| !shown.contains(*erasure));
+        let erased: BTreeSet<_> = unnamed.map(|(number, _)| *number).collect();
+        assert_eq!(&served & &erased, BTreeSet::new(), "{shown}");
+        clean_up(repaired).await;
+        let mut in_store = keys(repaired, "").await;
+        in_store.retain(|key| !key.starts_with("objects/"));
+        assert_eq!(
+            &secrets_under(repaired, &in_store).await & &erased,
+            BTreeSet::new(),
+            "{shown}"
+        );
     }
 }
 
