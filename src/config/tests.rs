@@ -522,9 +522,11 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
     }
     for (flag, [variable, default, meaning]) in &flags {
         // A meaning can start with the names of the commands that have the flag.
+        // A flag has two rows if only some of its commands read a variable.
         let row = documented
             .iter()
-            .find(|row| row[0] == *flag && row[3].ends_with(meaning));
+            .filter(|row| row[0] == *flag && row[3].ends_with(meaning))
+            .min_by_key(|row| row[1] != *variable);
         let row =
             row.unwrap_or_else(|| panic!("docs/configuration.md does not list {flag}: {meaning}"));
         assert_eq!(
