@@ -68,7 +68,7 @@ info:
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
     | 409 | `unknown_mark` | the stream does not know what was erased since the mark in `since`; read all events again |
-    | 409 | `events_gone` | events that the condition must check were trimmed or have expired |
+    | 409 | `events_gone` | events that the read asks for, or that the condition must check, were trimmed or have expired |
     | 412 | `condition_failed` | an event matches the condition; read and decide again |
     | 421 | `misdirected_request` | the request is for another host |
     | 422 | `invalid` | a value is outside its limits, or values contradict each other |
@@ -688,6 +688,8 @@ paths:
         with `since` `<head>:<history>:<mark>`. `ping` keeps the connection open, and `error` says why it ends. `[DONE]` follows at
         `before`, or after `wait` without a match.
 
+        - A read with `after=-1` gets 409 `events_gone` if `oldest` is above 0, also in an incomplete feed. Backwards, only the page that
+          reaches the start fails. Its pages have -1 where `head` or `next` would be `null`. Releases before 0.1.11 refuse -1 with 400.
         - An `after` beyond the end of the stream gets 409 `beyond_end`. The exception is a read that has a `limit`, and none of
           `history`, `since` and `wait`: it gets an empty page.
         - A stream that the first append would create counts as empty. One that is being restored gets 503.
@@ -719,8 +721,9 @@ paths:
             contentSchema: { $ref: '#/components/schemas/EventQuery' }
         - name: after
           in: query
-          description: Only events after this position
-          schema: { $ref: '#/components/schemas/OptionalPosition' }
+          description: >-
+            Only events after this position. -1 means the whole history. Without it, the read begins at the oldest event that is left
+          schema: { $ref: '#/components/schemas/PositionOrStart' }
         - name: before
           in: query
           description: Only events before this position
@@ -741,7 +744,7 @@ paths:
           in: query
           description: >-
             Begin after the saved state with this name and the query of this read, if there is a valid one. It cannot be combined with
-            `after`, `before`, `backwards`, `wait` or server-sent events
+            `before`, `backwards`, `wait`, server-sent events, or an `after` other than -1
           schema: { type: string }
         - name: since
           in: query
@@ -763,7 +766,7 @@ paths:
           schema: { type: integer, format: int64, minimum: 0, maximum: 4294967295 }
         - name: last-event-id
           in: header
-          description: For server-sent events, replaces `after`, `history` and `since`. A position alone replaces only `after`
+          description: For server-sent events, replaces `after`, `history` and `since`. A position alone, which may be -1, replaces only `after`
           schema: { type: string }
         - $ref: '#/components/parameters/MaxAge'
         - $ref: '#/components/parameters/FeedPrefix'
@@ -880,7 +883,7 @@ paths:
                     additionalProperties: false
                     properties:
                       query: { $ref: '#/components/schemas/EventQuery' }
-                      after: { type: [integer, 'null'], format: int64, minimum: 0 }
+                      after: { type: [integer, 'null'], format: int64, minimum: -1 }
                       before: { type: [integer, 'null'], format: int64, minimum: 0 }
                       limit: { type: [integer, 'null'], format: int64, minimum: 1, description: 'A page has at most 1,000 events' }
                       history: { type: [string, 'null'] }
@@ -934,7 +937,7 @@ paths:
                 name: { type: string, minLength: 1, maxLength: 512, description: Stands for the fold and its version }
                 query: { $ref: '#/components/schemas/EventQuery' }
                 position: { $ref: '#/components/schemas/Number', description: The `head` of the last page that was folded }
-                edition: { type: string, description: The `edition` of all pages that were folded }
+                edition: { type: string, description: 'The `edition` of the first page that was folded, so that an erasure between two pages gets 409' }
                 data: { description: Any JSON value of up to 1 MiB }
             example: { name: seats-1, query: [{ tags: ['course:c1'] }], position: 0, edition: 5e0c7a41b3d2f968, data: { taken: 1 } }
       responses:
@@ -3163,6 +3166,11 @@ components:
       type: [integer, 'null']
       format: int64
       minimum: 0
+    PositionOrStart:
+      type: [integer, 'null']
+      description: A position, or -1 for the place before the first event. A page has -1 only if its read had `after=-1`
+      format: int64
+      minimum: -1
     EventQuery:
       type: [array, 'null']
       description: One of the items must match. A query without items matches every event
@@ -3197,7 +3205,14 @@ components:
             properties:
               type: { type: string, minLength: 1, maxLength: 512 }
               tags: { type: [array, 'null'], maxItems: 100, items: { type: string, minLength: 1, maxLength: 512 } }
-              id: { type: [string, 'null'], minLength: 1, maxLength: 512 }
+              id:
+                type: [string, 'null']
+                minLength: 1
+                maxLength: 512
+                description: >-
+                  On the first event, it makes a retry of this request idempotent. It does not cover a command that reads and decides
+                  again, because Leat looks for it only after the `after` of the condition. Give the events of such a command a tag
+                  with its id, and add that tag to its query and condition
               metadata: { type: [object, 'null'], additionalProperties: { type: string } }
               data: { description: Any JSON value. It is stored as it was sent }
               data_base64: { type: [string, 'null'], description: Any bytes instead of `data` }
@@ -3211,11 +3226,11 @@ components:
                   and a later "now" explains the difference.
         condition:
           type: [object, 'null']
-          description: Fails if an event after `after` matches, or any event without `after`
+          description: Fails if an event after `after` matches, or any event if `after` is -1, `null` or missing
           additionalProperties: false
           properties:
             fail_if_events_match: { $ref: '#/components/schemas/EventQuery' }
-            after: { $ref: '#/components/schemas/OptionalPosition' }
+            after: { $ref: '#/components/schemas/PositionOrStart' }
             history: { type: [string, 'null'], description: The `history` of the read }
     Erase:
       type: object
@@ -3283,7 +3298,7 @@ components:
           description: Names and values of the headers that repeat a name in `metadata`, or are not UTF-8
           items: { type: array, minItems: 2, maxItems: 2, items: { type: string } }
         erased: { type: boolean, description: True if its data and metadata were erased }
-        lost: { type: boolean, description: True for the placeholder of a repair }
+        lost: { type: boolean, description: 'True for the placeholder of a repair. It matches every query, because the lost event may have matched' }
     EventPage:
       type: object
       required: [events, head, next, has_more, oldest, history]
@@ -3291,10 +3306,10 @@ components:
         events: { type: array, items: { $ref: '#/components/schemas/Event' } }
         head:
           description: Position up to which the read has looked. It is the `after` of a condition once `has_more` is false
-          $ref: '#/components/schemas/OptionalPosition'
+          $ref: '#/components/schemas/PositionOrStart'
         next:
           description: The `after` of the next page, or its `before` in a backward read
-          $ref: '#/components/schemas/OptionalPosition'
+          $ref: '#/components/schemas/PositionOrStart'
         has_more: { type: boolean }
         oldest: { type: integer, format: int64, description: 'First position that the stream keeps, or 0 if none of its events was trimmed or has expired. Above 0 also in a feed that a restore or repair has left incomplete, as `warning` then says' }
         history: { type: [string, 'null'], description: Changes whenever positions can get another meaning }
@@ -3316,8 +3331,8 @@ components:
         events: [head, next, has_more, oldest, history]
       properties:
         events: { type: array, items: { $ref: '#/components/schemas/Event' } }
-        head: { $ref: '#/components/schemas/OptionalPosition' }
-        next: { $ref: '#/components/schemas/OptionalPosition' }
+        head: { $ref: '#/components/schemas/PositionOrStart' }
+        next: { $ref: '#/components/schemas/PositionOrStart' }
         has_more: { type: boolean }
         oldest: { $ref: '#/components/schemas/Number' }
         history: { type: [string, 'null'] }

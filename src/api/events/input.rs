@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use crate::api::events::after::After;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::object::{Object, parse};
 use crate::types::capped::{CappedList, ParseFailure, classify_failure};
@@ -49,7 +50,7 @@ struct GivenEvent<'a> {
 #[serde(deny_unknown_fields)]
 struct GivenCondition {
     fail_if_events_match: Option<GivenQuery>,
-    after: Option<u64>,
+    after: Option<After>,
     history: Option<String>,
 }
 
@@ -97,7 +98,7 @@ pub(super) enum ReadBody {
 #[serde(deny_unknown_fields)]
 pub(super) struct GivenRead {
     query: GivenQuery,
-    after: Option<u64>,
+    pub(super) after: Option<After>,
     before: Option<u64>,
     pub(super) limit: Option<NonZeroUsize>,
     history: Option<String>,
@@ -199,7 +200,7 @@ impl TryFrom<GivenRead> for EventRead {
         let since = given.since.map(|text| text.parse()).transpose();
         Ok(Self {
             query: to_query(Some(given.query))?,
-            after: given.after,
+            after: given.after.and_then(After::position),
             before: given.before,
             history: history.map_err(invalid)?,
             state: state.map_err(invalid)?,
@@ -301,7 +302,7 @@ impl TryFrom<GivenCondition> for Condition {
             .map_err(|Invalid(why)| Error::invalid(why))?;
         Ok(Self {
             fail_if_events_match: to_query_of_condition(fail_if_events_match),
-            after,
+            after: after.and_then(After::position),
             history,
         })
     }

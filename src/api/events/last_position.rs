@@ -5,7 +5,8 @@
 
 use http::HeaderMap;
 
-use crate::api::http::uri::{decimal, echo};
+use crate::api::events::after::After;
+use crate::api::http::uri::echo;
 use crate::api::v1::error::Result;
 use crate::api::v1::headers::{LAST_EVENT_ID, bad, text};
 use crate::types::event::History;
@@ -14,7 +15,7 @@ use crate::types::mark::Mark;
 /// The id of the last server-sent event in a read of events.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastPosition {
-    pub(super) position: u64,
+    pub(super) after: After,
     /// The history to which the position belongs. A bare position, as earlier releases sent it, has none.
     pub(super) history: Option<History>,
     /// The mark up to which the client knows the erasures. Only a read with `since` has one.
@@ -29,7 +30,7 @@ pub(super) fn last_position(headers: &HeaderMap) -> Result<Option<LastPosition>>
     let mut parts = id.splitn(3, ':');
     let mut parse = || {
         Some(LastPosition {
-            position: decimal(parts.next()?)?,
+            after: After::parse(parts.next()?)?,
             history: parts.next().map(str::parse).transpose().ok()?,
             mark: parts.next().map(str::parse).transpose().ok()?,
         })

@@ -7,6 +7,7 @@
 //! A read responds with one page, after a long poll if the client asks for one, or with server-sent events. An append
 //! may be forwarded to the server that owns its stream. See `docs/design/events.md`.
 
+mod after;
 mod append_body;
 mod erase;
 mod follow;

@@ -8,6 +8,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use crate::api::events::after::After;
 use crate::api::http::respond::{json, write_json};
 use crate::types::display::duration;
 use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
@@ -33,8 +34,8 @@ struct PageJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<State<'a>>,
     events: Vec<EventJson<'a>>,
-    head: Option<u64>,
-    next: Option<u64>,
+    head: Option<After>,
+    next: Option<After>,
     has_more: bool,
     oldest: u64,
     history: Option<String>,
@@ -54,8 +55,8 @@ struct State<'a> {
     data: &'a RawValue,
 }
 
-impl<'a> From<&'a EventPage> for PageJson<'a> {
-    fn from(
+impl<'a> PageJson<'a> {
+    fn new(
         EventPage {
             events,
             head,
@@ -70,6 +71,7 @@ impl<'a> From<&'a EventPage> for PageJson<'a> {
             erased,
             state,
         }: &'a EventPage,
+        requested: Option<After>,
     ) -> Self {
         Self {
             state: state.as_ref().map(|state| State {
@@ -82,8 +84,8 @@ impl<'a> From<&'a EventPage> for PageJson<'a> {
                 .as_ref()
                 .map(|all| all.iter().map(first_and_last).collect()),
             events: events.iter().map(EventJson::from).collect(),
-            head: *head,
-            next: *next,
+            head: After::of_page(*head, requested),
+            next: After::of_page(*next, requested),
             has_more: *has_more,
             oldest: *oldest,
             history: history.map(|history| history.to_string()),
@@ -122,17 +124,18 @@ fn approximate_bytes(event: &StoredEvent) -> usize {
             .sum::<usize>()
 }
 
-/// A page as the body of a response.
-pub(super) fn page_json(page: &EventPage) -> Vec<u8> {
+/// A page as the body of a response. `requested` is the `after` that the client has sent.
+pub(super) fn page_json(page: &EventPage, requested: Option<After>) -> Vec<u8> {
     let mut json = Vec::with_capacity(page_bytes(page));
-    write_json(&PageJson::from(page), &mut json);
+    write_json(&PageJson::new(page, requested), &mut json);
     json
 }
 
 /// A page as a server-sent event. Its id has the position, the history and any `since` with which the read continues.
-pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
+pub(super) fn page_event(page: &EventPage, requested: Option<After>) -> Vec<u8> {
+    let json = PageJson::new(page, requested);
     let since = page.mark.filter(|_| page.erased.is_some());
-    let id = match (page.next, page.history, since) {
+    let id = match (json.next, page.history, since) {
         (Some(next), Some(history), Some(since)) => format!("id: {next}:{history}:{since}\n"),
         (Some(next), Some(history), None) => format!("id: {next}:{history}\n"),
         _ => String::new(),
@@ -140,7 +143,7 @@ pub(super) fn page_event(page: &EventPage) -> Vec<u8> {
     let mut event = format!("event: batch\n{id}data: ").into_bytes();
     let start = event.len();
     event.reserve(page_bytes(page));
-    write_json(&PageJson::from(page), &mut event);
+    write_json(&json, &mut event);
     // The data of an event may contain line breaks, which would end the `data:` field of the server-sent event.
     join_lines(event.split_at_mut(start).1);
     event.extend(b"\n\n");

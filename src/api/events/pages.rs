@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use crate::api::events::after::After;
 use crate::api::events::output::{page_bytes, page_json};
 use crate::api::events::params::Params;
 use crate::api::http::gateway::GatewayLimits;
@@ -56,6 +57,8 @@ pub(super) struct PagesRequest {
 pub(super) struct Pages {
     reader: EventReader,
     permitted: PermittedEvents,
+    /// The `after` that the client has sent.
+    after: Option<After>,
     limit: usize,
     /// The size of a page when memory is plentiful, if the reader has asked for more than a batch.
     large: Option<PageSize>,
@@ -79,6 +82,9 @@ impl PagesRequest {
                 "`prefix` and `types` filter a feed, and this stream is none: select events with `type` and `tag`".to_owned(),
             ));
         }
+        if self.params.after == Some(After::Start) {
+            reader.require_whole_history();
+        }
         if self.params.is_slice {
             reader.allow_start_beyond_end();
         }
@@ -91,6 +97,7 @@ impl PagesRequest {
         Ok(Pages {
             reader,
             permitted: self.permitted.clone(),
+            after: self.params.after,
             limit: self.params.limit,
             large: self.large_page(),
             gateway: self.gateway,
@@ -183,7 +190,7 @@ impl Pages {
         let bookmark = self.reader.bookmark();
         let page = Box::pin(self.reader.try_next_page_of(size)).await??;
         let buffering = self.gateway.filter(|it| it.buffered_bytes_max.is_some());
-        if buffering.is_some_and(|gateway| !gateway.fits(&page_json(&page))) {
+        if buffering.is_some_and(|gateway| !gateway.fits(&page_json(&page, self.after))) {
             self.reader.return_to(bookmark);
             self.large = None;
             return Ok(None);
@@ -277,17 +284,18 @@ impl Pages {
     pub(super) async fn encode(
         &mut self,
         page: EventPage,
-        encode: fn(&EventPage) -> Vec<u8>,
+        encode: fn(&EventPage, Option<After>) -> Vec<u8>,
     ) -> Result<Bytes> {
+        let after = self.after;
         let headers: usize = page.events.iter().map(headers_max).sum();
         let encoded = if headers >= PAGE_HEADERS_MAX && headers * HEADER_BYTES > memory_of(&page) {
             // Encode on this thread. The budget undercounts a page with many headers, so such pages must not pile up in
             // the queue of `cpu::run`.
-            let encoded = encode(&page);
+            let encoded = encode(&page, after);
             drop(page);
             encoded
         } else {
-            cpu::run(page_bytes(&page), move || encode(&page)).await
+            cpu::run(page_bytes(&page), move || encode(&page, after)).await
         };
         // An empty page that a follower has held back may have no reservation any more.
         let mut held = match self.held.take() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::Uri;
 
+use crate::api::events::after::After;
 use crate::api::events::input::{GivenRead, parse_query};
 use crate::api::events::last_position::LastPosition;
 use crate::api::http::feed_filter;
@@ -44,6 +45,8 @@ const READ: [&str; 14] = [
 #[derive(Clone, Debug)]
 pub(super) struct Params {
     pub(super) read: EventRead,
+    /// The `after` that the client has sent. Unlike that of `read`, it tells -1 from a missing value.
+    pub(super) after: Option<After>,
     /// Events in one page.
     pub(super) limit: usize,
     pub(super) wait: Option<Duration>,
@@ -81,6 +84,7 @@ impl Params {
                 "query parameter `limit` must be at least 1, got 0",
             ));
         }
+        let after = after(query)?;
         let history = history(query)?;
         let since = since(query)?;
         let wait = query
@@ -89,8 +93,8 @@ impl Params {
         let params = Self {
             read: EventRead {
                 query: selection(query)?,
-                after: position(query, "after")?,
-                before: position(query, "before")?,
+                after: after.and_then(After::position),
+                before: before(query)?,
                 until: until(query)?,
                 history,
                 direction: direction(query)?,
@@ -98,6 +102,7 @@ impl Params {
                 state: state(query)?,
                 since,
             },
+            after,
             limit: limit.unwrap_or(BATCH_RECORDS_MAX),
             wait,
             is_slice: limit.is_some() && history.is_none() && since.is_none() && wait.is_none(),
@@ -110,6 +115,7 @@ impl Params {
 
     /// The parameters of one of several reads in a request's body. It inherits the shared ones from `self`.
     pub(super) fn of_one(&self, given: GivenRead) -> Result<Self> {
+        let after = given.after;
         let limit = given.limit;
         let read = EventRead {
             max_age: self.read.max_age,
@@ -121,6 +127,7 @@ impl Params {
         let params = Self {
             is_slice: limit.is_some() && read.history.is_none() && read.since.is_none(),
             read,
+            after,
             limit: limit.map_or(BATCH_RECORDS_MAX, usize::from),
             wait: None,
             needs_feed: self.needs_feed,
@@ -142,7 +149,7 @@ impl Params {
             read.after.is_none() && read.before.is_none() && read.direction == Direction::Forwards;
         if read.state.is_some() && (!is_whole || wait.is_some()) {
             return Err(Error::invalid(
-                "`state` cannot be combined with `after`, `before`, `backwards` or `wait`: send it for the first page, and only `after` for further ones",
+                "`state` cannot be combined with `after`, `before`, `backwards` or `wait`, except for `after=-1`: send it for the first page, and only `after` for further ones",
             ));
         }
         if read.until.is_some() && (read.state.is_some() || wait.is_some()) {
@@ -173,7 +180,8 @@ impl Params {
         self.is_slice = false;
         self.limit = self.limit.min(BATCH_RECORDS_MAX);
         if let Some(last) = last_id {
-            self.read.after = Some(last.position);
+            self.after = Some(last.after);
+            self.read.after = last.after.position();
             self.read.history = last.history.or(self.read.history);
             self.read.since = last.mark.or(self.read.since);
         }
@@ -210,11 +218,30 @@ fn selection(query: &Query) -> Result<query::Query> {
     }
 }
 
-/// Parses a position. An empty value or `null` means none, because a client may pass on the `head` of an empty stream.
-fn position(query: &Query, name: &'static str) -> Result<Option<u64>> {
-    match query.text(name)?.as_deref() {
-        Some("" | "null") => Ok(None),
-        _ => Ok(query.u64(name)?),
+/// The text of a parameter. An empty value or `null` means none, because a client may pass on the `head` and the
+/// `history` of an empty stream.
+fn nullable_text(query: &Query, name: &'static str) -> Result<Option<String>> {
+    let text = query.text(name)?;
+    Ok(text.filter(|text| !matches!(text.as_str(), "" | "null")))
+}
+
+fn after(query: &Query) -> Result<Option<After>> {
+    let Some(text) = nullable_text(query, "after")? else {
+        return Ok(None);
+    };
+    After::parse(&text).map(Some).ok_or_else(|| {
+        let message = format!(
+            "query parameter `after` must be a position, or -1 for the whole history, got `{}`",
+            echo(&text)
+        );
+        Error::new(Code::BadQuery, message)
+    })
+}
+
+fn before(query: &Query) -> Result<Option<u64>> {
+    match nullable_text(query, "before")? {
+        Some(_) => Ok(query.u64("before")?),
+        None => Ok(None),
     }
 }
 
@@ -232,9 +259,7 @@ fn until(query: &Query) -> Result<Option<u64>> {
 }
 
 fn history(query: &Query) -> Result<Option<History>> {
-    let text = query
-        .text("history")?
-        .filter(|text| !matches!(text.as_str(), "" | "null"));
+    let text = nullable_text(query, "history")?;
     text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why)))
         .transpose()
 }

@@ -69,6 +69,7 @@ pub struct EventReader {
     missing: Option<MissingStream>,
     page_bytes_max: u64,
     may_begin_beyond_end: bool,
+    needs_whole_history: bool,
     has_read_page: bool,
     /// The stream's edition when the last page was read. A wait ends if it changes, because the client's states are
     /// then invalid.
@@ -108,6 +109,7 @@ impl EventReader {
             missing: None,
             page_bytes_max: BATCH_METERED_BYTES_MAX,
             may_begin_beyond_end: false,
+            needs_whole_history: false,
             has_read_page: false,
             edition: None,
             mark: None,
@@ -129,6 +131,11 @@ impl EventReader {
     /// Lets a read that begins beyond the end return an empty page, whose `head` is below its `after`.
     pub(crate) fn allow_start_beyond_end(&mut self) {
         self.may_begin_beyond_end = true;
+    }
+
+    /// Lets a read without `after` fail if the stream has lost its start, rather than begin at the oldest event.
+    pub(crate) fn require_whole_history(&mut self) {
+        self.needs_whole_history = true;
     }
 
     /// The place at which the read continues.
@@ -358,6 +365,8 @@ impl EventReader {
         after: Option<u64>,
         limit: Limit,
     ) -> Result<std::result::Result<EventPage, Declined>> {
+        // This also holds for the page after a saved state, which may be the fold of only the events that were left.
+        let needs_start = self.needs_whole_history && self.read.after.is_none();
         let Self { read, opened, .. } = self;
         let Some(opened) = opened else {
             if read.since.is_some() {
@@ -392,6 +401,18 @@ impl EventReader {
         if asks_for_removed && has_reached_them || ends_in_former_feed {
             return Ok(Err(Declined::EventsGone { oldest }));
         }
+        let has_first_event = oldest <= opened.first_position();
+        let is_complete = is_complete(manifest, opened.first_position());
+        let reported_oldest = if has_first_event && is_complete {
+            0
+        } else {
+            oldest.max(1)
+        };
+        if needs_start && reported_oldest > 0 && has_reached_them {
+            return Ok(Err(Declined::EventsGone {
+                oldest: reported_oldest,
+            }));
+        }
         let erased = read.since.and_then(|since| began.doc.erased_since(since));
         if read.since.is_some() && erased.is_none() {
             return Ok(Err(Declined::UnknownMark));
@@ -408,8 +429,6 @@ impl EventReader {
                 (end.checked_sub(1), read.before)
             }
         };
-        let has_first_event = oldest <= opened.first_position();
-        let is_complete = is_complete(manifest, opened.first_position());
         let events = records
             .into_iter()
             .map(|record| StoredEvent::new(record, manifest.source()))
@@ -419,11 +438,7 @@ impl EventReader {
             head,
             next,
             has_more: !rest.is_empty() || is_behind,
-            oldest: if has_first_event && is_complete {
-                0
-            } else {
-                oldest.max(1)
-            },
+            oldest: reported_oldest,
             is_incomplete_feed: has_first_event && !is_complete,
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),

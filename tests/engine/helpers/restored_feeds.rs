@@ -71,5 +71,6 @@ pub(crate) async fn assert_has_lost_nothing(process: &Process) {
     let mark = page["mark"].as_str().expect("the feed has an index");
     let (_, rest) = read(&format!("after={}&since={mark}", page["next"])).await;
     assert_eq!([&page["oldest"], &rest["oldest"]], [0, 0]);
+    assert_eq!(read("after=-1&limit=1").await.1["events"], page["events"]);
     assert_eq!(read("after=1").await.1["code"], "events_gone");
 }

@@ -21,6 +21,7 @@ mod since;
 mod states;
 mod tenants;
 mod tolerance;
+mod whole_history;
 
 use std::sync::Arc;
 

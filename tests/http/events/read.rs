@@ -91,7 +91,7 @@ async fn no_parameter_is_ignored() {
     for (query, status, part) in [
         ("tags=x", 400, "`tags`"),
         ("seq_num=0", 400, "`seq_num`"),
-        ("after=-1", 400, "`after`"),
+        ("after=-2", 400, "`after`"),
         ("backwards=maybe", 400, "`backwards`"),
         ("query=x", 400, "`query`"),
         ("query=[]&tag=x", 422, "cannot be combined"),
