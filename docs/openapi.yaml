@@ -1079,6 +1079,8 @@ paths:
         Needs `reconfigure-basin`, and `read` on all streams. Repeating the request with other settings fails with 409. To change
         `prefix`, `types` or `format`, delete the subscription and create it again with its `position` and `history`.
 
+        **Batches.** The body of each webhook request or queue message has the schema `EventBatch`, or `RecordBatch` for records.
+
         **Records.** Without `"format":"events"`, the receiver gets records, as a feed has them. An encrypted stream has only this
         format.
 
@@ -3472,6 +3474,72 @@ components:
               reason: { type: [string, 'null'], description: 'Why it was parked. The answer of the receiver follows a colon, until the next erasure in the basin' }
               resending: { type: boolean, description: Whether it waits to be sent again }
         has_more: { $ref: '#/components/schemas/HasMore' }
+    EventBatch:
+      type: object
+      description: The body of a webhook request or queue message in the format `events`
+      required: [subscription_id, basin, feed, history, next_position, events]
+      properties:
+        subscription_id: { type: string, description: The name of the subscription }
+        basin: { type: string }
+        feed: { type: string, description: The id of the followed feed or stream. It changes with the `history` }
+        history: { type: string, description: The history to which the positions belong }
+        when: { type: string, description: Is `due` in a batch of timers }
+        resent: { type: boolean, description: True if the batch has a parked event that is sent again }
+        parked_in: { type: string, description: 'The history of the position of a resent event, if that is an earlier one' }
+        next_position: { type: integer, format: int64, description: The position of the subscription once the batch is acknowledged }
+        events:
+          type: array
+          description: It is empty if Leat only checks whether the receiver is available
+          items: { $ref: '#/components/schemas/DeliveredEvent' }
+    DeliveredEvent:
+      type: object
+      description: An `Event` in a batch. Check `expired`, `reference`, `lost` and `erased` before you use its data
+      required: [position, type, tags]
+      properties:
+        position: { $ref: '#/components/schemas/Number' }
+        timestamp: { type: integer, format: int64, description: Missing only with `expired` }
+        stream: { type: string }
+        type: { type: [string, 'null'] }
+        tags: { type: array, items: { type: string } }
+        id: { type: string }
+        due_at: { type: integer, format: int64 }
+        data: { description: A body that is JSON without white space around it }
+        data_base64: { type: string }
+        metadata: { type: object, additionalProperties: { type: string } }
+        metadata_base64: { type: array, items: { type: array, minItems: 2, maxItems: 2, items: { type: string } } }
+        erased: { type: boolean }
+        lost: { type: boolean }
+        reference: { type: boolean, description: True if the event comes without its data. Read it from its stream }
+        expired: { type: integer, format: int64, description: 'Stands for this many events up to `position` that are gone, whatever the query' }
+    RecordBatch:
+      type: object
+      description: Like an `EventBatch`, in the format `records`
+      required: [subscription_id, basin, feed, history, next_position, events]
+      properties:
+        subscription_id: { type: string }
+        basin: { type: string }
+        feed: { type: string }
+        history: { type: string }
+        resent: { type: boolean }
+        parked_in: { type: string }
+        next_position: { $ref: '#/components/schemas/Number' }
+        events: { type: array, items: { $ref: '#/components/schemas/DeliveredRecord' } }
+    DeliveredRecord:
+      type: object
+      description: A change of a stream in a batch. With the type `expired`, its only other fields are `position` and `count`
+      required: [position, type]
+      properties:
+        position: { $ref: '#/components/schemas/Number' }
+        type: { type: string, enum: [created, record, reference, fence, trim, closed, deleted, lost, expired] }
+        stream: { type: string }
+        incarnation: { type: string, description: Changes if the stream is created again }
+        seq_num: { $ref: '#/components/schemas/Number' }
+        next_seq_num: { $ref: '#/components/schemas/Number' }
+        timestamp: { $ref: '#/components/schemas/Number' }
+        headers: { type: array, items: { type: array, minItems: 2, maxItems: 2, items: { type: string } } }
+        body: { type: string }
+        encoding: { type: string, description: Is `base64` if the headers and the body are encoded so }
+        count: { type: integer, format: int64, description: The number of events up to `position` that are gone }
     SubscriptionPaths:
       type: object
       required: [streams]

@@ -142,13 +142,19 @@ fn the_document_avoids_what_generators_get_wrong() {
 }
 
 #[test]
-fn the_response_to_a_query_has_all_fields_of_a_page() {
+fn a_schema_that_extends_another_has_all_its_fields() {
     let fields = |name: &str| {
         document()["components"]["schemas"][name]["properties"]
             .as_object()
             .unwrap()
     };
-    for name in fields("EventPage").keys() {
-        assert!(fields("QueriedEvents").contains_key(name), "{name}");
+    for (base, extended) in [
+        ("EventPage", "QueriedEvents"),
+        ("Event", "DeliveredEvent"),
+        ("RecordBatch", "EventBatch"),
+    ] {
+        for name in fields(base).keys() {
+            assert!(fields(extended).contains_key(name), "{extended}.{name}");
+        }
     }
 }

@@ -70,6 +70,24 @@ pub fn check(request: &reqwest::Request, answer: &Answer) {
     );
 }
 
+/// Asserts that the body of a webhook request has the documented schema of its format.
+pub fn check_batch(batch: &Value) {
+    let is_record = |event: &Value| event.get("tags").is_none();
+    let name = if batch["events"].get(0).is_some_and(is_record) {
+        "RecordBatch"
+    } else {
+        "EventBatch"
+    };
+    let schema = &document()["components"]["schemas"][name];
+    let mut problems = Vec::new();
+    check_value(schema, batch, "batch", Unknown::Refuse, &mut problems);
+    assert!(
+        problems.is_empty(),
+        "a batch differs from {name} in docs/openapi.yaml:\n{}",
+        problems.join("\n")
+    );
+}
+
 /// The documented path that a path matches with the most fixed parts.
 fn path_item(path: &str) -> Option<&'static Value> {
     let paths = document()["paths"].as_object().expect("paths");

@@ -41,6 +41,7 @@ use tokio::sync::watch;
 
 use crate::faulty::Faulty;
 use crate::support::client::{Answer, Client};
+use crate::support::openapi::check_batch;
 use crate::timed::Timed;
 
 const ROOT: &str = "root-token-of-this-test";
@@ -68,9 +69,12 @@ impl Webhooks for Receivers {
     }
 
     async fn post(&self, url: &str, _signature: &str, body: Bytes) -> Result<Bytes, String> {
-        self.0
-            .lock()
-            .push((url.to_owned(), serde_json::from_slice(&body).expect("JSON")));
+        let json: Value = serde_json::from_slice(&body).expect("JSON");
+        // The wakes of Durable Streams have no events.
+        if json.get("events").is_some() {
+            check_batch(&json);
+        }
+        self.0.lock().push((url.to_owned(), json));
         match url {
             "fails" => return Err("status 500".to_owned()),
             _ if url.ends_with("slow") => wait(10).await,
