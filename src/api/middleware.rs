@@ -54,6 +54,7 @@ pub(super) fn wrap(routes: Router<Api>, rules: RouteRules, api: Api) -> Router {
         service: api.service.clone(),
         clock: api.options.clock.clone(),
         token_age_max: api.options.token_age_max,
+        has_metrics: api.options.metrics.is_some(),
     };
     let middleware = Arc::new(Middleware {
         api: api.clone(),

@@ -9,10 +9,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
@@ -50,6 +51,10 @@ const LISTS_FACTOR_MAX: u64 = 12;
 /// The result of looking up a token id, and its age. A missing token is cached, too.
 #[derive(Clone, Debug)]
 struct CacheEntry {
+    /// Orders the lookups of a process by their start.
+    number: u64,
+    /// Whether this entry has no result, and only keeps those of earlier lookups out of the cache.
+    is_invalidated: bool,
     since: Stopwatch,
     found: Option<TokenObject>,
     /// Whether an early renewal has begun. One that fails is not retried, because each would keep a function busy.
@@ -80,6 +85,9 @@ impl Weighter<TokenId, CacheEntry> for ByBytes {
 pub(crate) struct AccessTokens {
     context: Arc<Context>,
     cache: Cache<TokenId, CacheEntry, ByBytes>,
+    next_number: AtomicU64,
+    /// Makes the comparison and the replacement of a cache entry one step.
+    cache_update: Mutex<()>,
 }
 
 impl AccessTokens {
@@ -93,7 +101,12 @@ impl AccessTokens {
             .expect("all required options are set");
         let hasher = DefaultHashBuilder::default();
         let cache = Cache::with_options(options, ByBytes, hasher, DefaultLifecycle::default());
-        Self { context, cache }
+        Self {
+            context,
+            cache,
+            next_number: AtomicU64::new(0),
+            cache_update: Mutex::new(()),
+        }
     }
 
     /// Stores a new token, whose public key belongs to `text`. Returns the text of the token that was stored.
@@ -195,6 +208,14 @@ impl AccessTokens {
 
     /// Revokes a token. Returns whether it existed.
     pub(crate) async fn revoke_access_token(&self, id: &TokenId) -> Result<bool> {
+        // Even a revocation that fails or is cancelled must end the trust in the cached token.
+        self.invalidate(id);
+        let existed = self.delete_token(id).await;
+        self.invalidate(id);
+        existed
+    }
+
+    async fn delete_token(&self, id: &TokenId) -> Result<bool> {
         let key = key::token(id);
         let store = self.context.store();
         let found = store.get(&key).await?;
@@ -206,7 +227,6 @@ impl AccessTokens {
                 _ => store.delete(&key).await.map_err(write_error)?,
             }
         }
-        self.cache.remove(id);
         Ok(found.is_some())
     }
 
@@ -303,17 +323,16 @@ impl AccessTokens {
         age_max: Duration,
     ) -> Result<Option<Arc<StoredToken>>> {
         let known = match self.cache.get(id) {
-            Some(known) if known.since.elapsed() < age_max => known,
+            Some(known) if !known.is_invalidated && known.since.elapsed() < age_max => known,
             outdated => {
-                let since = Stopwatch::start(self.context.engine.clock());
+                let mut known = self.new_entry();
                 let found = outdated.and_then(|known| known.found);
-                let found = self.reload_token(id, found).await?;
-                let known = CacheEntry {
-                    since,
-                    found,
-                    has_tried_renewal: Arc::default(),
-                };
-                self.cache.insert(id.clone(), known.clone());
+                known.found = self.reload_token(id, found).await.inspect_err(|error| {
+                    if !error.is_outage() {
+                        self.invalidate(id);
+                    }
+                })?;
+                self.remember(id, known.clone());
                 known
             }
         };
@@ -331,6 +350,48 @@ impl AccessTokens {
         {
             tracing::debug!(%error, "an access token was not renewed early");
         }
+    }
+
+    /// The token that the last completed lookup has found, unless that lookup is older than `age_max`, the token has
+    /// expired, or this process has tried to revoke it. Sends no request.
+    pub(crate) fn cached_token(&self, id: &TokenId, age_max: Duration) -> Option<Arc<StoredToken>> {
+        let known = self.cache.get(id)?;
+        let stored = known.found?.token;
+        let is_valid =
+            known.since.elapsed() < age_max && !stored.token.has_expired(self.context.now_ms());
+        is_valid.then_some(stored)
+    }
+
+    /// The entry for a lookup that begins now.
+    fn new_entry(&self) -> CacheEntry {
+        CacheEntry {
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
+            is_invalidated: false,
+            since: Stopwatch::start(self.context.engine.clock()),
+            found: None,
+            has_tried_renewal: Arc::default(),
+        }
+    }
+
+    /// Caches an entry unless the cache has a later one. A slow lookup could otherwise bring a revoked token back.
+    fn remember(&self, id: &TokenId, entry: CacheEntry) {
+        let _update = self.cache_update.lock();
+        if self
+            .cache
+            .peek(id)
+            .is_none_or(|cached| cached.number < entry.number)
+        {
+            self.cache.insert(id.clone(), entry);
+        }
+    }
+
+    /// Discards the cached result for a token, and the results of its running lookups.
+    fn invalidate(&self, id: &TokenId) {
+        let entry = CacheEntry {
+            is_invalidated: true,
+            ..self.new_entry()
+        };
+        self.remember(id, entry);
     }
 
     async fn reload_token(

@@ -21,6 +21,7 @@ use crate::api::http::namespace::add_namespace;
 use crate::api::http::protected::ProtectedService;
 use crate::api::http::rights::Client;
 use crate::api::http::root_token::{RootToken, TokenText};
+use crate::api::http::scraper::{self, METRICS_PATH};
 use crate::api::http::streamed::Revocation;
 use crate::api::http::{
     link::{Claims, Link},
@@ -91,6 +92,8 @@ pub(crate) struct Authentication {
     pub(crate) clock: Clock,
     /// How long a known access token is trusted.
     pub(crate) token_age_max: Duration,
+    /// Whether this process serves `/metrics`, where [`scraper`] makes an exception for outages.
+    pub(crate) has_metrics: bool,
 }
 
 /// Query parameter with a signed link.
@@ -233,6 +236,18 @@ impl Authentication {
         uri: &Uri,
         headers: &HeaderMap,
     ) -> Result<Identity, HttpError> {
+        if self.has_metrics
+            && uri.path() == METRICS_PATH
+            && let Ok(given) = bearer(headers)
+            && let Some(issued) = Box::pin(scraper::known_token(
+                &self.service,
+                given,
+                self.token_age_max,
+            ))
+            .await
+        {
+            return Ok((Credential::Issued(issued), None));
+        }
         let query = Query::new(uri.query().unwrap_or_default());
         let link = query
             .text(LINK)

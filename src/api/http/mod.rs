@@ -28,6 +28,7 @@ pub(crate) mod respond;
 pub(crate) mod response_compression;
 pub(crate) mod rights;
 pub(crate) mod root_token;
+mod scraper;
 pub(crate) mod shared_events;
 pub(crate) mod streamed;
 pub(crate) mod subscriptions;
