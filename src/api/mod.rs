@@ -64,6 +64,7 @@ use crate::api::state::Api;
 pub use crate::api::state::ApiOptions;
 pub(crate) use crate::api::subscriptions::requests::check_subscription;
 pub(crate) use crate::api::subscriptions::webhooks::{HttpWebhooks, Loopback, Receivers};
+use crate::runtime::telemetry::exporter;
 use crate::service::Service;
 use crate::types::{access::Operation, name::BucketName};
 
@@ -178,7 +179,7 @@ async fn ping() -> &'static str {
 
 /// `GET /metrics`, in the text format of Prometheus.
 async fn metrics(State(api): State<Api>, access: Access) -> Result<Response, HttpError> {
-    access.account(Operation::AccountMetrics)?;
+    let service = access.account(Operation::AccountMetrics)?;
     let handle = api
         .options
         .metrics
@@ -188,7 +189,8 @@ async fn metrics(State(api): State<Api>, access: Access) -> Result<Response, Htt
         header::CONTENT_TYPE,
         "text/plain; version=0.0.4; charset=utf-8",
     )];
-    Ok((content_type, handle.render()).into_response())
+    let text = exporter::scrape(handle, || service.subscriptions().set_worst_gauges());
+    Ok((content_type, text).into_response())
 }
 
 /// Answers a request whose path has no route.

@@ -16,7 +16,7 @@ use crate::commands::signals::Signals;
 use crate::config::stores::{self, BoxError, open};
 use crate::config::{ServeConfig, Stores, root_token};
 use crate::library::{Leat, Process};
-use crate::runtime::telemetry::{self, output, traces::Traces};
+use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::types::time::{Clock, Deadline};
 
@@ -31,6 +31,9 @@ pub(super) async fn run(
 ) -> Result<ExitCode, BoxError> {
     let mut limits = serve::Limits::of_process();
     let metrics = telemetry::start_metrics()?;
+    if config.sweep_interval.is_none() {
+        exporter::note_sweeps_are_off();
+    }
     let signals = Signals::for_server()?;
     let token = config.service.auth.in_shell();
     let clock = Clock::system();

@@ -49,7 +49,9 @@ pub use report::Report;
 
 use crate::engine::Settled;
 use crate::runtime::priority::Priority;
-use crate::runtime::telemetry::{SWEEP_FAILURES, SWEEP_LAG, SWEEP_OBJECTS_REMOVED};
+use crate::runtime::telemetry::{
+    SWEEP_FAILURES, SWEEP_LAG, SWEEP_LAST_SUCCESS, SWEEP_OBJECTS_REMOVED, SWEEPS,
+};
 use crate::runtime::timeout::{until, within};
 use crate::service::{Service, s2::DeletionProgress};
 use crate::storage;
@@ -226,7 +228,23 @@ impl Sweeper {
     /// If a visit fails, the error is logged, the sweep continues, and the next sweep repeats the visit.
     pub async fn sweep(&self, deadline: Option<Deadline>) -> Result<Report> {
         let sweep = Purpose::Reclaim.scope(self.visit_all_due(deadline));
-        Priority::Background.scope(sweep).await
+        let swept = Priority::Background.scope(sweep).await;
+        if !self.options.dry_run {
+            self.count_sweep(&swept);
+        }
+        swept
+    }
+
+    fn count_sweep(&self, swept: &Result<Report>) {
+        let outcome = match swept {
+            Ok(report) if report.is_successful() => {
+                metrics::gauge!(SWEEP_LAST_SUCCESS).set((self.clock.now_ms() / 1_000) as f64);
+                "succeeded"
+            }
+            Ok(_) => "incomplete",
+            Err(_) => "failed",
+        };
+        metrics::counter!(SWEEPS, "outcome" => outcome).increment(1);
     }
 
     async fn visit_all_due(&self, deadline: Option<Deadline>) -> Result<Report> {
@@ -536,5 +554,42 @@ fn decode_marker(key: &str, bytes: &bytes::Bytes) -> Result<DueMarker> {
     match key::due_journal_id(key) {
         Some(id) => Ok(DueMarker::Journal { id }),
         None => Ok(DueMarker::decode(bytes).map_err(|why| storage::Error::damaged(key, why))?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    use super::*;
+    use crate::service;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_sweep_is_counted_and_only_a_successful_one_sets_the_time() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let _recording = metrics::set_default_local_recorder(&recorder);
+        let sweep = async |clock| {
+            let service = Service::new(crate::store::memory(), clock, service::Options::default());
+            let _ = Sweeper::new(service, Options::default())
+                .sweep(None)
+                .boxed()
+                .await;
+            recorder.handle().render()
+        };
+
+        let wrong_clock = Clock::manual(1_000_000_000_000);
+        let text = sweep(wrong_clock).await;
+        assert!(
+            text.contains(r#"leat_sweeps_total{outcome="failed"} 1"#),
+            "{text}"
+        );
+        assert!(!text.contains(SWEEP_LAST_SUCCESS), "{text}");
+
+        let text = sweep(Clock::system()).await;
+        assert!(
+            text.contains(r#"leat_sweeps_total{outcome="succeeded"} 1"#),
+            "{text}"
+        );
+        assert!(text.contains(SWEEP_LAST_SUCCESS), "{text}");
     }
 }

@@ -276,11 +276,22 @@ async fn sweeps_report_the_parked_events_of_all_subscriptions() {
         })
         .await;
     };
+    let parked_of = async |name: &str| {
+        let labels = format!(r#"{{basin="{BASIN}",subscription="{name}"}}"#);
+        gauge(
+            &client,
+            &format!("leat_subscription_worst_parked_events{labels}"),
+        )
+        .await
+    };
     shows(2.0).await;
+    assert_eq!(parked_of("two").await, Some(1.0));
     let pause = client.patch(&paths[0]).json(&json!({"paused": true}));
     pause.send().await.is(200);
     client.delete(&paths[1]).send().await.is(204);
     shows(1.0).await;
+    assert_eq!(parked_of("one").await, Some(1.0));
+    assert_eq!(parked_of("two").await, None);
 }
 
 async fn lag_seconds(client: &Client) -> Option<f64> {

@@ -214,6 +214,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     (
         "metrics_exporter_prometheus",
         &[
+            "src/runtime/telemetry/exporter.rs",
             "src/runtime/telemetry/mod.rs",
             "src/commands/server.rs",
             "src/api/*",

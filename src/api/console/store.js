@@ -141,6 +141,8 @@ export function store() {
     } else if (now) {
       tiles.push(["Sweeper", "unknown", "", "This server has completed no sweep. `leat sweep --dry-run` shows what is due."])
     }
+    const failedSweeps = now ? sum(now, "leat_sweeps_total", ({ outcome }) => outcome === "failed") : 0
+    if (failedSweeps > 0) tiles.push(["Failed sweeps", count(failedSweeps), "bad", "Sweeps of this server that ended with an error. The log names it."])
     if (now) tiles.push(["Memory for clients", bytes(sum(now, "leat_memory_held_bytes")), "", "Request bodies, queued appends and responses."])
     health.replaceChildren(...tiles.map(([name, value, kind, title]) => h("div", { class: "tile", title }, h("span", {}, name), h("strong", { class: kind }, value))))
     if (samples.length > 1) live.replaceChildren(...figures())

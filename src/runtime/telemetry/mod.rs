@@ -3,33 +3,9 @@
 //! Operators build alarms and log filters on these names, so they must stay, and filters may still use the paths of
 //! modules that have moved. No filter can enable the level at which the Lambda runtime would log tokens.
 //!
-//! | Metric | Type | Labels | Meaning |
-//! |---|---|---|---|
-//! | `leat_http_requests_total` | counter | `route`, `method`, `code` | HTTP responses |
-//! | `leat_http_request_duration_seconds` | histogram | `route`, `method`, `code` | time until the response headers |
-//! | `leat_forwarded_requests_total` | counter | `outcome` | requests that another server should handle: `answered`, `refused`, `failed` |
-//! | `leat_store_requests_total` | counter | `operation`, `outcome` | requests to the store, which the provider bills |
-//! | `leat_store_request_duration_seconds` | histogram | `operation` | time until the store responds |
-//! | `leat_store_throttled_total` | counter | `outcome` | requests that the store has `refused` with 503 or 429, or that the limiter has `delayed` or left `unsent` |
-//! | `leat_commits_total` | counter | `outcome` | `committed`; `journaled`, in the journal of this server; `conflict`; `indefinite`; `failed` |
-//! | `leat_commit_batches` | histogram | | batches in one commit |
-//! | `leat_commit_records` | histogram | | records in one commit |
-//! | `leat_event_appends_total` | counter | `outcome` | appends of events: `stored`, `repeated`, `condition_failed`, `conflict`, `failed` |
-//! | `leat_index_segments_total` | counter | `outcome` | segments of event indexes that were `written`, or found `absent` or `damaged` |
-//! | `leat_states_total` | counter | `outcome` | saved states that were `found`, `absent`, `erased`, `damaged` or `failed` to load, and that were `saved` or `refused` |
-//! | `leat_feed_events_total` | counter | | events that this process has added to feeds |
-//! | `leat_feed_delay_seconds` | summary | | age of the oldest change in each append to a feed |
-//! | `leat_feed_obstacles` | gauge | `container`, `stream`, `remedy` | 1 while this process cannot add the changes of a stream to its feed |
-//! | `leat_subscription_lag_seconds` | gauge | | highest lag of a subscription that is not paused, at the last sweep |
-//! | `leat_subscription_parked_events` | gauge | | events that all subscriptions had parked, at the last sweep |
-//! | `leat_subscription_deliveries_total` | counter | `outcome` | attempts of subscriptions: `delivered` or `failed`; and events that were `parked` |
-//! | `leat_sweep_lag_seconds` | gauge | | longest time that work of the last sweep had been due |
-//! | `leat_sweep_objects_removed_total` | counter | | objects removed by sweeps of this process |
-//! | `leat_sweep_failures_total` | counter | | streams that a sweep could not process; the next sweep retries them |
-//! | `leat_memory_held_bytes` | gauge | | memory held for clients: request bodies, queued appends, responses |
-//! | `leat_cache_requests_total` | counter | `cache`, `result` | `manifest`, `container`, `page`, `chunk`; `hit` or `miss` |
-//! | `leat_log_lines_dropped_total` | counter | `kind` | lines that a slow or failed log has lost: `audit` or `other` |
+//! `exporter.rs` says what each metric means.
 
+pub(crate) mod exporter;
 pub(crate) mod frequent;
 mod line_queue;
 pub(crate) mod output;
@@ -37,7 +13,7 @@ pub mod traces;
 
 use std::io;
 
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::PrometheusHandle;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::{
     Layer as _, fmt, layer::SubscriberExt as _, registry, util::SubscriberInitExt as _,
@@ -47,6 +23,7 @@ use crate::runtime::telemetry::traces::Traces;
 
 pub(crate) const HTTP_REQUESTS: &str = "leat_http_requests_total";
 pub(crate) const HTTP_REQUEST_DURATION: &str = "leat_http_request_duration_seconds";
+pub(crate) const REQUEST_FAILURES: &str = "leat_request_failures_total";
 pub(crate) const FORWARDED_REQUESTS: &str = "leat_forwarded_requests_total";
 pub(crate) const STORE_REQUESTS: &str = "leat_store_requests_total";
 pub(crate) const STORE_REQUEST_DURATION: &str = "leat_store_request_duration_seconds";
@@ -63,6 +40,10 @@ pub(crate) const FEED_OBSTACLES: &str = "leat_feed_obstacles";
 pub(crate) const SUBSCRIPTION_LAG: &str = "leat_subscription_lag_seconds";
 pub(crate) const SUBSCRIPTION_PARKED: &str = "leat_subscription_parked_events";
 pub(crate) const SUBSCRIPTION_DELIVERIES: &str = "leat_subscription_deliveries_total";
+pub(crate) const WORST_LAG: &str = "leat_subscription_worst_lag_seconds";
+pub(crate) const WORST_PARKED: &str = "leat_subscription_worst_parked_events";
+pub(crate) const SWEEPS: &str = "leat_sweeps_total";
+pub(crate) const SWEEP_LAST_SUCCESS: &str = "leat_sweep_last_success_timestamp_seconds";
 pub(crate) const SWEEP_LAG: &str = "leat_sweep_lag_seconds";
 pub(crate) const SWEEP_OBJECTS_REMOVED: &str = "leat_sweep_objects_removed_total";
 pub(crate) const SWEEP_FAILURES: &str = "leat_sweep_failures_total";
@@ -88,17 +69,6 @@ pub fn count_cache(cache: &'static str, hit: bool) {
     };
     hits.with(|counter| counter.increment(1));
 }
-
-/// Upper bounds of histogram buckets for durations, in seconds.
-const BUCKETS_SECONDS: [f64; 16] = [
-    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.02, 0.035, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
-    10.0,
-];
-
-/// Upper bounds of histogram buckets for the size of a commit.
-const BUCKETS_COUNTS: [f64; 13] = [
-    1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_000.0, 4_000.0, 16_000.0,
-];
 
 /// Format of the log and of reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -272,14 +242,12 @@ pub fn start_log(
 ///
 /// Call `run_upkeep` on the handle regularly: it frees the memory of samples that were not rendered.
 pub fn start_metrics() -> Result<PrometheusHandle, Error> {
-    builder()
+    exporter::builder()
         .and_then(|builder| builder.install_recorder())
         .inspect(|_| {
             frequent::keep_handles();
-            // An alarm on an increase would miss the first loss if the series began with it.
-            for kind in ["audit", "other"] {
-                metrics::counter!(LOG_LINES_DROPPED, "kind" => kind).increment(0);
-            }
+            exporter::describe();
+            exporter::start_at_zero();
         })
         .map_err(|source| Error {
             part: "the metrics",
@@ -287,41 +255,11 @@ pub fn start_metrics() -> Result<PrometheusHandle, Error> {
         })
 }
 
-fn builder() -> Result<PrometheusBuilder, metrics_exporter_prometheus::BuildError> {
-    PrometheusBuilder::new()
-        .set_buckets_for_metric(
-            Matcher::Full(HTTP_REQUEST_DURATION.to_owned()),
-            &BUCKETS_SECONDS,
-        )?
-        .set_buckets_for_metric(
-            Matcher::Full(STORE_REQUEST_DURATION.to_owned()),
-            &BUCKETS_SECONDS,
-        )?
-        .set_buckets_for_metric(Matcher::Full(COMMIT_BATCHES.to_owned()), &BUCKETS_COUNTS)?
-        .set_buckets_for_metric(Matcher::Full(COMMIT_RECORDS.to_owned()), &BUCKETS_COUNTS)
-}
-
 #[cfg(test)]
 mod tests {
     use tracing::Level;
 
     use super::*;
-
-    #[test]
-    fn histograms_are_rendered_as_buckets() {
-        let recorder = builder().expect("the buckets are valid").build_recorder();
-        metrics::with_local_recorder(&recorder, || {
-            metrics::histogram!(STORE_REQUEST_DURATION, "operation" => "get").record(0.03);
-            count_cache("page", true);
-        });
-        let text = recorder.handle().render();
-        let bucket = r#"leat_store_request_duration_seconds_bucket{operation="get",le="0.035"} 1"#;
-        assert!(text.contains(bucket), "{text}");
-        assert!(
-            text.contains(r#"leat_cache_requests_total{cache="page",result="hit"} 1"#),
-            "{text}"
-        );
-    }
 
     #[test]
     fn dropped_lines_are_reported_unless_the_log_is_off() {

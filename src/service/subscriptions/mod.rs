@@ -32,6 +32,7 @@
 //! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
 //! | `sweep` | finds work that is left, and subscriptions without a feed |
+//! | `worst` | names the subscriptions with the highest lag and the most parked events |
 //! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
 
 mod announcements;
@@ -66,6 +67,7 @@ mod wake_streams;
 mod webhooks;
 mod work;
 mod workers;
+mod worst;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -104,6 +106,7 @@ use crate::service::subscriptions::secrets::Secrets;
 use crate::service::subscriptions::signing::{FormerKeys, SigningSeed};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
+use crate::service::subscriptions::worst::WorstSubscriptions;
 pub(crate) use crate::storage::format::subscription::{
     Delivery, HANDLER_URL, Settings, Subscription, Topic,
 };
@@ -153,6 +156,8 @@ struct ProcessState {
     listings: Cache<String, Arc<Listing>>,
     names: Cache<Incarnation, ContainerName>,
     announcements: Announcements,
+    /// The rankings of the last sweep.
+    worst: parking_lot::Mutex<WorstSubscriptions>,
     scans: Semaphore,
     loads: Semaphore,
     /// Lets one attempt at a time retry an event whose lease has expired. Otherwise a reaction that ends the process would
@@ -179,6 +184,7 @@ impl ProcessState {
             listings: Cache::new(CONTAINERS_MAX),
             names: Cache::new(CONTAINERS_MAX),
             announcements: Announcements::new(context.engine.followed_appends()),
+            worst: parking_lot::Mutex::default(),
             scans: Semaphore::new(SCANS_AT_ONCE),
             loads: Semaphore::new(LOADS_AT_ONCE),
             crash_retries: Semaphore::new(1),
@@ -213,6 +219,11 @@ impl Subscriptions {
             durable,
             handler: None,
         }
+    }
+
+    /// Sets the gauges that name the worst subscriptions of the last sweep.
+    pub(crate) fn set_worst_gauges(&self) {
+        self.shared.worst.lock().set_gauges();
     }
 
     /// A handle that shares the state of this one, and reads feeds and streams with the rights of another caller.

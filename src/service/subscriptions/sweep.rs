@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 
 use crate::runtime::telemetry::{SUBSCRIPTION_LAG, SUBSCRIPTION_PARKED};
 use crate::service::subscriptions::Subscriptions;
@@ -23,6 +24,7 @@ use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::lag_ms;
 use crate::service::subscriptions::timers;
 use crate::service::subscriptions::work::Work;
+use crate::service::subscriptions::worst::WorstSubscriptions;
 use crate::storage::format::subscription::{ENTRIES, Entry, Phase, Topic};
 use crate::storage::key;
 use crate::store::list_all;
@@ -101,19 +103,23 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
         .filter_map(|listed| Some((Entry::parse(&listed.key)?, listed.last_modified_ms)))
         .collect();
     entries.sort_by_cached_key(|(entry, _)| entry.topic().prefix());
+    let worst = &Mutex::new(WorstSubscriptions::default());
     let mut visits = Vec::new();
     for entries in entries.chunk_by(|(entry, _), (next, _)| entry.topic() == next.topic()) {
         let Some((first @ Entry { container, .. }, _)) = entries.first() else {
             continue;
         };
         visits.push(Box::pin(async move {
-            let found = visit_topic(subscriptions, &first.topic(), entries).await;
+            let found = visit_topic(subscriptions, &first.topic(), entries, worst).await;
             found.unwrap_or_else(|error| {
                 SweepSummary::failure(&error, &format!("the subscriptions of {container}"))
             })
         }));
     }
     let found = SweepSummary::sum(visits).await;
+    let worst = std::mem::take(&mut *worst.lock());
+    worst.log();
+    *subscriptions.shared.worst.lock() = worst;
     let subscription_lag_seconds = found.lag_ms / 1_000;
     metrics::gauge!(SUBSCRIPTION_LAG).set(subscription_lag_seconds as f64);
     metrics::gauge!(SUBSCRIPTION_PARKED).set(found.parked_events as f64);
@@ -132,6 +138,7 @@ async fn visit_topic(
     subscriptions: &Subscriptions,
     topic: &Topic,
     entries: &[(Entry, u64)],
+    worst: &Mutex<WorstSubscriptions>,
 ) -> Result<SweepSummary> {
     // An entry is written while its feed is active. So a feed that is missing after the listing has ended.
     let source = subscriptions.source(topic).await?;
@@ -168,6 +175,9 @@ async fn visit_topic(
             let found = visit(subscriptions, source, entry, *written_ms)
                 .boxed()
                 .await;
+            if let Ok(found) = &found {
+                worst.lock().add(entry, found.lag_ms, found.parked_events);
+            }
             found.unwrap_or_else(|error| {
                 let what = format!("subscription `{}` of {container}", entry.name);
                 SweepSummary::failure(&error, &what)
