@@ -37,7 +37,7 @@ mod v1;
 use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
@@ -49,6 +49,8 @@ pub use crate::api::http::browser::{Allowed, BrowserAccess};
 pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
 pub use crate::api::http::forward::Forwarder;
+use crate::api::http::forward::HINTS_PATH;
+pub(crate) use crate::api::http::forward::HintClient;
 use crate::api::http::gateway;
 pub(crate) use crate::api::http::gateway::DecodedPath;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
@@ -94,6 +96,12 @@ pub fn router(service: Service, options: ApiOptions) -> Router {
     for path in index::PATHS {
         routes = routes.route(path, get(index::show));
     }
+    if let Some(forwarder) = api.options.forwarder.clone() {
+        let hints = move |State(api): State<Api>, request: Request| {
+            forwarder.send_hints(api.service.clone(), request)
+        };
+        routes = routes.route(HINTS_PATH, post(hints));
+    }
     with_middleware(routes, api)
 }
 
@@ -117,7 +125,7 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
 
 /// Whether requests for a path need no token.
 fn is_public(path: &str) -> bool {
-    matches!(path, "/health" | "/ready" | "/ping")
+    matches!(path, "/health" | "/ready" | "/ping" | HINTS_PATH)
         || path.starts_with(console::FILES)
         || durable::is_for_receivers(path)
         || index::PATHS.contains(&path)

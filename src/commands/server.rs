@@ -9,7 +9,7 @@ use std::{net::SocketAddr, process::ExitCode, time::Duration};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::task::JoinHandle;
 
-use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, Loopback};
+use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, HintClient, Loopback};
 use crate::commands::output::fail;
 use crate::commands::place;
 use crate::commands::signals::Signals;
@@ -83,12 +83,14 @@ pub(super) async fn run(
         .as_ref()
         .and_then(|journal| journal.address.clone());
     let store_id = opened.record.id.to_string();
+    let hints = HintClient::new(store_id.clone(), auth.clone());
     let forwarder =
         address.map(|address| Forwarder::new(address, store_id, &auth, engine.write_timeout));
     let forwarder = forwarder.transpose()?;
     let others = forwarder
         .clone()
         .map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
+    let hints_task = tokio::spawn(hints.run(service.clone()));
     let scheme = if tls.is_some() { "https" } else { "http" };
     let options = ApiOptions {
         metrics: Some(metrics.clone()),
@@ -124,6 +126,7 @@ pub(super) async fn run(
     let (mut ended, drain_end) =
         tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
     others.iter().for_each(JoinHandle::abort);
+    hints_task.abort();
     let finish = async {
         leat.stop(config.drain_timeout).await;
         leat.hand_over(drain_end.remaining()).await;

@@ -41,6 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
+use futures::stream::BoxStream;
 use tokio::sync::broadcast;
 use tokio_util::task::TaskTracker;
 
@@ -61,6 +62,7 @@ pub(crate) use stream::erase::{Eraser, Task};
 pub(crate) use stream::events::{EventOutcome, MatchPage, StreamEvents};
 pub(crate) use stream::follow::Follow;
 pub(crate) use stream::index::StreamIndex;
+pub(crate) use stream::owner_hints::HintRequest;
 pub use stream::reader::Reader;
 pub(crate) use stream::registry::InUse;
 pub(crate) use stream::rewrite::{EarlierMarks, Rewrite};
@@ -75,6 +77,7 @@ use crate::engine::objects::cache::ObjectCache;
 use crate::engine::objects::hedge::HedgedStore;
 use crate::engine::places::Places;
 use crate::engine::query::Indexer;
+use crate::engine::stream::pollers::Pollers;
 use crate::engine::stream::registry::Registry;
 use crate::engine::usage::counted_store::CountedStore;
 use crate::engine::usage::meter::ContainerMeter;
@@ -87,6 +90,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, key};
 use crate::store::{self, Store};
 use crate::types::id::{Incarnation, StreamHash};
+use crate::types::owner_hint::OwnerHint;
 use crate::types::time::{Clock, Deadline};
 
 /// Capacity of the channels that announce commits. A receiver that lags further misses some.
@@ -111,6 +115,7 @@ pub(crate) struct Shared {
     journals: Arc<Journals>,
     scheduler: Arc<Scheduler>,
     indexer: Arc<Indexer>,
+    pollers: Arc<Pollers>,
     /// The container of each commit that adds a change to a feed.
     feed_changes: broadcast::Sender<Incarnation>,
     /// The container and stream of each append that a subscription waits for.
@@ -227,6 +232,7 @@ impl Engine {
             reserve: Reserve::default(),
             journals,
             indexer: Arc::default(),
+            pollers: Arc::default(),
             scheduler: Arc::new(Scheduler::new(tasks.clone())),
             feed_changes: broadcast::Sender::new(FEED_CHANGES_MAX),
             followed_appends: broadcast::Sender::new(FEED_CHANGES_MAX),
@@ -349,6 +355,16 @@ impl Engine {
     /// URLs of the other servers that are writing a journal.
     pub async fn find_servers(&self) -> store::Result<Vec<String>> {
         journal::find_servers(&self.shared.journals, &*self.store).await
+    }
+
+    /// The requests for hints that the followers of this process need now.
+    pub(crate) fn hint_requests(&self) -> Vec<HintRequest> {
+        HintRequest::for_all(&self.shared.pollers)
+    }
+
+    /// Yields hints about those of these streams that this process owns. Sends no request.
+    pub(crate) fn watch_owned(&self, hashes: &[StreamHash]) -> BoxStream<'static, OwnerHint> {
+        stream::owner_hints::watch_owned(hashes.iter().filter_map(|hash| self.recent_stream(hash)))
     }
 
     /// The journals of all processes: a few requests for each.

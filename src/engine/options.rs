@@ -24,7 +24,7 @@ pub struct Options {
     pub poll_standard: Duration,
     /// Poll interval of a followed `express` stream.
     pub poll_express: Duration,
-    /// Poll interval of a followed stream that has not changed for long.
+    /// Poll interval of a followed stream that has not changed for long. It can be shorter in the express store.
     pub poll_idle: Duration,
     /// Time after which the outcome of a write is reported as unknown.
     pub write_timeout: Duration,

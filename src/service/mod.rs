@@ -35,8 +35,10 @@ pub(crate) mod walk;
 
 use std::{sync::Arc, time::Duration};
 
+use futures::stream::BoxStream;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use crate::engine::HintRequest;
 pub(crate) use crate::storage::feed_role::is_parked;
 #[cfg(test)]
 pub(crate) use error::Cause;
@@ -73,7 +75,9 @@ use crate::store::Store;
 use crate::types::access::Operation;
 use crate::types::config::StorageClass;
 use crate::types::feed::FeedFilter;
+use crate::types::id::StreamHash;
 use crate::types::name::{ContainerName, StreamName};
+use crate::types::owner_hint::OwnerHint;
 use crate::types::time::Clock;
 
 /// How long a request waits to learn which server writes its stream. After that, it is handled as if none did.
@@ -250,6 +254,16 @@ impl Service {
     pub(crate) async fn discover_servers(&self) -> ServiceResult<Vec<String>> {
         self.parts.context.engine.journal_opened().await;
         Ok(self.parts.context.engine.find_servers().await?)
+    }
+
+    /// The requests for hints that the followers of this process need now.
+    pub(crate) fn hint_requests(&self) -> Vec<HintRequest> {
+        self.parts.context.engine.hint_requests()
+    }
+
+    /// Yields hints for another server about those of these streams that this process owns.
+    pub(crate) fn watch_owned(&self, hashes: &[StreamHash]) -> BoxStream<'static, OwnerHint> {
+        self.parts.context.engine.watch_owned(hashes)
     }
 
     /// Finds out who writes a stream. Loads it only for an append, which needs it anyway.

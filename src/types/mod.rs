@@ -53,6 +53,7 @@ pub mod limits;
 pub mod machine;
 pub(crate) mod mark;
 pub mod name;
+pub(crate) mod owner_hint;
 pub mod query;
 pub mod record;
 pub(crate) mod same_json;

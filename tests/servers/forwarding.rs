@@ -218,6 +218,42 @@ async fn no_append_fails_at_the_other_server_when_the_owner_shuts_down() {
     assert_eq!(failed, 0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_only_reads_gets_hints_instead_of_polling_manifests() {
+    let _alone = PROCESSORS.lock().await;
+    let bucket = SharedStore::bucket().await;
+    let [owner, _] = options(&bucket);
+    let [owner, reader] = start([owner, bucket.server().flag("--journal", "off")]).await;
+    let count = async |server: &Process, name: &str, label: &str| {
+        let metrics = server.root("GET", "/metrics").send().await.is(200).text();
+        total(&metrics, name, &[label])
+    };
+    let clients = [owner.client.clone(), owner.client.clone()];
+    let load = Load::start(&clients).await;
+    load.has_few_puts(&clients).await;
+    load.end(&owner.client).await;
+    let mut followers = Vec::new();
+    for stream in 0..STREAMS {
+        let name = format!("s{stream}");
+        let start = format!("seq_num={}", owner.tail(&name).await);
+        followers.push(reader.follow(&name, &start).await);
+    }
+
+    let manifests = || count(&reader, "leat_cache_requests_total", "manifest");
+    let rounds = || count(&owner, "leat_http_requests_total", "/hints");
+    eventually("most manifests are not polled", async || {
+        let before = manifests().await;
+        let last_round = rounds().await + 3;
+        eventually("hints are requested", async || rounds().await >= last_round).await;
+        manifests().await - before < STREAMS as u64 / 2
+    })
+    .await;
+    owner.append_bodies("s0", &[&"large".repeat(2_000)]).await;
+    assert_eq!(followers[0].next_but_pings().await.unwrap().name, "batch");
+    let unsigned = owner.root("POST", "/hints").open().await.unwrap();
+    assert_eq!(unsigned.status(), 403);
+}
+
 /// Ends one of two servers, and appends to both of them as before. Yields the number of records without an acknowledgement, and
 /// that of failed requests at the remaining server.
 async fn lose_one(end: impl FnOnce(&mut Server)) -> (usize, u64) {

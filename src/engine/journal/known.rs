@@ -35,6 +35,8 @@ pub(super) struct LogSummary {
     read_ms: u64,
     /// Number of the first entry that is not known.
     pub(super) next: u64,
+    /// Number of entries that the owner has announced since the last read began, or 0.
+    pub(super) announced: u64,
     /// When this process read the entry that ends the journal, if it has.
     pub(super) ended: Option<Ticket>,
     /// The value of `next` and the time at the last check that no records lie beyond a missing entry.
@@ -61,6 +63,17 @@ impl LogSummary {
             _ if !self.has_index => 0,
             Role::Reader if is_far_behind && self.newest.len() <= SMALL_INDEX_STREAMS => 1,
             _ => READS_BEFORE_INDEX,
+        }
+    }
+
+    /// Returns how many entries a read requests first: the announced ones, and one more to find the end. If there are
+    /// too many, the index is cheaper.
+    pub(super) fn take_first_reads(&mut self) -> u64 {
+        let unread = std::mem::take(&mut self.announced).saturating_sub(self.next);
+        if unread <= READS_BEFORE_INDEX {
+            unread + 1
+        } else {
+            1
         }
     }
 

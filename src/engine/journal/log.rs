@@ -213,6 +213,11 @@ impl Log {
                 .is_some_and(|number| *number >= from)
     }
 
+    /// Notes how many entries the owner says that the journal has. A wrong number only wastes a few requests.
+    pub(crate) fn expect_entries(&self, entries: u64) {
+        self.known().announced = entries;
+    }
+
     async fn load_index(&self) -> Result<()> {
         let (index, state) =
             journal_survey::read_index(&*self.shared.store, self.id, self.next()).await?;
@@ -273,9 +278,9 @@ impl Log {
     async fn read_to_end(&self) -> Result<()> {
         let sent = Ticket::take();
         let before_index = self.known().begin_reading(self.now_ms());
-        // Start with one request at a time, because there are usually few new entries or none.
+        // Without a hint, start with one request at a time, because there are usually few new entries or none.
         let mut found = 0;
-        let mut at_once = 1;
+        let mut at_once = self.known().take_first_reads();
         let mut has_loaded_index = false;
         while !self.has_ended() {
             if !has_loaded_index && found >= before_index {

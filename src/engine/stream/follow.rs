@@ -7,6 +7,9 @@
 //! while the stream is idle or the store is slow. A failed poll is logged and retried, so during an outage followers
 //! just wait, and a wait without a new version proves nothing. A slow follower skips versions, and reads the records
 //! from the newest one.
+//!
+//! If another server owns the stream, its hints wake the poller, and most polls read only that server's journal, which
+//! all its streams share: see `owner_hints.rs`.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -14,8 +17,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 use crate::engine::stream::Stream;
+use crate::engine::stream::owner_hints::HintWatch;
+use crate::engine::stream::pollers::Registration;
 use crate::engine::versions::ManifestVersion;
 use crate::types::error::describe;
 use crate::types::time::monotonic;
@@ -58,6 +64,12 @@ struct LastSeen {
 }
 
 impl SharedPoller {
+    fn note_success(&self) {
+        *self.succeeded_at.lock() = Some(monotonic());
+        let mut last_seen = self.last_seen.lock();
+        last_seen.unchanged = last_seen.unchanged.saturating_add(1);
+    }
+
     pub(super) fn has_succeeded_within(&self, time: Duration) -> bool {
         self.succeeded_at
             .lock()
@@ -69,7 +81,12 @@ impl SharedPoller {
         let poller = if let Some(running) = shared.upgrade() {
             running
         } else {
-            let task = stream.shared().tasks.spawn(poll(Arc::downgrade(stream)));
+            let polling = poll(
+                Arc::downgrade(stream),
+                Registration::new(stream),
+                HintWatch::new(stream),
+            );
+            let task = stream.shared().tasks.spawn(polling);
             let started = Arc::new(Poller(task));
             *shared = Arc::downgrade(&started);
             started
@@ -118,38 +135,86 @@ const PAUSE_PER_POLL: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const FAILED_POLL_PAUSE: Duration = Duration::from_millis(500);
 
-async fn poll(stream: Weak<Stream>) {
+/// What the last poll has done, which decides whether a hint can end the pause after it.
+#[derive(Clone, Copy)]
+enum Polled {
+    /// The poll has left out the manifest, because the owner watches the stream.
+    Journal,
+    /// The poll has relied on no hint. The next one waits at least this long, so hints make a busy stream no dearer.
+    Stream {
+        pause_min: Duration,
+    },
+    Failed,
+}
+
+async fn poll(stream: Weak<Stream>, mut registration: Registration, mut hints: HintWatch) {
     let mut pause = stream
         .upgrade()
-        .map(|stream| first_pause(&stream))
+        .map(|stream| first_pause(&stream, registration.update_idle_interval(&stream)))
         .unwrap_or_default();
+    let mut polled = Polled::Stream {
+        pause_min: Duration::ZERO,
+    };
     loop {
-        tokio::time::sleep(pause).await;
+        let _ = timeout(pause, until_woken(&mut hints, polled)).await;
         let Some(stream) = stream.upgrade() else {
             return;
         };
-        let began = monotonic();
-        pause = match stream.versions.poll(pause / 2).await {
-            Ok(_) => {
-                *stream.poller.succeeded_at.lock() = Some(monotonic());
-                let mut last_seen = stream.poller.last_seen.lock();
-                last_seen.unchanged = last_seen.unchanged.saturating_add(1);
-                (monotonic().saturating_duration_since(began) * PAUSE_PER_POLL).min(PAUSE_MAX)
-            }
+        polled = poll_once(&stream, pause / 2).await;
+        let idle = registration.update_idle_interval(&stream);
+        pause = match polled {
+            Polled::Journal => interval(&stream, idle),
+            Polled::Stream { pause_min } => interval(&stream, idle).max(pause_min),
             // A failed poll may have lasted a whole timeout. A pause in proportion to that would delay followers once
-            // the store is back.
-            Err(error) => {
-                tracing::warn!(error = describe(&error), stream = %stream.identity.name, "polling the stream failed");
-                FAILED_POLL_PAUSE
+            // the store is back. A failure in the express store also costs a GET in the main store.
+            Polled::Failed => {
+                interval(&stream, stream.shared().options.poll_idle).max(FAILED_POLL_PAUSE)
             }
         };
-        pause = interval(&stream).max(pause);
+    }
+}
+
+/// Completes when the next poll should not wait for the end of its pause.
+async fn until_woken(hints: &mut HintWatch, last: Polled) {
+    match last {
+        Polled::Journal => hints.until_change_or_expiry().await,
+        Polled::Stream { pause_min } => {
+            let earliest = sleep(pause_min);
+            hints.until_change().await;
+            earliest.await;
+        }
+        Polled::Failed => std::future::pending::<()>().await,
+    }
+}
+
+/// Polls a stream. If this process owns it, a read of the journal that is as old as `age` is enough.
+async fn poll_once(stream: &Stream, age: Duration) -> Polled {
+    if let Some(hint) = stream.last_hint.valid()
+        && Box::pin(
+            stream
+                .versions
+                .seems_unchanged(&hint, shortest_interval(stream)),
+        )
+        .await
+    {
+        stream.poller.note_success();
+        return Polled::Journal;
+    }
+    let began = monotonic();
+    if let Err(error) = stream.versions.poll(age).await {
+        tracing::warn!(error = describe(&error), stream = %stream.identity.name, "polling the stream failed");
+        return Polled::Failed;
+    }
+    stream.poller.note_success();
+    let pause = (monotonic().saturating_duration_since(began) * PAUSE_PER_POLL).min(PAUSE_MAX);
+    Polled::Stream {
+        pause_min: pause.max(shortest_interval(stream)),
     }
 }
 
 /// The pause before the first poll. Most followers have just loaded the stream, which replaces a poll.
-fn first_pause(stream: &Stream) -> Duration {
-    let interval = interval(stream);
+fn first_pause(stream: &Stream, idle: Duration) -> Duration {
+    let interval = interval(stream, idle);
     if stream.is_known_within(interval / 4) {
         interval
     } else {
@@ -157,12 +222,21 @@ fn first_pause(stream: &Stream) -> Duration {
     }
 }
 
-/// Poll interval of the storage class, longer after many polls without a change. A new version resets that count.
-fn interval(stream: &Stream) -> Duration {
-    let options = &stream.shared().options;
-    let (revision, class) = stream
+/// Poll interval of the storage class.
+fn shortest_interval(stream: &Stream) -> Duration {
+    let class = stream.known().map(|known| known.doc.config.storage_class);
+    stream
+        .shared()
+        .options
+        .poll_interval(class.unwrap_or_default())
+}
+
+/// The poll interval, which grows up to `idle` after many polls without a change. A new version resets that count.
+fn interval(stream: &Stream, idle: Duration) -> Duration {
+    let shortest = shortest_interval(stream);
+    let revision = stream
         .known()
-        .map(|known| (known.doc.revision(), known.doc.config.storage_class))
+        .map(|known| known.doc.revision())
         .unwrap_or_default();
     let mut last_seen = stream.poller.last_seen.lock();
     if last_seen.revision != revision {
@@ -171,11 +245,10 @@ fn interval(stream: &Stream) -> Duration {
             unchanged: 0,
         };
     }
-    let shortest = options.poll_interval(class);
     let stretches = i32::try_from(last_seen.unchanged / POLLS_PER_STRETCH)
         .unwrap_or(i32::MAX)
         .min(32);
     shortest
         .mul_f64(1.5f64.powi(stretches))
-        .min(options.poll_idle.max(shortest))
+        .min(idle.max(shortest))
 }

@@ -10,12 +10,16 @@ pub(super) mod erase;
 pub(super) mod events;
 pub(super) mod follow;
 pub(super) mod index;
+pub(super) mod owner_hints;
+pub(super) mod pollers;
 pub(crate) mod reader;
 pub(crate) mod registry;
 mod repeat;
 pub(super) mod rewrite;
 pub(super) mod settle;
 pub(super) mod states;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +36,7 @@ use crate::engine::read::held::{HeldRange, HeldRecord, first_arrived_after, read
 use crate::engine::read::records::{Batch, Records};
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::follow::{Follow, SharedPoller};
+use crate::engine::stream::owner_hints::LastHint;
 use crate::engine::versions::due::put_marker;
 use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
@@ -65,6 +70,7 @@ pub struct Stream {
     reorder_buffer: ReorderBuffer,
     queue: Queue,
     poller: SharedPoller,
+    last_hint: LastHint,
 }
 
 impl Writable for Stream {
@@ -88,6 +94,7 @@ impl Stream {
             reorder_buffer: ReorderBuffer::default(),
             queue: Queue::default(),
             poller: SharedPoller::default(),
+            last_hint: LastHint::default(),
         }
     }
 

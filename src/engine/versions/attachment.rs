@@ -165,6 +165,20 @@ impl StreamJournal {
         Ok(self.is_own(manifest))
     }
 
+    /// Finds out whether the journal had neither further records of the stream nor its release, at most `age` ago.
+    pub(super) async fn check_unchanged(
+        &self,
+        attached: Attachment,
+        age: Duration,
+    ) -> StorageResult<bool> {
+        let log = self.log(attached);
+        log.catch_up_within(age).await?;
+        let has_records = log
+            .newest_of(&self.hash)
+            .is_some_and(|number| number >= attached.included);
+        Ok(!has_records && !log.has_released(&self.hash, attached.from))
+    }
+
     /// Whether a version names a journal that is known to have released the stream.
     pub(super) fn is_released(&self, manifest: &Manifest) -> bool {
         manifest

@@ -65,12 +65,15 @@ use crate::storage::format::{draft::Draft, manifest::Manifest, tail::Tail};
 use crate::storage::key;
 use crate::store::{self, OUTAGE_WAIT, Operation, SharedWork, Trouble, watched};
 use crate::types::id::StreamHash;
+use crate::types::owner_hint::OwnerHint;
 use crate::types::time::Deadline;
 
 /// Versions that a load tries while the stream changes.
 const VERSIONS_MAX: usize = 16;
 /// Age from which on a stream that other processes change is loaded to find its owner.
 const OWNER_AGE_MAX: Duration = Duration::from_secs(30);
+/// Age at which a followed stream is loaded despite the hints of its owner, who does not see the changes of a sweeper.
+const HINTED_AGE_MAX: Duration = Duration::from_secs(10);
 /// Age of a version, in durations of a PUT, at which other writers may have filled half of the ring of recent commits.
 const FAR_BEHIND_PUTS: u32 = 64;
 /// Shortest such age, for a fast store.
@@ -251,6 +254,37 @@ impl Versions {
             }
         }
         self.refresh().await
+    }
+
+    /// Whether a poll can leave out the manifest: neither the owner's hint, nor the journal as it was at most `age` ago,
+    /// shows a change. That does not make the known version current for any read.
+    pub(crate) async fn seems_unchanged(&self, hint: &OwnerHint, age: Duration) -> bool {
+        let Some(known) = self.known() else {
+            return false;
+        };
+        let Some(attached) = known.doc.journal.filter(|at| at.journal == hint.journal) else {
+            return false;
+        };
+        if hint.is_ahead_of(known.doc.revision()) || !self.newest.is_younger_than(HINTED_AGE_MAX) {
+            return false;
+        }
+        // If the journal is slow or fails, the load that follows deals with that.
+        let checked = within(
+            self.latency().hedge_after(),
+            self.journal.check_unchanged(attached, age),
+        );
+        matches!(checked.await, Some(Ok(true)))
+    }
+
+    /// Lets the next read of the stream's journal request the entries that a hint announces together.
+    pub(crate) fn expect_entries(&self, hint: &OwnerHint) {
+        let attached = self.known().and_then(|known| known.doc.journal);
+        if attached.is_some_and(|at| at.journal == hint.journal) {
+            self.shared
+                .journals
+                .log(hint.journal)
+                .expect_entries(hint.entries);
+        }
     }
 
     /// Makes the current version known. Calls that meet a load share the next one.

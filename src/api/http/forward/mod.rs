@@ -7,6 +7,7 @@
 //! A stream with several writers is assigned by rendezvous hashing. A forwarded request is never forwarded again, so
 //! servers that disagree cause no loop. See `docs/design/many-writers.md`.
 
+mod hints;
 mod peer;
 mod relay;
 mod signer;
@@ -19,10 +20,12 @@ use futures::future::join_all;
 use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 
+pub(crate) use hints::{HINTS_PATH, HintClient};
 pub(crate) use relay::{SessionProtocol, Transfer};
 
 use crate::api::http::forward::relay::{FORWARDED, Outcome, Relay};
 use crate::api::http::forward::{peer::Peer, signer::Signer};
+use crate::api::http::protected::ProtectedService;
 use crate::api::http::{access::Access, auth::Auth, error::HttpError};
 use crate::runtime::telemetry::FORWARDED_REQUESTS;
 use crate::service::{Service, Writers};
@@ -124,6 +127,15 @@ impl Forwarder {
         if let Some(server) = self.signer.sender(request) {
             self.peer(server);
         }
+    }
+
+    /// `POST /hints`: tells another server when the streams that it follows change.
+    pub(crate) async fn send_hints(
+        self,
+        service: ProtectedService,
+        request: Request,
+    ) -> Result<Response, HttpError> {
+        hints::respond(&self.signer, &service.all, request).await
     }
 
     /// Whether a readiness check comes from another server.

@@ -123,16 +123,9 @@ impl Drop for Session {
 impl Relay {
     /// Creates the clients. Every server answers an append within `append_timeout`.
     pub(super) fn new(append_timeout: Duration) -> Result<Self, reqwest::Error> {
-        let builder = || {
-            reqwest::Client::builder()
-                .http2_prior_knowledge()
-                .connect_timeout(HEALTH_TIMEOUT)
-                .redirect(reqwest::redirect::Policy::none())
-                .no_proxy()
-        };
         Ok(Self {
-            http: builder().build()?,
-            sessions: builder().pool_max_idle_per_host(0).build()?,
+            http: client_builder().build()?,
+            sessions: client_builder().pool_max_idle_per_host(0).build()?,
             free_sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
             response_timeout: append_timeout + RESPONSE_GRACE,
         })
@@ -262,6 +255,15 @@ impl Relay {
         };
         Err(note_lost_response(peer, &*error))
     }
+}
+
+/// The settings of every client for other servers.
+pub(super) fn client_builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .http2_prior_knowledge()
+        .connect_timeout(HEALTH_TIMEOUT)
+        .redirect(reqwest::redirect::Policy::none())
+        .no_proxy()
 }
 
 fn note_lost_response(

@@ -23,7 +23,7 @@ const PROBE: HeaderName = HeaderName::from_static("leat-probe");
 /// Signs for this server, and checks the signatures of others.
 #[derive(Debug)]
 pub(super) struct Signer {
-    /// URL of this server.
+    /// URL of this server. It is empty in a signer that only asks for hints.
     pub(super) address: String,
     /// Id of the store.
     pub(super) store: String,
@@ -65,6 +65,22 @@ impl Signer {
     /// Whether a readiness check comes from a server of this store.
     pub(super) fn is_probe(&self, request: &HeaderMap) -> bool {
         self.is_signed(text(request, PROBE), &self.probe_statement())
+    }
+
+    /// Headers of a request for hints. They are valid only at this owner, and ask it for a proof.
+    pub(super) fn ask_for_hints(&self, owner: &str, challenge: &str) -> HeaderMap {
+        let mut headers = self.sign(PROOF, &self.hints_statement(owner));
+        headers.extend(header(CHALLENGE, challenge));
+        headers
+    }
+
+    /// Whether a request for hints comes from a server of this store, and is meant for this one.
+    pub(super) fn may_have_hints(&self, request: &HeaderMap) -> bool {
+        self.is_signed(text(request, PROOF), &self.hints_statement(&self.address))
+    }
+
+    fn hints_statement(&self, owner: &str) -> String {
+        format!("leat hints {} {owner}", self.store)
     }
 
     /// What a server with this URL signs. The length separates the URL from the challenge, which anybody can choose.
@@ -116,6 +132,16 @@ mod tests {
             store: "store".to_owned(),
             auth: Auth::Open,
         }
+    }
+
+    #[test]
+    fn a_request_for_hints_is_valid_at_one_owner_and_introduces_no_server() {
+        let owner = signer(FIRST);
+        let request = signer("").ask_for_hints(FIRST, "random");
+        assert!(owner.may_have_hints(&request));
+        assert!(!signer(SECOND).may_have_hints(&request));
+        assert!(!owner.may_have_hints(&owner.answer(&request)));
+        assert_eq!(owner.sender(&request), None);
     }
 
     #[test]
