@@ -107,11 +107,15 @@ impl Share {
         self.0.budget.bytes_max()
     }
 
+    /// Whether half of the budget would stay free if this much were taken.
+    pub(crate) fn has_spare(&self, bytes: usize) -> bool {
+        let pool = &self.0.budget.0;
+        pool.held.lock().saturating_add(bytes) <= pool.bytes_max / 2
+    }
+
     /// Takes memory for optional work, but only if half of the budget stays free for requests that need it.
     pub(crate) fn try_take_spare(&self, bytes: usize) -> Option<Held> {
-        let pool = &self.0.budget.0;
-        let held = *pool.held.lock();
-        if held.saturating_add(bytes) > pool.bytes_max / 2 {
+        if !self.has_spare(bytes) {
             return None;
         }
         self.try_take(bytes)

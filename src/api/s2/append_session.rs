@@ -33,7 +33,7 @@ use crate::service::ServiceResult;
 use crate::service::s2::AppendSession;
 use crate::types::record::AppendAck;
 
-/// Largest size of the unacknowledged inputs of one session.
+/// Largest size of the unacknowledged inputs of one session, unless the write window of its stream has room for more.
 const SESSION_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Largest number of unacknowledged inputs of one session.
 const SESSION_INPUTS_MAX: usize = 4_096;
@@ -97,6 +97,15 @@ enum Ending {
     Failed(Error),
 }
 
+/// Why a session submits no further input for now.
+#[derive(PartialEq, Eq)]
+enum Intake {
+    /// The decoder has no complete frame. Only then may the body be read, or its end would seem to cut off a frame.
+    NeedsData,
+    /// The session is at a limit, or is ending.
+    Stopped,
+}
+
 /// Hands the inputs of a session to the service.
 struct Submitter {
     session: AppendSession,
@@ -155,7 +164,7 @@ impl Exchange {
     /// Returns the next acknowledgements or the terminal frame. Meanwhile, accepts inputs within the budgets.
     async fn next_frame(&mut self) -> Option<Bytes> {
         loop {
-            self.take_inputs();
+            let intake = self.take_inputs();
             if self.acks.is_empty() && self.waiting.is_none() {
                 match self.ending.take() {
                     Some(Ending::Clean) => {
@@ -166,7 +175,6 @@ impl Exchange {
                     None => {}
                 }
             }
-            let reads = self.ending.is_none() && self.may_take();
             tokio::select! {
                 biased;
                 // A shutdown stops new inputs, but those already accepted are still acknowledged.
@@ -178,7 +186,7 @@ impl Exchange {
                     self.waiting = None;
                     self.expect_ack_or_end(submitted);
                 }
-                piece = self.body.frame(), if reads => self.take_piece(piece),
+                piece = self.body.frame(), if intake == Intake::NeedsData => self.take_piece(piece),
             }
         }
     }
@@ -206,7 +214,8 @@ impl Exchange {
 
     fn may_take(&self) -> bool {
         self.waiting.is_none()
-            && self.bytes_in_flight < SESSION_BYTES_MAX
+            && (self.bytes_in_flight < SESSION_BYTES_MAX
+                || self.submitter.session.has_room_for_extra_input())
             && self.acks.len() < SESSION_INPUTS_MAX
     }
 
@@ -236,15 +245,16 @@ impl Exchange {
     }
 
     /// Submits the inputs that have arrived, within the budgets.
-    fn take_inputs(&mut self) {
+    fn take_inputs(&mut self) -> Intake {
         while self.ending.is_none() && self.may_take() {
             let message = self.decoder.next();
             match message.and_then(|message| message.map(EncodedAppend::new).transpose()) {
                 Ok(Some(input)) => self.admit(input),
-                Ok(None) => return,
+                Ok(None) => return Intake::NeedsData,
                 Err(error) => self.ending = Some(Ending::Failed(error)),
             }
         }
+        Intake::Stopped
     }
 
     /// Submits an input. One that has to wait goes on even if the client stops reading, because it holds memory.

@@ -12,27 +12,28 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::engine::Shared;
-use crate::engine::append::admission::{Admission, assign_timestamps};
+use crate::engine::append::admission::Admission;
 use crate::engine::append::admit::{Facts, admit, outcomes};
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::next_version::NextVersion;
-use crate::engine::append::queue::{Fill, Queue, WriterMemory};
+use crate::engine::append::prepared::{PreparedGroups, Preparer, was_idle};
+use crate::engine::append::queue::{Queue, WriterMemory};
 use crate::engine::append::roll::is_worth_a_chunk;
 use crate::engine::append::route::Route;
 use crate::engine::deadline::{in_time, unless_late};
 use crate::engine::error::{Error, Result};
-use crate::engine::freshness::Ticket;
 use crate::engine::query::Indexer;
 use crate::engine::versions::{
     Attempt, Change, CommitOutcome, ManifestVersion, Purpose, Start, Versions,
 };
+use crate::runtime::beside::beside;
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::frequent::{BATCHES_OF_COMMITS, RECORDS_OF_COMMITS};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
-use crate::types::limits::UPLOAD_AGE_MS_MAX;
+use crate::types::time::monotonic;
 use crate::types::usage::Counter;
 
 /// Commits groups for the writer of a stream.
@@ -40,8 +41,7 @@ pub(super) struct Committer<'a> {
     pub(super) versions: &'a Versions,
     pub(super) queue: &'a Queue,
     pub(super) memory: &'a mut WriterMemory,
-    /// The next group, if its upload began during a commit.
-    pub(super) prepared: &'a mut Option<Box<BatchGroup>>,
+    pub(super) prepared: &'a PreparedGroups,
 }
 
 /// The version that a commit tries to replace.
@@ -51,7 +51,7 @@ struct Base {
     is_current: bool,
 }
 
-impl Committer<'_> {
+impl<'a> Committer<'a> {
     /// Tries once to commit a group, and answers its callers if that succeeds.
     pub(super) async fn try_commit(
         &mut self,
@@ -93,7 +93,7 @@ impl Committer<'_> {
 
         // Uploads that start ahead serve the next commit of this process. They are wasted if other processes come first.
         if route.start() == Start::Known
-            && (is_current || !self.was_idle(&base.doc))
+            && (is_current || !was_idle(shared, &base.doc))
             && !self.leaves_roll_to_others(&base.doc, &next)
         {
             // Records in the express store should reach the main store soon.
@@ -108,15 +108,14 @@ impl Committer<'_> {
             .header
             .event_index()
             .map(|_| Stopwatch::start(&shared.clock));
+        let preparer = self.preparer(&base.doc, &next);
         let change = Change {
             purpose: Purpose::Append,
             base: Some(&base),
             next: &mut next,
             deadline,
         };
-        let attempt = self
-            .prepare_next_during(pin!(lock.commit(change)), &base.doc)
-            .await;
+        let attempt = beside(pin!(lock.commit(change)), preparer.during_commit()).await;
 
         // A load after each commit that the limiter has shed would add to the overload.
         self.memory.has_failed = attempt.as_ref().is_err_and(|error| !error.is_unsent());
@@ -129,6 +128,7 @@ impl Committer<'_> {
                 let records = next.log.next_seq_num - base.doc.log.next_seq_num;
                 count_commit(shared, &next, admission.accepted().count(), records);
                 self.memory.committed(&base.doc, &next);
+                self.resize_window(group);
                 group.chunk.discard(shared, Some(&next));
                 if let Some(age) = index_age
                     && let Some(committed) = versions.known()
@@ -196,15 +196,7 @@ impl Committer<'_> {
     /// Whether a version has only just arrived, as for the search of a condition. Another load would be no more likely to win the race.
     fn was_just_loaded(&self, known: &Manifest) -> bool {
         let about_a_get = self.versions.latency().estimate() * 2 / 3;
-        self.versions.is_known_within(about_a_get) && !self.was_idle(known)
-    }
-
-    /// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an
-    /// upload for it.
-    fn was_idle(&self, known: &Manifest) -> bool {
-        let written_ms = known.log.last_arrival_ms.max(known.created_at_ms);
-        let now_ms = self.versions.shared.clock.now_ms();
-        now_ms.saturating_sub(written_ms) > UPLOAD_AGE_MS_MAX
+        self.versions.is_known_within(about_a_get) && !was_idle(&self.versions.shared, known)
     }
 
     /// Whether a group may need an upload for a stream that was idle.
@@ -214,7 +206,7 @@ impl Committer<'_> {
             Some(durable) => durable.producers.overflow(limits.producer_bytes_max / 2),
             None => false,
         };
-        self.was_idle(known)
+        was_idle(&self.versions.shared, known)
             && (known.tail.bytes() + group.bytes() > limits.inline_bytes_max / 2
                 || has_many_producers()
                 || self.versions.moves_with_append(known))
@@ -260,16 +252,16 @@ impl Committer<'_> {
         if !admission.accepts_any() && decided.is_empty() {
             return Ok((admission, None));
         }
+        let preparer = self.preparer(base, base);
         let roller = &mut self.memory.roller;
-        let mut next = NextVersion {
+        let next = NextVersion {
             versions,
             roller,
             base,
             admission: &admission,
             group,
-        }
-        .build()
-        .await?;
+        };
+        let mut next = beside(pin!(next.build()), preparer.fill_window()).await?;
         let now_ms = versions.shared.clock.now_ms();
         if !decided.is_empty() {
             // A writer that takes turns does not list the inbox again unless it is asked to.
@@ -289,58 +281,34 @@ impl Committer<'_> {
         Ok((admission, Some(next)))
     }
 
-    /// Waits for a commit. Meanwhile, takes further batches that are too large for the inline tail, and starts to upload
-    /// them.
-    async fn prepare_next_during<T>(
-        &mut self,
-        mut commit: impl Future<Output = T> + Unpin,
-        base: &Manifest,
-    ) -> T {
-        let queue = self.queue;
-        let options = &self.versions.shared.options;
-        let large_bytes = 2 * options.manifest_limits.inline_bytes_max + 1;
-        if self.prepared.is_none() && queue.bytes() < large_bytes {
-            tokio::select! {
-                biased;
-                outcome = &mut commit => return outcome,
-                () = queue.filled(Fill::Bytes(large_bytes)) => {}
-            }
+    /// Prepares later groups beside a commit over `base`. `newest` is the next version once that is built, and else `base`.
+    fn preparer<'b>(&self, base: &'b Manifest, newest: &Manifest) -> Preparer<'b>
+    where
+        'a: 'b,
+    {
+        Preparer {
+            shared: &self.versions.shared,
+            queue: self.queue,
+            prepared: self.prepared,
+            base,
+            has_marker: newest.has_marker(),
         }
-        if self.prepared.is_none()
-            && base.has_marker()
-            && !self.was_idle(base)
-            && !self.versions.shared.clock.is_in_doubt()
-        {
-            self.start_next(base);
-        }
-        commit.await
     }
 
-    /// Takes what is queued and starts to upload it, for a commit after the one over `base`.
-    fn start_next(&mut self, base: &Manifest) {
-        let shared = &self.versions.shared;
-        let batches = self.queue.take();
-        if batches.is_empty() {
+    /// Adapts the write window to a group that was just committed.
+    fn resize_window(&self, group: &BatchGroup) {
+        let Some(upload) = group.chunk.speed() else {
             return;
+        };
+        let options = &self.versions.shared.options;
+        let window = self.queue.window();
+        let took = monotonic().saturating_duration_since(group.ticket.taken);
+        // More groups would wait too long behind slow commits, and would leave other processes no gap for theirs.
+        if took > options.write_timeout / 3 || self.memory.contention.turns.is_contended() {
+            window.reset();
+        } else {
+            window.resize(upload, self.versions.latency().estimate(), options);
         }
-        let now_ms = shared.arrivals.take(Some(&base.hash));
-        let mut group = BatchGroup::new(batches, now_ms, Ticket::take());
-        let timestamping = base.config.timestamping;
-        let mut last_timestamp = 0;
-        let mut assigned = Vec::with_capacity(group.len());
-        for batch in group.own() {
-            let assign = |()| assign_timestamps(last_timestamp, timestamping, &batch.input, now_ms);
-            // A batch that would be rejected gets no timestamps, and is left out of the chunk.
-            let timestamps = batch.check(base).and_then(assign).ok();
-            if let Some([.., last]) = timestamps.as_deref() {
-                last_timestamp = *last;
-            }
-            assigned.push(timestamps);
-        }
-        let timestamps = assigned.iter().map(Option::as_deref);
-        let batches = group.batches.iter().zip(timestamps);
-        group.chunk.start(shared, base, now_ms, batches);
-        *self.prepared = Some(Box::new(group));
     }
 }
 

@@ -135,7 +135,7 @@ impl BatchGroup {
         let latest = self
             .batches
             .iter()
-            .map(|batch| batch.deadline)
+            .map(QueuedBatch::deadline)
             .reduce(Deadline::max);
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
     }

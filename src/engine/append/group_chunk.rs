@@ -1,8 +1,8 @@
 //! The chunk with the records of a large group of batches.
 //!
 //! Records that do not fit into the manifest are uploaded before their commit. The chunk holds no sequence numbers: the
-//! [`Ref`] in the manifest supplies them, and a lower bound for the timestamps. So the upload can begin during the previous
-//! commit, and usually survives a lost race. A chunk that no commit names is removed here, or by the sweeper after a crash
+//! [`Ref`] in the manifest supplies them, and a lower bound for the timestamps. So the upload can begin during earlier
+//! commits, and usually survives a lost race. A chunk that no commit names is removed here, or by the sweeper after a crash
 //! or an indefinite commit.
 
 use std::sync::{Arc, Weak};
@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, Shared as SharedFuture};
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
 use crate::engine::append::queue::QueuedBatch;
+use crate::engine::append::window::UploadSpeed;
 use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, discard, finish, put_chunk, start};
 use crate::storage::format::chunk::ChunkWriter;
@@ -21,6 +22,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::types::id::{ObjectId, StreamHash};
 use crate::types::record::AppendInput;
+use crate::types::time::monotonic;
 
 /// The upload of a group's records, if it has begun. It survives a lost race if it still fits.
 #[derive(Default)]
@@ -39,6 +41,7 @@ struct UploadedChunk {
     /// Timestamps in the chunk, assigned as if the stream were empty.
     timestamps: Vec<u64>,
     arrival_ms: u64,
+    speed: UploadSpeed,
 }
 
 impl GroupChunk {
@@ -73,7 +76,12 @@ impl GroupChunk {
         let own = shared.clone();
         let encoded = writer.finish();
         let uploading = start(shared, async move {
+            let began = monotonic();
             let (id, target) = put_chunk(&own, &hash, context, &encoded).await?;
+            let speed = UploadSpeed {
+                bytes: encoded.bytes.len(),
+                took: monotonic().saturating_duration_since(began),
+            };
             Ok(Arc::new(UploadedChunk {
                 hash,
                 context,
@@ -83,9 +91,16 @@ impl GroupChunk {
                 first_records,
                 timestamps: chunk_timestamps,
                 arrival_ms,
+                speed,
             }))
         });
         self.0 = Some(finish(uploading).boxed().shared());
+    }
+
+    /// The speed of the upload, if it is known to have succeeded.
+    pub(super) fn speed(&self) -> Option<UploadSpeed> {
+        let uploaded = self.0.as_ref()?.peek()?.as_ref().ok()?;
+        Some(uploaded.speed)
     }
 
     /// Gives up the uploaded chunk. Removes it unless it is named by the manifest that was, or may have been, just committed.

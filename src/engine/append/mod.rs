@@ -9,10 +9,12 @@
 //! | `writer` | takes a group from the queue, and retries its commit after conflicts |
 //! | `submit`, `first` | commits through the inbox, and with the creation of the stream |
 //! | `commit` | one attempt to commit |
+//! | `prepared` | later groups, whose uploads run meanwhile |
 //! | `route` | journal, manifest or inbox |
 //! | `admit`, `admission`, `conditions`, `guards` | which batches are accepted |
 //! | `next_version` | the version that contains them |
 //! | `group`, `group_chunk`, `producer_order`, `queue` | the batches, and their order in a commit |
+//! | `window` | how many chunks may be in flight |
 //! | `roll` | moves full parts of a manifest into objects |
 //! | `producers`, `side_object`, `copy_chunks` | the other objects of Durable Streams |
 
@@ -26,6 +28,7 @@ mod group;
 mod group_chunk;
 mod guards;
 mod next_version;
+mod prepared;
 mod producer_order;
 mod producers;
 mod queue;
@@ -36,6 +39,7 @@ mod route;
 mod scheduler;
 mod side_object;
 mod submit;
+mod window;
 mod writer;
 
 pub(crate) use copy_chunks::ChunkCopier;

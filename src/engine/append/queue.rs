@@ -17,6 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::engine::append::conditions::producer_of;
 use crate::engine::append::roll::Roller;
+use crate::engine::append::window::{WindowPermit, WriteWindow};
 use crate::engine::contention::{Contention, HintReader};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
@@ -39,6 +40,8 @@ pub struct Submitted {
     outcome: oneshot::Receiver<AppendOutcome>,
     deadline: Deadline,
     session: Option<Arc<Session>>,
+    /// For an input of a session, the window that may restart its timeout.
+    window: Option<Arc<WriteWindow>>,
 }
 
 impl Submitted {
@@ -50,14 +53,22 @@ impl Submitted {
     /// Waits for the answer of the writer, which tells a failed guard from other failures.
     pub(crate) async fn answer(self) -> AppendOutcome {
         let Self {
-            outcome,
-            deadline,
+            mut outcome,
+            mut deadline,
             session,
+            window,
         } = self;
-        let why = match tokio::time::timeout(deadline.remaining() + OUTCOME_GRACE, outcome).await {
-            Ok(Ok(outcome)) => return outcome,
-            Ok(Err(_)) => "the writer ended without an answer",
-            Err(_) => "there was no outcome before the deadline",
+        let why = loop {
+            match tokio::time::timeout(deadline.remaining() + OUTCOME_GRACE, &mut outcome).await {
+                Ok(Ok(outcome)) => return outcome,
+                Ok(Err(_)) => break "the writer ended without an answer",
+                Err(_) => {}
+            }
+            // Only the inputs before this one can restart its timeout, so the loop ends.
+            match window.as_ref().map(|window| window.deadline(deadline)) {
+                Some(restarted) if !restarted.has_passed() => deadline = restarted,
+                _ => break "there was no outcome before the deadline",
+            }
         };
         // The caller treats the batch as failed, so the later ones of its session must fail as well.
         if let Some(session) = session {
@@ -128,14 +139,15 @@ pub(crate) struct QueuedBatch {
     pub(crate) input: Arc<AppendInput>,
     /// Encoded size of the records, without timestamps.
     pub(crate) encoded_bytes: usize,
-    pub(crate) deadline: Deadline,
+    /// The deadline with which the batch was queued.
+    deadline: Deadline,
     /// The priority of the caller, which the writer takes over.
     pub(super) priority: Priority,
     pub(crate) session: Option<Arc<Session>>,
     /// Whether the batch should go into the inbox although an earlier append of its producer is missing (`reorder.rs`).
     pub(super) is_early: bool,
-    /// Keeps an input of a session counted against the memory budget until it is answered.
-    pub(crate) _memory: Option<Held>,
+    /// Keeps an input of a session counted against the write window and the memory budget until it is answered.
+    permit: Option<WindowPermit>,
     /// Keeps the body of a single append counted until the batch is answered, even if its client has left.
     _request: Option<RequestMemory>,
     /// Taken when the batch is answered.
@@ -154,7 +166,7 @@ impl QueuedBatch {
     pub(super) fn new(
         input: Arc<AppendInput>,
         session: Option<Arc<Session>>,
-        memory: Option<Held>,
+        permit: Option<WindowPermit>,
         deadline: Deadline,
     ) -> Self {
         let encoded_bytes = input.records().iter().map(encoded_len).sum();
@@ -165,9 +177,17 @@ impl QueuedBatch {
             priority: Priority::of_task(),
             session,
             is_early: false,
-            _memory: memory,
+            permit,
             _request: RequestMemory::current(),
             reply: None,
+        }
+    }
+
+    /// The present deadline of the batch. That of a session's input can move (`window.rs`).
+    pub(super) fn deadline(&self) -> Deadline {
+        match &self.permit {
+            Some(permit) => permit.window.deadline(self.deadline),
+            None => self.deadline,
         }
     }
 
@@ -210,6 +230,12 @@ impl QueuedBatch {
         {
             session.end();
         }
+        // The session looks for room in the window as soon as it has the answer.
+        if let Some(permit) = self.permit.take()
+            && outcome.is_ok()
+        {
+            permit.acknowledge(self.deadline);
+        }
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(outcome);
         }
@@ -238,6 +264,7 @@ pub(crate) struct Queue {
     state: Mutex<QueueState>,
     /// Notified when the queue reaches the [`Fill`] that its writer waits for.
     has_filled: Notify,
+    window: Arc<WriteWindow>,
 }
 
 /// How much a queue must hold at least before its writer is woken. Waking it for each batch would cost a task switch.
@@ -270,6 +297,19 @@ struct QueueState {
     memory: Option<Box<WriterMemory>>,
 }
 
+impl QueueState {
+    /// Whether a batch of this size fits. The extra inputs of a grown write window take no room from others.
+    fn has_room_for(&self, encoded_bytes: usize) -> bool {
+        let excess = (self.bytes + encoded_bytes).saturating_sub(WRITER_QUEUE_BYTES_MAX);
+        let extra_sizes = self
+            .batches
+            .iter()
+            .filter(|batch| batch.permit.as_ref().is_some_and(|permit| permit.is_extra))
+            .map(|batch| batch.encoded_bytes);
+        excess == 0 || excess <= extra_sizes.sum::<usize>()
+    }
+}
+
 /// What the writer of a stream remembers from commit to commit.
 #[derive(Debug, Default)]
 pub(crate) struct WriterMemory {
@@ -297,6 +337,10 @@ impl Queue {
         self.state.lock()
     }
 
+    pub(crate) fn window(&self) -> &WriteWindow {
+        &self.window
+    }
+
     /// Queues a batch. The caller must then start a writer, if it can [`claim`](Self::claim) the queue.
     pub(crate) fn push(
         &self,
@@ -308,7 +352,8 @@ impl Queue {
         if session.as_ref().is_some_and(|session| session.is_closed()) {
             return Err(Error::Rejected(Rejection::SessionEnded));
         }
-        self.push_batch(QueuedBatch::new(input, session, memory, deadline))
+        let permit = memory.map(|memory| self.window.enter(memory));
+        self.push_batch(QueuedBatch::new(input, session, permit, deadline))
     }
 
     /// Like [`Queue::push`], for a batch that has waited elsewhere.
@@ -316,9 +361,10 @@ impl Queue {
         let encoded_bytes = batch.encoded_bytes;
         let deadline = batch.deadline;
         let session = batch.session.clone();
+        let window = batch.permit.as_ref().map(|permit| permit.window.clone());
         let (reply, outcome) = oneshot::channel();
         let mut state = self.lock();
-        if state.bytes + encoded_bytes > WRITER_QUEUE_BYTES_MAX {
+        if !state.has_room_for(encoded_bytes) {
             if let Some(session) = session {
                 session.close();
             }
@@ -338,6 +384,7 @@ impl Queue {
             outcome,
             deadline,
             session,
+            window,
         })
     }
 
@@ -377,7 +424,7 @@ impl Queue {
         let mut taken = Vec::with_capacity(state.batches.len());
         let mut bytes = 0;
         while let Some(batch) = state.batches.pop_front() {
-            if batch.deadline.has_passed() {
+            if batch.deadline().has_passed() {
                 state.bytes -= batch.encoded_bytes;
                 batch.fail(Error::Overloaded(
                     "the append waited too long behind earlier ones, or for the store",
@@ -411,7 +458,7 @@ impl Queue {
     /// The earliest deadline of the queued batches, if there are any.
     pub(super) fn earliest_deadline(&self) -> Option<Deadline> {
         let state = self.lock();
-        let deadlines = state.batches.iter().map(|batch| batch.deadline);
+        let deadlines = state.batches.iter().map(QueuedBatch::deadline);
         deadlines.min_by_key(|deadline| deadline.remaining())
     }
 

@@ -15,6 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::engine::append::commit::Committer;
 use crate::engine::append::group::BatchGroup;
+use crate::engine::append::prepared::PreparedGroups;
 use crate::engine::append::queue::{Fill, Queue, WriterMemory};
 use crate::engine::append::route::Route;
 use crate::engine::append::submit::{combine, route_among_many, submit};
@@ -57,8 +58,7 @@ impl Drop for QueueLease {
 pub(super) struct Writer {
     lease: QueueLease,
     memory: Box<WriterMemory>,
-    /// The next group, if its upload began during the last commit.
-    prepared: Option<Box<BatchGroup>>,
+    prepared: PreparedGroups,
 }
 
 /// A writer that has batches, and when it should commit them.
@@ -81,7 +81,7 @@ impl Writer {
                 _counted,
             },
             memory,
-            prepared: None,
+            prepared: PreparedGroups::default(),
         };
         let journal = writer.likely_journal(0);
         Some(writer.ready(journal))
@@ -98,13 +98,14 @@ impl Writer {
         self.memory.contention.turns.note_size(batches, bytes);
         let began = monotonic();
         if let Err(error) = group.priority().scope(self.commit(&mut group)).await {
+            self.lease.stream.queue().window().reset();
             group.fail(&error);
         }
         let versions = self.lease.stream.versions();
         group.chunk.discard(&versions.shared, None);
         self.memory.roller.discard_short_tail(versions);
         drop(group);
-        if self.prepared.is_some() {
+        if !self.prepared.is_empty() {
             return Some(Ready::Now(self));
         }
         if batches < 2 {
@@ -161,7 +162,7 @@ impl Writer {
     async fn yield_to_others(&mut self) {
         let versions = self.lease.stream.versions();
         let queue = self.lease.stream.queue();
-        if self.prepared.is_none() && queue.len() == 0 {
+        if self.prepared.is_empty() && queue.len() == 0 {
             return;
         }
         let WriterMemory {
@@ -174,7 +175,7 @@ impl Writer {
         let hint = hints.hint().await;
         if contention.turns.is_busy() {
             // A prepared group is too large for turns.
-            if self.prepared.is_some() || queue.must_skip_turns() {
+            if !self.prepared.is_empty() || queue.must_skip_turns() {
                 contention.turns.abstain();
             } else if let Some(deadline) = queue.earliest_deadline() {
                 Box::pin(wait_for_turn(versions, contention, deadline)).await;
@@ -191,10 +192,10 @@ impl Writer {
         }
     }
 
-    /// The group that was prepared, or else what is queued.
+    /// The oldest prepared group, or else what is queued.
     async fn next_group(&mut self) -> Option<BatchGroup> {
-        if let Some(group) = self.prepared.take() {
-            return Some(*group);
+        if let Some(group) = self.prepared.pop() {
+            return Some(group);
         }
         let versions = self.lease.stream.versions();
         let batches = self.lease.stream.queue().take();
@@ -240,6 +241,7 @@ impl Writer {
                 Box::pin(combine(&mut committer, group)).await;
             }
             if let Route::Submit = route {
+                queue.window().reset();
                 Box::pin(submit(&mut committer, group)).await?;
                 conflicts = 0;
             } else if committer.try_commit(group, &route).await? == Attempt::Conflict {

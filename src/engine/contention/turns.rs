@@ -187,9 +187,14 @@ impl Turns {
         self.backoff = self.backoff.saturating_sub(1);
     }
 
+    /// Whether this writer has competed with another process during its last groups.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.contended_groups > 0
+    }
+
     /// Whether this writer asks for turns.
     pub(crate) fn is_busy(&self) -> bool {
-        self.is_frequent && self.contended_groups > 0 && self.backoff_left == 0
+        self.is_frequent && self.is_contended() && self.backoff_left == 0
     }
 
     /// The time without a commit after which this writer skips the writers ahead of it. A turn usually takes little more than

@@ -51,7 +51,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
 use crate::storage::key;
 use crate::types::id::{Incarnation, ObjectId};
-use crate::types::limits::REQUEST_DELAY_MS_MAX;
+use crate::types::limits::{REQUEST_BODY_BYTES_MAX, REQUEST_DELAY_MS_MAX};
 use crate::types::record::{AppendAck, AppendInput, ReadLimits, ReadRequest};
 use crate::types::time::Deadline;
 use crate::{storage, store};
@@ -326,6 +326,11 @@ impl Stream {
             .push(input, session, memory, self.shared().deadline())?;
         self.shared().scheduler.write_in_background(self);
         Ok(submitted)
+    }
+
+    /// Whether the write window and the memory budget have room for an input beyond the limit of its session.
+    pub(crate) fn has_room_for_extra_input(&self) -> bool {
+        self.queue.window().has_room() && self.memory.has_spare(REQUEST_BODY_BYTES_MAX)
     }
 
     /// Copies whole chunks of `source` into an incarnation of this stream that is empty and being created: those before

@@ -105,6 +105,11 @@ impl AppendSession {
         &self.stream.memory
     }
 
+    /// Whether the stream can take an input beyond the usual limit of a session.
+    pub(crate) fn has_room_for_extra_input(&self) -> bool {
+        self.stream.has_room_for_extra_input()
+    }
+
     /// Checks a batch against the protection of the basin, and encrypts it if the stream is encrypted.
     pub async fn prepare(&self, input: AppendInput) -> PreparedBatch {
         let checked = AssertUnwindSafe(self.guard.check(&input).await);

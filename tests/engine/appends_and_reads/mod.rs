@@ -10,3 +10,4 @@ mod round_trips;
 mod sessions;
 mod unpolled;
 mod wide_records;
+mod write_window;

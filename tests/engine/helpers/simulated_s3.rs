@@ -19,6 +19,15 @@ pub(crate) struct Class {
     list: (f64, f64),
     /// Dollars per million writes or LISTs, and per million GETs.
     prices: (f64, f64),
+    uplink: Uplink,
+}
+
+/// The bandwidth for unconditional PUTs, such as those of chunks, in MiB a second.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Uplink {
+    Unlimited,
+    PerConnection(u32),
+    Shared(u32),
 }
 
 pub(crate) const STANDARD: Class = Class {
@@ -26,6 +35,7 @@ pub(crate) const STANDARD: Class = Class {
     get: (15.0, 60.0),
     list: (30.0, 100.0),
     prices: (5.0, 0.4),
+    uplink: Uplink::Unlimited,
 };
 /// S3 Standard with the latencies that `infra/COSTS.md` assumes.
 pub(crate) const OF_COSTS: Class = Class {
@@ -40,6 +50,7 @@ pub(crate) const EXPRESS: Class = Class {
     get: (4.0, 12.0),
     list: (8.0, 25.0),
     prices: (1.13, 0.03),
+    uplink: Uplink::Unlimited,
 };
 
 impl Class {
@@ -51,6 +62,11 @@ impl Class {
             list: (self.list.0, self.list.0),
             ..self
         }
+    }
+
+    /// This class with a limited bandwidth.
+    pub(crate) fn with_uplink(self, uplink: Uplink) -> Self {
+        Self { uplink, ..self }
     }
 
     /// The same with GETs that take this time.
@@ -108,6 +124,8 @@ pub(crate) struct Simulated {
     random: Mutex<u64>,
     /// Extra time of each request.
     distance: Duration,
+    /// Held by the upload that is using a shared uplink.
+    sending: tokio::sync::Mutex<()>,
 }
 
 impl Simulated {
@@ -118,6 +136,7 @@ impl Simulated {
             class,
             random: Mutex::new(7),
             distance,
+            sending: tokio::sync::Mutex::default(),
         })
     }
 
@@ -128,6 +147,21 @@ impl Simulated {
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
         ((*state >> 11) + 1) as f64 / (1u64 << 53) as f64
+    }
+
+    /// Waits until a body has passed the uplink. Uploads that share it take turns with their pieces.
+    async fn send(&self, body: &[u8]) {
+        let time = |bytes: &[u8], rate: u32| Duration::from_secs(bytes.len() as u64) / (rate << 20);
+        match self.class.uplink {
+            Uplink::Unlimited => {}
+            Uplink::PerConnection(rate) => tokio::time::sleep(time(body, rate)).await,
+            Uplink::Shared(rate) => {
+                for piece in body.chunks(256 * 1024) {
+                    let _turn = self.sending.lock().await;
+                    tokio::time::sleep(time(piece, rate)).await;
+                }
+            }
+        }
     }
 
     /// Waits before and after a request.
@@ -158,6 +192,7 @@ impl Store for Simulated {
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
+        self.send(&bytes).await;
         self.run(Operation::Put, key, self.inner.put(key, bytes))
             .await
     }

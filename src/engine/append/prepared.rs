@@ -1,0 +1,125 @@
+//! Groups whose uploads begin before their turn to commit.
+//!
+//! A stream commits one group at a time, but a chunk holds no sequence numbers, so the uploads of later groups need not
+//! wait. During a commit, the writer always prepares the next large group. If the stream's write window has grown
+//! (`window.rs`), it prepares further ones, also during an upload. Those must fill a chunk, so that they cost no additional
+//! requests.
+//!
+//! A prepared group is not admitted yet. Its own commit checks its conditions, its sessions and its chunk (I-8), so the
+//! failure of an earlier group needs no special handling here.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::engine::Shared;
+use crate::engine::append::admission::assign_timestamps;
+use crate::engine::append::group::BatchGroup;
+use crate::engine::append::queue::{Fill, Queue, QueuedBatch};
+use crate::engine::freshness::Ticket;
+use crate::runtime::memory::Held;
+use crate::storage::format::manifest::Manifest;
+use crate::types::limits::{CHUNK_BYTES_MAX, UPLOAD_AGE_MS_MAX};
+
+/// Size above which a chunk may have no room for another input of a session.
+const FULL_CHUNK_BYTES: usize = CHUNK_BYTES_MAX / 8 * 7;
+
+/// The groups that follow the one that is being committed, oldest first. Each may hold memory for its encoded chunk.
+#[derive(Default)]
+pub(super) struct PreparedGroups(Mutex<VecDeque<(BatchGroup, Option<Held>)>>);
+
+impl PreparedGroups {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    pub(super) fn pop(&self) -> Option<BatchGroup> {
+        self.0.lock().pop_front().map(|(group, _memory)| group)
+    }
+}
+
+/// Moves batches from the queue into [`PreparedGroups`], for commits after the one over `base`.
+///
+/// The futures can be cancelled, because they hold no batches while they wait.
+#[derive(Clone, Copy)]
+pub(super) struct Preparer<'a> {
+    pub(super) shared: &'a Arc<Shared>,
+    pub(super) queue: &'a Queue,
+    pub(super) prepared: &'a PreparedGroups,
+    pub(super) base: &'a Manifest,
+    /// Whether the stream's due marker is in the store, as it must be before any upload (I-13).
+    pub(super) has_marker: bool,
+}
+
+impl Preparer<'_> {
+    /// Prepares the next group as soon as the queue is too large for the inline tail, and then fills the window.
+    pub(super) async fn during_commit(self) {
+        if self.prepared.is_empty() {
+            let large_bytes = 2 * self.shared.options.manifest_limits.inline_bytes_max + 1;
+            self.queue.filled(Fill::Bytes(large_bytes)).await;
+            if self.may_upload() {
+                self.take_group(None);
+            }
+        }
+        self.fill_window().await;
+    }
+
+    /// Prepares groups that fill a chunk, until the write window is full or memory is short.
+    pub(super) async fn fill_window(self) {
+        // The group that is being committed is in the window, too.
+        while self.prepared.len() + 1 < self.queue.window().chunks() {
+            self.queue.filled(Fill::Bytes(FULL_CHUNK_BYTES)).await;
+            let share = self.shared.options.memory.share();
+            match share.try_take_spare(CHUNK_BYTES_MAX) {
+                Some(memory) if self.may_upload() => self.take_group(Some(memory)),
+                _ => return,
+            }
+        }
+    }
+
+    fn may_upload(self) -> bool {
+        self.has_marker && !was_idle(self.shared, self.base) && !self.shared.clock.is_in_doubt()
+    }
+
+    fn take_group(self, memory: Option<Held>) {
+        let batches = self.queue.take();
+        if !batches.is_empty() {
+            let group = start_upload(self.shared, self.base, batches);
+            self.prepared.0.lock().push_back((group, memory));
+        }
+    }
+}
+
+/// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an
+/// upload for it.
+pub(super) fn was_idle(shared: &Shared, known: &Manifest) -> bool {
+    let written_ms = known.log.last_arrival_ms.max(known.created_at_ms);
+    shared.clock.now_ms().saturating_sub(written_ms) > UPLOAD_AGE_MS_MAX
+}
+
+/// Makes a group of these batches, and starts to upload its chunk.
+fn start_upload(shared: &Arc<Shared>, base: &Manifest, batches: Vec<QueuedBatch>) -> BatchGroup {
+    let now_ms = shared.arrivals.take(Some(&base.hash));
+    let mut group = BatchGroup::new(batches, now_ms, Ticket::take());
+    let timestamping = base.config.timestamping;
+    let mut last_timestamp = 0;
+    let mut assigned = Vec::with_capacity(group.len());
+    for batch in group.own() {
+        let assign = |()| assign_timestamps(last_timestamp, timestamping, &batch.input, now_ms);
+        // A batch that would be rejected gets no timestamps, and is left out of the chunk.
+        let timestamps = batch.check(base).and_then(assign).ok();
+        if let Some([.., last]) = timestamps.as_deref() {
+            last_timestamp = *last;
+        }
+        assigned.push(timestamps);
+    }
+    let timestamps = assigned.iter().map(Option::as_deref);
+    let batches = group.batches.iter().zip(timestamps);
+    group.chunk.start(shared, base, now_ms, batches);
+    group
+}

@@ -1,0 +1,150 @@
+//! The write window of a stream: how many chunks of its appends may be in flight at once.
+//!
+//! A full chunk takes several times as long to upload as to commit, so a fast stream needs several uploads at a time, and
+//! its sessions must supply the inputs for them. But parallel uploads on a slow network would all miss their timeout. So the
+//! [`WriteWindow`] starts at one chunk, and grows only to what the last upload has shown the network to carry.
+//!
+//! An input that is queued within a grown window is called *extra*, because it might otherwise still wait at its client.
+//! Two rules keep extra inputs from causing failures. They do not count against the limit of the queue. And the
+//! acknowledgement of one restarts the timeout of the stream's other inputs, in case the store has become slow since.
+//!
+//! The window only decides when work begins. The order of batches and the outcome of a commit never depend on it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::engine::options::Options;
+use crate::runtime::memory::Held;
+use crate::types::limits::CHUNK_BYTES_MAX;
+use crate::types::time::Deadline;
+
+/// Largest window in chunks. A commit adds one chunk, so on S3 further ones would only wait for their commits.
+const CHUNKS_MAX: usize = 4;
+/// Smallest upload whose duration says something about the bandwidth.
+const MEASURED_BYTES_MIN: usize = CHUNK_BYTES_MAX / 8;
+
+/// The size and duration of a finished upload.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UploadSpeed {
+    pub(super) bytes: usize,
+    pub(super) took: Duration,
+}
+
+impl UploadSpeed {
+    /// The number of full chunks that one connection carries in this time. `put` is the duration of a small PUT.
+    fn chunks_within(self, time: Duration, put: Duration) -> usize {
+        // `put` is only an estimate, which must not make a slow upload look fast.
+        let transfer = self.took.saturating_sub(put).max(self.took * 2 / 3);
+        let bytes = self.bytes as u128 * time.as_micros() / transfer.as_micros().max(1);
+        usize::try_from(bytes).unwrap_or(usize::MAX) / CHUNK_BYTES_MAX
+    }
+}
+
+/// Limits the uploads of a stream, and the inputs that its sessions may queue beyond their own limits.
+#[derive(Debug, Default)]
+pub(crate) struct WriteWindow(Mutex<WindowState>);
+
+#[derive(Debug, Default)]
+struct WindowState {
+    /// The size in chunks, and the time at which it is outdated. It is `None` unless the window has grown.
+    grown: Option<(usize, Deadline)>,
+    /// Memory of the unanswered inputs of all sessions.
+    input_bytes: usize,
+    write_timeout: Duration,
+    /// The end of the timeout that began when the last extra input was acknowledged.
+    restarted: Option<Deadline>,
+}
+
+impl WindowState {
+    fn grown_chunks(&self) -> Option<usize> {
+        let (chunks, outdated) = self.grown?;
+        (!outdated.has_passed()).then_some(chunks)
+    }
+
+    fn has_room(&self) -> bool {
+        self.grown_chunks()
+            .is_some_and(|chunks| self.input_bytes < chunks * CHUNK_BYTES_MAX)
+    }
+}
+
+impl WriteWindow {
+    /// The size of the window in chunks.
+    pub(super) fn chunks(&self) -> usize {
+        self.0.lock().grown_chunks().unwrap_or(1)
+    }
+
+    /// Whether the window has grown, and the inputs of sessions do not fill it.
+    pub(crate) fn has_room(&self) -> bool {
+        self.0.lock().has_room()
+    }
+
+    /// Sets the window to what could be uploaded in half of the write timeout, even if parallel uploads gained nothing.
+    /// `put` is the duration of a small PUT.
+    pub(super) fn resize(&self, upload: UploadSpeed, put: Duration, options: &Options) {
+        if upload.bytes < MEASURED_BYTES_MIN {
+            return;
+        }
+        let time = options.write_timeout / 2;
+        let chunks = upload
+            .chunks_within(time, put)
+            .min(options.memory.bytes_max() / 4 / CHUNK_BYTES_MAX)
+            .min(CHUNKS_MAX);
+        let mut state = self.0.lock();
+        // A short upload underestimates the bandwidth, so it does not shrink the window.
+        if upload.bytes < CHUNK_BYTES_MAX / 2 && Some(chunks) < state.grown_chunks() {
+            return;
+        }
+        state.grown = (chunks > 1).then(|| (chunks, Deadline::after(time)));
+        state.write_timeout = options.write_timeout;
+    }
+
+    /// Shrinks the window to one chunk.
+    pub(super) fn reset(&self) {
+        self.0.lock().grown = None;
+    }
+
+    /// Counts an input of a session, which holds this memory.
+    pub(super) fn enter(self: &Arc<Self>, memory: Held) -> WindowPermit {
+        let mut state = self.0.lock();
+        let is_extra = state.has_room();
+        state.input_bytes += memory.bytes();
+        WindowPermit {
+            window: self.clone(),
+            memory,
+            is_extra,
+        }
+    }
+
+    /// The present deadline of an input that was queued with the `original` one.
+    pub(super) fn deadline(&self, original: Deadline) -> Deadline {
+        let restarted = self.0.lock().restarted;
+        restarted.map_or(original, |restarted| original.max(restarted))
+    }
+}
+
+/// Keeps an input of a session counted against its [`WriteWindow`] and the memory budget.
+#[derive(Debug)]
+pub(super) struct WindowPermit {
+    pub(super) window: Arc<WriteWindow>,
+    memory: Held,
+    /// Whether the input was queued within a grown window.
+    pub(super) is_extra: bool,
+}
+
+impl WindowPermit {
+    /// Notes that the input is committed. After its deadline, as in a process that was frozen, that restarts no timeout.
+    pub(super) fn acknowledge(self, original: Deadline) {
+        if self.is_extra && !self.window.deadline(original).has_passed() {
+            let mut state = self.window.0.lock();
+            state.restarted = Some(Deadline::after(state.write_timeout));
+        }
+    }
+}
+
+impl Drop for WindowPermit {
+    fn drop(&mut self) {
+        self.window.0.lock().input_bytes -= self.memory.bytes();
+    }
+}
