@@ -32,14 +32,14 @@ version = 0.1
 [default.global.parameters]
 stack_name = "leat"
 
+[default.package.parameters]
+template = "template.yaml"
+
 [default.deploy.parameters]
 capabilities = "CAPABILITY_IAM"
 resolve_s3 = true
 # parameter_overrides = ["AlarmEmail=you@example.com"]
 # Otherwise, SAM would prefer the copy of the template that an earlier `sam build` has left in .aws-sam.
-template = "template.yaml"
-
-[default.package.parameters]
 template = "template.yaml"
 """
 

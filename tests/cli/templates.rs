@@ -66,3 +66,18 @@ fn the_bucket_policy_protects_every_object_that_is_written_only_once_or_by_compa
         "{checked:?}"
     );
 }
+
+#[test]
+fn a_line_at_the_end_of_the_settings_of_sam_applies_to_deployments() {
+    for settings in [
+        include_str!("../../samconfig.toml"),
+        include_str!("../../infra/assemble.py"),
+        include_str!("../../examples/orders/samconfig.toml"),
+        include_str!("../../examples/shop/samconfig.toml"),
+        include_str!("../../examples/shop-python/samconfig.toml"),
+        include_str!("../../examples/shop-rust/samconfig.toml"),
+    ] {
+        let last = settings.lines().rfind(|line| line.starts_with("[default."));
+        assert_eq!(last, Some("[default.deploy.parameters]"));
+    }
+}
