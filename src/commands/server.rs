@@ -18,6 +18,7 @@ use crate::config::{ServeConfig, Stores, root_token};
 use crate::library::{Leat, Process};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
+use crate::types::display::count;
 use crate::types::time::{Clock, Deadline};
 
 /// How often the metrics recorder moves its samples into histogram buckets.
@@ -151,10 +152,12 @@ fn report_end(ended: Ended) -> ExitCode {
     match ended {
         Ended::Drained => ExitCode::SUCCESS,
         Ended::TimedOut(connections) => fail(&format!(
-            "the requests of {connections} connections did not finish in time"
+            "the requests of {} did not finish in time",
+            count(connections as u64, "connection")
         )),
         Ended::Interrupted(connections) => fail(&format!(
-            "stopped by a second signal, with {connections} open connections"
+            "stopped by a second signal, with {}",
+            count(connections as u64, "open connection")
         )),
     }
 }

@@ -192,7 +192,7 @@ pub(crate) struct ServiceArgs {
     #[arg(help_heading = "Timing", default_value = "20")]
     pub(crate) flush_standard_ms: String,
 
-    /// The same for express streams
+    /// Longest time in milliseconds that a commit of an express stream waits for more appends: 0 to 1000
     #[arg(long, env = "LEAT_FLUSH_EXPRESS_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "2")]
     pub(crate) flush_express_ms: String,

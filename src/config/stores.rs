@@ -25,7 +25,8 @@ const FOLDER_CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Timeout of a command's loads and commits. No client waits for them, so it is longer than that of a server.
 const COMMAND_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for a command that uploads up to 16 MiB at once, which alone takes half a minute on a line of 5 Mbit/s.
+/// Timeout of the loads and commits of a command that uploads up to 16 MiB at once, which alone takes half a minute on
+/// a line of 5 Mbit/s.
 pub(crate) const TRANSFER_WRITE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Opens the main store and the express store as one, and checks that they belong together. Sets the clock to the time of the

@@ -142,7 +142,7 @@ impl SimulatedBucket {
         self.0.lock().latencies = Latencies { put_ms, other_ms };
     }
 
-    /// The same objects over another network, which has its own faults and traffic.
+    /// A bucket that shares the objects of this one, but has another network, with its own faults and traffic.
     pub(crate) fn over_another_network(&self) -> Self {
         let state = self.0.lock();
         Self(Arc::new(Mutex::new(State {

@@ -14,7 +14,8 @@ use crate::service::feed::reading::FeedReading;
 const POLL_AGE_MAX: Duration = Duration::from_secs(2);
 /// Time without a successful poll after which a wait that is cut short suspects an outage. A slow store is polled less often.
 const POLL_GAP_MAX: Duration = Duration::from_secs(4);
-/// The same for the collections of a feed, each of which needs many requests.
+/// Time without a successful collection of a feed after which a wait that is cut short suspects an outage. Each
+/// collection needs many requests.
 const COLLECTION_GAP_MAX: Duration = Duration::from_secs(8);
 
 /// What a client concludes from a wait without records, which decides how recent the check of the tail must be.
