@@ -112,3 +112,45 @@ async fn a_mistaken_setting_beside_a_configuration_needs_the_proper_one_in_it() 
     body["config"] = json!({"retention_policy": {"age": 60}});
     client.post("/streams").json(&body).send().await.is(201);
 }
+
+#[tokio::test]
+async fn a_retention_in_an_append_is_refused_only_if_it_would_create_a_stream_with_another() {
+    let client = Client::with(json!({"create_stream_on_append": true})).await;
+    let forever = json!({"retention_policy": {"infinite": {}}});
+    let year = json!({"retention_policy": {"age": 365 * 86_400}});
+    for (mut body, header) in [
+        (json!({"stream_config": forever}), &forever),
+        (json!({"config": year, "match_seq_num": 0}), &year),
+        (json!({"options": {"streamConfig": year}}), &year),
+        (forever.clone(), &forever),
+        (json!({"retention_days": 365}), &year),
+        (json!({"ttl": "1y"}), &year),
+    ] {
+        let name = unique("new");
+        body["records"] = json!([{"body": "a"}]);
+        let append = || client.post(&records(&name)).json(&body);
+        append()
+            .send()
+            .await
+            .refused(400, "bad_json", "`s2-stream-config`");
+        client.get(&format!("/streams/{name}")).send().await.is(404);
+        append()
+            .header("s2-stream-config", &header.to_string())
+            .send()
+            .await
+            .is(200);
+
+        let existing = unique("old");
+        client.stream(&existing).await;
+        client.append(&existing, body).await.is(200);
+    }
+    for mut body in [
+        json!({"stream_config": {"retention_policy": {"age": 7 * 86_400}}}),
+        json!({"stream_config": {"retention_policy": null}}),
+        json!({"retention_days": 7}),
+        json!({"customer": {"age": 42}}),
+    ] {
+        body["records"] = json!([{"body": "a"}]);
+        client.append(&unique("new"), body).await.is(200);
+    }
+}

@@ -114,7 +114,7 @@ impl Audit {
             .map_or_else(Failure::outcome, |_| Some("done"));
     }
 
-    fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.outcome.take();
     }
 

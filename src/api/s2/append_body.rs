@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::api::s2::wire::records::{append_input, count_headers};
+use crate::api::s2::wire::records::{ParsedAppend, count_headers, parse_append};
 use crate::api::s2::wire::{Format, proto::EncodedAppend};
 use crate::api::state::Api;
 use crate::api::v1::error::Result;
@@ -25,7 +25,7 @@ pub(super) async fn from_json(
     json: Bytes,
     format: Format,
     api: &Api,
-) -> Result<(AppendInput, Room)> {
+) -> Result<(ParsedAppend, Room)> {
     // Each header is a JSON array, so the number of `[` is a cheap upper bound. Only a high bound needs an exact count.
     let mut headers_max = memchr::memchr_iter(b'[', &json).count();
     if headers_max * size_of::<Header>() > UNCOUNTED_BYTES_MAX {
@@ -35,6 +35,6 @@ pub(super) async fn from_json(
         headers_max = counted.unwrap_or(headers_max);
     }
     let room = Room::take(headers_max * size_of::<Header>(), api).await?;
-    let input = cpu::run(json.len(), move || append_input(&json, format)).await?;
-    Ok((input, room))
+    let parsed = cpu::run(json.len(), move || parse_append(&json, format)).await?;
+    Ok((parsed, room))
 }

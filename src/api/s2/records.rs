@@ -129,7 +129,7 @@ pub(crate) async fn append(
     headers::check_foreign(&headers, Write::Records)?;
     uri.query().map_or(Ok(()), check_no_condition)?;
     let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
-    let (input, room) = match headers::body_kind(&headers) {
+    let (input, retention, room) = match headers::body_kind(&headers) {
         BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
         BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
         BodyKind::Session => {
@@ -144,13 +144,15 @@ pub(crate) async fn append(
         }
         BodyKind::Proto => {
             let body = body_bytes(&api, &headers, body, Code::BadProto).await?;
-            append_body::from_proto(body, &api).await?
+            let (input, room) = append_body::from_proto(body, &api).await?;
+            (input, None, room)
         }
         BodyKind::Json => {
             let format = Format::of_request(&headers)?;
             headers::check_json_content_type(&headers)?;
             let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-            append_body::from_json(body, format, &api).await?
+            let (parsed, room) = append_body::from_json(body, format, &api).await?;
+            (parsed.input, parsed.retention, room)
         }
     };
     room.keep_with_body();
@@ -167,7 +169,20 @@ pub(crate) async fn append(
     let audit = input
         .trim_point()
         .map(|seq_num| trims().detail(seq_num.to_string()).begin());
-    let appended = service.records().append(&stream, input).await;
+    let appended = if let Some(retention) = retention {
+        // If the value in the body is unclear, a retention in the header shows what the client wants.
+        let wanted = retention.policy.or(stream.config.retention_policy);
+        let append = Box::pin(service.records().append_expecting(&stream, input, wanted));
+        let Some(appended) = append.await.transpose() else {
+            if let Some(audit) = audit {
+                audit.discard();
+            }
+            return Err(retention.refusal());
+        };
+        appended
+    } else {
+        service.records().append(&stream, input).await
+    };
     if let Some(audit) = audit {
         audit.end(&appended);
     }

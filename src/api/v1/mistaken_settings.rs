@@ -24,8 +24,17 @@ const SECTIONS: [&str; 5] = [
     "delete_on_empty",
     "timestamping",
 ];
-/// Units that may follow the name of a duration, as in `ttl_seconds`.
-const UNITS: [&str; 6] = ["ms", "secs", "seconds", "minutes", "hours", "days"];
+/// Units that may follow the name of a duration, as in `ttl_seconds`, with their lengths in milliseconds.
+const UNITS: [(&str, u64); 6] = [
+    ("ms", 1),
+    ("secs", 1_000),
+    ("seconds", 1_000),
+    ("minutes", 60_000),
+    ("hours", 3_600_000),
+    ("days", 86_400_000),
+];
+/// A longer value is no setting, and is not copied.
+const VALUE_BYTES_MAX: usize = 1_024;
 /// Levels of objects that are searched. Each is parsed once more. The deepest request, which creates a basin, has three.
 const DEPTH_MAX: usize = 6;
 
@@ -42,21 +51,37 @@ impl<T: Configuration> Configuration for Strict<T> {
 /// Like [`parse`], but also refuses the mistaken names of settings that delete data.
 pub(crate) fn parse_configuration<T: Configuration>(json: &[u8]) -> Result<T> {
     let parsed = parse(json)?;
-    let mut settings = Settings {
-        retention: Setting::at(T::PATH, "retention_policy"),
-        min_age: Setting::at(T::PATH, "delete_on_empty.min_age_secs"),
-    };
-    let request = Section {
-        path: "",
-        is_known: true,
-        settings: &mut settings,
-    };
-    Deserializer::from_slice(without_bom(json).unwrap_or(json))
-        .deserialize_map(request)
+    let mut settings = Settings::at(T::PATH);
+    settings
+        .search(json)
         .map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
     settings.retention.check(RETENTION_FORMS)?;
     settings.min_age.check("a number of seconds")?;
     Ok(parsed)
+}
+
+/// The first field that is named like a retention, in a body that has no place for one.
+pub(crate) fn find_retention(json: &[u8]) -> Option<MistakenField> {
+    // The proper place is this header, so every field of the body is mistaken.
+    let mut settings = Settings::at("s2-stream-config.");
+    // The body is valid. Text that cannot be decoded in one of its ignored fields only ends the search.
+    let _ = settings.search(json);
+    settings.retention.mistaken
+}
+
+/// A name in lower case without its unit, and the length of that unit in milliseconds. The default unit is a second.
+pub(crate) fn split_unit(name: &str) -> (&str, u64) {
+    UNITS
+        .into_iter()
+        .find_map(|(unit, unit_ms)| Some((name.strip_suffix(unit)?, unit_ms)))
+        .unwrap_or((name, 1_000))
+}
+
+/// A field that is named like a setting, but has no effect.
+pub(crate) struct MistakenField {
+    pub(crate) path: String,
+    /// The JSON of the value, unless it is long.
+    pub(crate) value: Option<String>,
 }
 
 struct Settings {
@@ -65,6 +90,22 @@ struct Settings {
 }
 
 impl Settings {
+    fn at(configuration: &str) -> Self {
+        Self {
+            retention: Setting::at(configuration, "retention_policy"),
+            min_age: Setting::at(configuration, "delete_on_empty.min_age_secs"),
+        }
+    }
+
+    fn search(&mut self, json: &[u8]) -> serde_json::Result<()> {
+        let request = Section {
+            path: "",
+            is_known: true,
+            settings: self,
+        };
+        Deserializer::from_slice(without_bom(json).unwrap_or(json)).deserialize_map(request)
+    }
+
     /// The setting that has exactly this name, in any style of spelling.
     fn named(&mut self, name: &str) -> Option<&mut Setting> {
         if is_one_of(name, &["retention_policy"]) {
@@ -79,8 +120,7 @@ impl Settings {
     /// The setting that a field in this section is named like.
     fn named_like(&mut self, section: &str, name: &str) -> Option<&mut Setting> {
         let name = name.to_ascii_lowercase();
-        let without_unit = UNITS.iter().find_map(|unit| name.strip_suffix(unit));
-        let name = without_unit.unwrap_or(&name);
+        let (name, _) = split_unit(&name);
         let is_age = is_one_of(name, &["age", "max_age", "ttl", "infinite"]);
         let is_min_age = is_one_of(name, &["min_age"]);
         if is_min_age || (is_age && section.ends_with("delete_on_empty.")) {
@@ -97,8 +137,7 @@ impl Settings {
 struct Setting {
     proper_path: String,
     is_set: bool,
-    /// Path of another field that is named like the setting.
-    mistaken_path: Option<String>,
+    mistaken: Option<MistakenField>,
 }
 
 impl Setting {
@@ -106,25 +145,32 @@ impl Setting {
         Self {
             proper_path: format!("{configuration}{field}"),
             is_set: false,
-            mistaken_path: None,
+            mistaken: None,
         }
     }
 
-    fn add_field(&mut self, path: String) {
+    fn add_field(&mut self, path: String, value: &str) {
         if path == self.proper_path {
             self.is_set = true;
         } else {
-            self.mistaken_path.get_or_insert(path);
+            self.add_mistaken(path, value);
         }
     }
 
+    fn add_mistaken(&mut self, path: String, value: &str) {
+        self.mistaken.get_or_insert_with(|| MistakenField {
+            path,
+            value: (value.len() <= VALUE_BYTES_MAX).then(|| value.to_owned()),
+        });
+    }
+
     fn check(&self, form: &str) -> Result<()> {
-        match &self.mistaken_path {
+        match &self.mistaken {
             Some(mistaken) if !self.is_set => {
                 let proper = &self.proper_path;
                 let why = format!(
                     "unknown field `{}`: set `{proper}` to {form}",
-                    echo(mistaken)
+                    echo(&mistaken.path)
                 );
                 Err(Error::new(Code::BadJson, why))
             }
@@ -163,11 +209,9 @@ impl<'de> Visitor<'de> for Section<'_> {
                 continue;
             }
             if is_known && let Some(setting) = settings.named_like(path, &name) {
-                setting.add_field(format!("{path}{name}"));
+                setting.add_field(format!("{path}{name}"), value);
             } else if let Some(setting) = settings.named(&name) {
-                setting
-                    .mistaken_path
-                    .get_or_insert_with(|| format!("{path}{name}"));
+                setting.add_mistaken(format!("{path}{name}"), value);
             } else if may_descend && value.starts_with('{') {
                 let section = Section {
                     // A long name is shortened, because each object below it copies the path.

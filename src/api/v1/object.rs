@@ -24,7 +24,7 @@ use crate::types::spelling::{correction, is_one_of};
 use crate::types::text::{explain_json, without_bom};
 
 /// The values of `retention_policy`, for error messages.
-pub(super) const RETENTION_FORMS: &str = r#"`{"age":SECONDS}` or `{"infinite":{}}`"#;
+pub(crate) const RETENTION_FORMS: &str = r#"`{"age":SECONDS}` or `{"infinite":{}}`"#;
 /// Name of the field that wraps a configuration in some requests.
 const CONFIG: &str = "config";
 /// Fields that contain a configuration.
@@ -53,14 +53,24 @@ pub(crate) struct Object<T>(pub(crate) T);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Strict<T>(pub(crate) T);
 
+/// Like [`Object`], but also tells whether the object itself has a field that was ignored.
+pub(crate) struct Extensible<T> {
+    pub(crate) value: T,
+    pub(crate) has_unknown_fields: bool,
+}
+
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        deserializer
-            .deserialize_map(ObjectVisitor {
-                unknown: UnknownFields::Ignore,
-                value: PhantomData,
-            })
-            .map(Object)
+        Extensible::<T>::deserialize(deserializer).map(|parsed| Self(parsed.value))
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Extensible<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        deserializer.deserialize_map(ObjectVisitor {
+            unknown: UnknownFields::Ignore,
+            value: PhantomData,
+        })
     }
 }
 
@@ -71,17 +81,22 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Strict<T> {
                 unknown: UnknownFields::RequireKnown,
                 value: PhantomData,
             })
-            .map(Strict)
+            .map(|parsed| Strict(parsed.value))
     }
 }
 
 /// Parses a JSON object. The error names the path of the invalid field.
 pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
+    parse_extensible(json).map(|parsed| parsed.value)
+}
+
+/// Like [`parse`], for a caller that examines the unknown fields if there are any.
+pub(crate) fn parse_extensible<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<Extensible<T>> {
     let json =
         without_bom(json).map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let parsed = classify_failure(|| serde_path_to_error::deserialize(&mut deserializer));
-    let Object(value) = parsed.map_err(|(failure, error)| bad_json(json, failure, &error))?;
+    let value = parsed.map_err(|(failure, error)| bad_json(json, failure, &error))?;
     deserializer.end().map_err(|error| {
         let why = explain_json(json, &error);
         Error::new(Code::BadJson, format!("body: {why}"))
@@ -138,7 +153,7 @@ struct ObjectVisitor<T> {
 }
 
 impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
-    type Value = T;
+    type Value = Extensible<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Err(fields) = T::deserialize(FieldNames) else {
@@ -147,10 +162,16 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
         write!(f, "an object with {fields}")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> std::result::Result<T, A::Error> {
-        T::deserialize(ObjectDeserializer {
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> std::result::Result<Self::Value, A::Error> {
+        let mut unknown_names = Vec::new();
+        let value = T::deserialize(ObjectDeserializer {
             map,
             unknown: self.unknown,
+            unknown_names: &mut unknown_names,
+        })?;
+        Ok(Extensible {
+            value,
+            has_unknown_fields: !unknown_names.is_empty(),
         })
     }
 }
@@ -198,12 +219,13 @@ impl<'de> Deserializer<'de> for FieldNames {
 
 /// Gives a derived struct the fields of an object. The derived code passes the names of its fields, which makes one
 /// check possible for all types.
-struct ObjectDeserializer<A> {
+struct ObjectDeserializer<'a, A> {
     map: A,
     unknown: UnknownFields,
+    unknown_names: &'a mut Vec<String>,
 }
 
-impl<'de, A: MapAccess<'de>> Deserializer<'de> for ObjectDeserializer<A> {
+impl<'de, A: MapAccess<'de>> Deserializer<'de> for ObjectDeserializer<'_, A> {
     type Error = A::Error;
 
     fn deserialize_any<V: Visitor<'de>>(
@@ -219,13 +241,17 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for ObjectDeserializer<A> {
         known: &'static [&'static str],
         visitor: V,
     ) -> std::result::Result<V::Value, A::Error> {
-        let Self { map, unknown } = self;
+        let Self {
+            map,
+            unknown,
+            unknown_names,
+        } = self;
         visitor.visit_map(CheckedFields {
             map,
             unknown,
             known,
             has_known: false,
-            unknown_names: Vec::new(),
+            unknown_names,
             foreign: None,
         })
     }
@@ -253,18 +279,18 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for ObjectDeserializer<A> {
     }
 }
 
-struct CheckedFields<A> {
+struct CheckedFields<'a, A> {
     map: A,
     unknown: UnknownFields,
     known: &'static [&'static str],
     has_known: bool,
     /// The first two unknown names, which is enough for every rule.
-    unknown_names: Vec<String>,
+    unknown_names: &'a mut Vec<String>,
     /// The current field, if it is one of another event store. Its value decides whether it is refused.
     foreign: Option<(String, Advice)>,
 }
 
-impl<A> CheckedFields<A> {
+impl<A> CheckedFields<'_, A> {
     fn check_name<E: serde::de::Error>(&mut self, name: &str) -> std::result::Result<(), E> {
         let is_shortened = |known: &&str| {
             known
@@ -328,7 +354,7 @@ impl<A> CheckedFields<A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for CheckedFields<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for CheckedFields<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(

@@ -29,7 +29,7 @@ use crate::service::s2::encryption::{RecordCipher, work_bytes};
 use crate::service::s2::read_session::ReadSession;
 use crate::service::s2::{CreationRate, Streams};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
-use crate::types::config::{BasinConfig, StreamConfigLayer};
+use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
 use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
@@ -217,6 +217,34 @@ impl Records {
                 Box::pin(self.append_to_missing(basin, target, &input)).await
             }
         }
+    }
+
+    /// Like [`Records::append`], but creates a missing stream only if it would get the `wanted` retention. Otherwise it
+    /// changes nothing, and returns `None`.
+    pub(crate) async fn append_expecting(
+        &self,
+        target: &StreamRef,
+        input: AppendInput,
+        wanted: Option<RetentionPolicy>,
+    ) -> Result<Option<AppendAck>> {
+        let deadline = self.context.deadline();
+        check_batch(self.context.store(), &target.basin, &input).await?;
+        let input = Arc::new(input);
+        let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
+        let basin = match self
+            .containers
+            .call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append)
+            .await?
+        {
+            StreamCallOutcome::Done(outcome) => return outcome.map(Some),
+            StreamCallOutcome::NoStream(basin) => basin,
+        };
+        let config = self.streams.defaults(&basin).create(target.config).config;
+        if Use::Append.creates_stream(&basin.config) && wanted != Some(config.retention_policy) {
+            return Ok(None);
+        }
+        let ack = Box::pin(self.append_to_missing(basin, target, &input)).await?;
+        Ok(Some(ack))
     }
 
     /// Whether a basin still has the incarnation and the configuration of a cached record.

@@ -7,6 +7,7 @@
 //! clients would not understand.
 
 pub(crate) mod access_tokens;
+pub(crate) mod body_retention;
 pub(crate) mod details;
 pub(crate) mod frame;
 pub(crate) mod metrics;

@@ -22,7 +22,7 @@ use tokio_util::codec::Decoder as _;
 
 use crate::api::http::compression::Coding;
 use crate::api::s2::wire::frame::{self, Decoder};
-use crate::api::s2::wire::records::{ReadBatch, append_input};
+use crate::api::s2::wire::records::{ReadBatch, parse_append};
 use crate::api::s2::wire::resources::{CreateBasin, ListBasins, ListStreams, LocationInfo};
 use crate::api::s2::wire::{Format, proto};
 use crate::api::v1::config::{
@@ -319,7 +319,7 @@ proptest! {
         let input = their_json::AppendInput { records: vec![record], match_seq_num, fencing_token: None };
         let json = serde_json::to_vec(&input).unwrap();
         for (ours, their_format) in [(Format::Raw, TheirFormat::Raw), (Format::Base64, TheirFormat::Base64)] {
-            let read = append_input(&json.clone().into(), ours);
+            let read = parse_append(&json.clone().into(), ours);
             let checked = input.clone().decode(their_format);
             prop_assert_eq!(read.is_ok(), checked.is_ok(), "{:?} {:?}", read, checked);
         }

@@ -11,9 +11,9 @@ use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
-use crate::api::s2::wire::Format;
+use crate::api::s2::wire::{Format, body_retention::BodyRetention};
 use crate::api::v1::error::{Code, Error, Result};
-use crate::api::v1::object::{Strict, parse};
+use crate::api::v1::object::{Strict, parse, parse_extensible};
 use crate::types::capped::{CappedList, Count};
 use crate::types::{error::Invalid, limits::BATCH_RECORDS_MAX, record, text::decode_base64};
 
@@ -83,13 +83,20 @@ impl AppendRecord<'_> {
     }
 }
 
-/// Parses the body of an append.
-pub(crate) fn append_input(json: &Bytes, format: Format) -> Result<record::AppendInput> {
+/// The parsed body of an append.
+#[derive(Debug)]
+pub(crate) struct ParsedAppend {
+    pub(crate) input: record::AppendInput,
+    pub(crate) retention: Option<Box<BodyRetention>>,
+}
+
+pub(crate) fn parse_append(json: &Bytes, format: Format) -> Result<ParsedAppend> {
+    let parsed = parse_extensible::<AppendInput<'_>>(json)?;
     let AppendInput {
         records,
         match_seq_num,
         fencing_token,
-    } = parse(json)?;
+    } = parsed.value;
     let fencing_token = fencing_token
         .map(record::FencingToken::new)
         .transpose()
@@ -101,8 +108,15 @@ pub(crate) fn append_input(json: &Bytes, format: Format) -> Result<record::Appen
         .enumerate()
         .map(|(index, Strict(record))| record.decode(format, json, index))
         .collect::<Result<_>>()?;
-    record::AppendInput::new(records, match_seq_num, fencing_token)
-        .map_err(|Invalid(why)| Error::invalid(why))
+    let input = record::AppendInput::new(records, match_seq_num, fencing_token)
+        .map_err(|Invalid(why)| Error::invalid(why))?;
+    // The search reads the whole body again, which an ordinary append must not pay for.
+    let retention = if parsed.has_unknown_fields {
+        BodyRetention::find(json)
+    } else {
+        None
+    };
+    Ok(ParsedAppend { input, retention })
 }
 
 /// Counts the headers in the body of an append, and needs no memory for them. `None` if the body is malformed.
@@ -199,6 +213,10 @@ impl Serialize for BatchPart<'_, [u8]> {
 mod tests {
     use super::*;
     use base64::Engine;
+
+    fn append_input(json: &Bytes, format: Format) -> Result<record::AppendInput> {
+        parse_append(json, format).map(|parsed| parsed.input)
+    }
 
     #[test]
     fn an_append_is_parsed_in_both_formats() {
