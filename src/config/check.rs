@@ -19,7 +19,7 @@ use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::{config::StorageClass, error::Invalid, limits::LOCATION_BYTES_MAX};
 use crate::{engine, service};
 
-const STORE_FOLDER_DEFAULT: &str = "leat-data";
+const STORE_FOLDER_DEFAULT: &str = "./leat-data";
 
 const FLUSH_MS: RangeInclusive<u64> = 0..=1_000;
 const APPEND_TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
@@ -97,13 +97,12 @@ impl<'a> Checker<'a> {
 
     /// Settings of all roles.
     pub(crate) fn common(&mut self, args: CommonArgs) -> (Stores, LogConfig) {
-        let folder = self.folder.join(STORE_FOLDER_DEFAULT);
-        let main = args.store.unwrap_or(format!("file://{}", folder.display()));
+        let main = args.store.as_deref().unwrap_or(STORE_FOLDER_DEFAULT);
         let names = [
             "--store (LEAT_STORE)",
             "--express-store (LEAT_EXPRESS_STORE)",
         ];
-        let stores = self.stores(names, &main, args.express_store.as_deref());
+        let stores = self.stores(names, main, args.express_store.as_deref());
         let log = LogConfig {
             format: self.format("--log-format", &args.log_format),
             filter: self.log_filter(args.log),
@@ -511,10 +510,11 @@ impl<'a> Checker<'a> {
             .iter()
             .any(|start| Path::new(url).starts_with(start));
         let folder: PathBuf = self.folder.join(url).components().collect();
-        let url = if is_path {
-            &format!("file://{}", folder.display())
+        let parsed = if is_path {
+            // Stores and backups record this path as text.
+            StoreUrl::of_folder(folder.to_string_lossy().into_owned().into())
         } else {
-            url
+            url.parse()
         };
         let refused = if url.is_empty() {
             "the value is empty: name a store, or remove the setting".to_owned()
@@ -526,7 +526,7 @@ impl<'a> Checker<'a> {
             "the URL contains credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead"
                 .to_owned()
         } else {
-            match url.parse().and_then(check_new_folder) {
+            match parsed.and_then(check_new_folder) {
                 Ok(url) => return url,
                 Err(Invalid(why))
                     if url.starts_with(char::is_alphanumeric) && !url.contains(':') =>

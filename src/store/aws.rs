@@ -10,7 +10,7 @@ use aws_config::environment::EnvironmentVariableCredentialsProvider;
 use aws_config::identity::IdentityCache;
 use aws_config::imds::region::ImdsRegionProvider;
 use aws_config::meta::region::ProvideRegion as _;
-use aws_config::profile::{self, ProfileFileCredentialsProvider};
+use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::{
     BehaviorVersion, ConfigLoader, Region, SdkConfig,
     environment::EnvironmentVariableRegionProvider, profile::ProfileFileRegionProvider,
@@ -22,7 +22,10 @@ use aws_types::sdk_config::SharedHttpClient;
 use aws_types::service_config::{LoadServiceConfig, ServiceConfigKey};
 use tokio::sync::OnceCell;
 
+use crate::runtime::proxy;
 use crate::store::credentials::NoCredentials;
+use crate::store::partition::Partition;
+use crate::store::profile_check::{read_profile, warn_of_mistakes};
 use crate::store::profile_keys::with_reloaded_keys;
 use crate::store::proxied_credentials::with_proxy_route;
 
@@ -52,12 +55,8 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     let Some(name) = name else {
         return sdk_config().await;
     };
-    let files = Default::default();
-    let selected = Some(name.to_owned().into());
-    // The provider of credentials reports why a profile cannot be read.
-    let profile = profile::load(&Default::default(), &Default::default(), &files, selected)
-        .await
-        .ok();
+    Box::pin(warn_of_mistakes(Some(name))).await;
+    let profile = read_profile(Some(name)).await.ok();
     let setting = |key: &str| Some(profile.as_ref()?.get(key)?.to_owned());
     let region = setting("region").map(Region::new).or(named_region().await);
     let region = region.unwrap_or_else(|| Region::from_static(DEFAULT_REGION));
@@ -78,7 +77,14 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
         config.set_service_config(Some(NoServices));
     }
     let config = Box::pin(with_reloaded_keys(config.build(), Some(name))).await;
-    Box::pin(with_proxy_route(config, Some(name), proxied_http_client())).await
+    let sts_url = service_url(&config, "sts");
+    Box::pin(with_proxy_route(
+        config,
+        Some(name),
+        proxied_http_client(),
+        sts_url,
+    ))
+    .await
 }
 
 /// Hides the endpoints that variables set for single services.
@@ -110,6 +116,12 @@ pub(crate) async fn service_config(profile: Option<&str>) -> Result<SdkConfig, N
 }
 
 async fn load() -> SdkConfig {
+    Box::pin(warn_of_mistakes(None)).await;
+    for name in proxy::ignored_variables() {
+        tracing::warn!(
+            "the variable {name} is ignored: write it as `http://host:port`, and percent-encode any password"
+        );
+    }
     let region = match named_region().await {
         Some(region) => region,
         None => unnamed_region()
@@ -123,7 +135,14 @@ async fn load() -> SdkConfig {
         return config;
     }
     let config = Box::pin(with_reloaded_keys(config, None)).await;
-    Box::pin(with_proxy_route(config, None, proxied_http_client())).await
+    let sts_url = service_url(&config, "sts");
+    Box::pin(with_proxy_route(
+        config,
+        None,
+        proxied_http_client(),
+        sts_url,
+    ))
+    .await
 }
 
 /// Region from a variable or profile. Empty values are ignored.
@@ -207,4 +226,18 @@ pub(crate) fn endpoint(config: &SdkConfig, service_id: &str) -> Option<String> {
     // The SDK treats an empty variable as unset.
     let of_service = of_service.filter(|endpoint| !endpoint.is_empty());
     of_service.or_else(|| config.endpoint_url().map(str::to_owned))
+}
+
+/// The [`endpoint`] of a service, or else its usual URL on AWS. It tells which proxy an error should name.
+pub(super) fn service_url(config: &SdkConfig, service_id: &str) -> String {
+    endpoint(config, service_id).unwrap_or_else(|| {
+        let service = service_id.replace(' ', "");
+        let region: &str = config
+            .region()
+            .map_or(DEFAULT_REGION, |region| region.as_ref());
+        format!(
+            "https://{service}.{region}.{}",
+            Partition::of(region).domain
+        )
+    })
 }

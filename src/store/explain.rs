@@ -12,6 +12,7 @@ use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use object_store::client::{HttpError, HttpErrorKind};
 
 use crate::runtime::crypto::explain_connection_error;
+use crate::runtime::proxy::{describe_route, with_route};
 use crate::store::{Operation, Source, credentials::NoCredentials, limiter::Unsent};
 use crate::store::{retry_budget::OverBudget, silence::Silent};
 use crate::types::error::{describe, root_cause};
@@ -53,7 +54,7 @@ pub(crate) fn explain_refusal(
     };
     let text = error.to_string();
     let Some(code) = xml_element(&text, "Code") else {
-        return Box::new(error);
+        return unexplained(error);
     };
     tracing::debug!(error = text, "the store refused a request");
     Box::new(Reason(match (code, xml_element(&text, "Region")) {
@@ -109,12 +110,24 @@ pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Sourc
         {
             let text = error.to_string();
             let server = origin(&text).unwrap_or("the server");
-            return Box::new(Reason(format!(
+            let why = format!(
                 "cannot connect to {server} for {bucket}: {}",
                 explain_connection_error(found)
-            )));
+            );
+            return Box::new(Reason(with_route(why, server)));
         }
         cause = found.source();
+    }
+    unexplained(error)
+}
+
+/// Passes on an error of the library. Without an error code of S3, it may come from the proxy, which is then named.
+fn unexplained(error: object_store::Error) -> Source {
+    let text = error.to_string();
+    if xml_element(&text, "Code").is_none()
+        && let Some(route) = origin(&text).and_then(describe_route)
+    {
+        return Box::new(Reason(format!("{}; {route}", describe(&error))));
     }
     Box::new(error)
 }
@@ -135,16 +148,16 @@ pub(crate) fn copy_of_source(source: &Source) -> Source {
     own_cause(&**source).unwrap_or_else(|| Box::new(Reason(describe(&**source))))
 }
 
-/// Returns the reason why a call of the AWS SDK to this server failed.
-pub(crate) fn explain_sdk_error<E>(server: &str, error: &SdkError<E>) -> String
+/// Returns the reason why a call of the AWS SDK failed. `server` is the name in errors of the service at `url`.
+pub(crate) fn explain_sdk_error<E>(server: &str, url: &str, error: &SdkError<E>) -> String
 where
     E: ProvideErrorMetadata + Error + 'static,
 {
-    match (
+    let why = match (
         error.code(),
         error.raw_response().map(|response| response.status()),
     ) {
-        (Some(code), _) => format!("{code}: {}", error.message().unwrap_or("no message")),
+        (Some(code), _) => return format!("{code}: {}", error.message().unwrap_or("no message")),
         (None, Some(status)) if status.is_success() => {
             format!(
                 "cannot read the response of {server}: {}",
@@ -156,7 +169,8 @@ where
             "no response from {server}: {}",
             explain_connection_error(error)
         ),
-    }
+    };
+    with_route(why, url)
 }
 
 /// Content of the first XML element with this name and without attributes.

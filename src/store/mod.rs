@@ -20,12 +20,14 @@
 //! | `encryption` | server-side encryption that writes to a bucket request |
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
+//! | `file_url` | the folder that a percent-encoded URL means |
 //! | `limiter`, `pace` | the order and the rate of requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
 //! | `pages` | a listing, page by page |
 //! | `partition` | domains of the regions of AWS |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
+//! | `profile_check`, `profile_keys` | mistakes in AWS profiles, and the rotation of their keys |
 //! | `proxied_credentials` | temporary credentials in a network with a proxy |
 //! | `queue` | Amazon SQS |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
@@ -52,6 +54,7 @@ mod delegate;
 mod encryption;
 mod explain;
 mod express;
+mod file_url;
 mod limiter;
 mod listing;
 mod local;
@@ -62,6 +65,7 @@ mod pages;
 pub(crate) mod partition;
 mod place;
 mod probe;
+mod profile_check;
 mod profile_keys;
 mod proxied_credentials;
 mod queue;

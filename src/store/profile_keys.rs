@@ -2,12 +2,12 @@
 //!
 //! The SDK reads `~/.aws/credentials` and `~/.aws/config` once, and the files do not say when their keys expire. So
 //! [`ProfileKeys`] asks a new provider of the SDK each time, and gives the keys a short lifetime, after which caches ask
-//! again. While the profile is missing or incomplete, the former keys stay in use. The SDK's default chain would fall
-//! back to the role of the machine, which is another identity.
+//! again. While the profile is missing, incomplete or blank, the former keys stay in use. The SDK's default chain
+//! would fall back to the role of the machine, which is another identity.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use aws_config::profile::{self, ProfileFileCredentialsProvider, ProfileSet};
+use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::{BehaviorVersion, SdkConfig, provider_config::ProviderConfig};
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::{
@@ -16,6 +16,7 @@ use aws_credential_types::provider::{
 use parking_lot::Mutex;
 use tracing::{Dispatch, instrument::WithSubscriber as _};
 
+use crate::store::profile_check::{KEY_ID, key_mistake, read_profile, source_of};
 use crate::types::{error::describe, time::Clock};
 
 /// How long keys from a file may be cached.
@@ -30,7 +31,7 @@ pub(super) async fn with_reloaded_keys(config: SdkConfig, name: Option<&str>) ->
     let keys = ProfileKeys {
         config: config.clone(),
         name: name.map(str::to_owned),
-        last: Mutex::default(),
+        rotation: Rotation::default(),
     };
     config
         .into_builder()
@@ -39,24 +40,15 @@ pub(super) async fn with_reloaded_keys(config: SdkConfig, name: Option<&str>) ->
 }
 
 async fn uses_keys(name: Option<&str>) -> bool {
-    let settings = read_profile(name).await;
-    let has = |key| {
-        settings
-            .as_ref()
-            .is_some_and(|profile| profile.get(key).is_some())
+    let Ok(profiles) = read_profile(name).await else {
+        return false;
     };
+    let Some(profile) = profiles.get_profile(profiles.selected_profile()) else {
+        return false;
+    };
+    let has = |key| profile.get(key).is_some();
     // The SDK prefers a process to the keys beside it.
-    has("source_profile") || has("aws_access_key_id") && !has("credential_process")
-}
-
-/// Reads a profile without logging. The provider of credentials reports why the files cannot be read.
-pub(super) async fn read_profile(name: Option<&str>) -> Option<ProfileSet> {
-    let files = Default::default();
-    let selected = name.map(|name| name.to_owned().into());
-    profile::load(&Default::default(), &Default::default(), &files, selected)
-        .with_subscriber(Dispatch::none())
-        .await
-        .ok()
+    source_of(profile).is_some() || has(KEY_ID) && !has("credential_process")
 }
 
 /// New settings for a provider, which then reads the profile again. Clones of a [`ProviderConfig`] share the parsed files.
@@ -82,59 +74,26 @@ struct ProfileKeys {
     /// Settings for the requests with which a profile assumes a role.
     config: SdkConfig,
     name: Option<String>,
-    last: Mutex<Option<LastKeys>>,
-}
-
-#[derive(Debug)]
-struct LastKeys {
-    keys: Credentials,
-    /// Whether a failed reload was logged since these keys were read.
-    has_warned: bool,
+    rotation: Rotation,
 }
 
 impl ProfileKeys {
     async fn load(&self) -> provider::Result {
-        let provider = self.new_provider();
-        let load = provider.provide_credentials();
-        let is_reload = self.last.lock().is_some();
-        let loaded = if is_reload {
-            // The SDK would repeat its remarks about the files every second.
-            load.with_subscriber(Dispatch::none()).await
-        } else {
-            load.await
-        };
-        let mut keys = match loaded {
-            Ok(of_role) if of_role.expiry().is_some() => {
-                *self.last.lock() = None;
-                return Ok(of_role);
-            }
-            Ok(keys) => {
-                *self.last.lock() = Some(LastKeys {
-                    keys: keys.clone(),
-                    has_warned: false,
-                });
-                keys
-            }
-            Err(error) => self.last_keys_or(error)?,
-        };
-        let now = UNIX_EPOCH + Duration::from_millis(Clock::system().local_ms());
-        *keys.expiry_mut() = Some(now + KEYS_LIFETIME);
-        Ok(keys)
-    }
-
-    fn last_keys_or(&self, error: CredentialsError) -> provider::Result {
-        let mut last = self.last.lock();
-        let Some(last) = last.as_mut() else {
-            return Err(error);
-        };
-        if !last.has_warned {
-            last.has_warned = true;
-            tracing::warn!(
-                error = describe(&error),
-                "cannot reload the AWS profile; its former keys stay in use"
-            );
+        let provider = SharedCredentialsProvider::new(self.new_provider());
+        let keys = self.rotation.load(self.name.as_deref(), provider).await?;
+        if keys.expiry().is_some() {
+            return Ok(keys);
         }
-        Ok(last.keys.clone())
+        let now = UNIX_EPOCH + Duration::from_millis(Clock::system().local_ms());
+        let mut expiring = Credentials::builder()
+            .access_key_id(keys.access_key_id())
+            .secret_access_key(keys.secret_access_key())
+            .expiry(now + KEYS_LIFETIME)
+            .provider_name("profile");
+        // A blank token would be sent as an empty header, which the AWS command line leaves out.
+        let token = keys.session_token().filter(|token| !token.is_empty());
+        expiring.set_session_token(token.map(str::to_owned));
+        Ok(expiring.build())
     }
 
     fn new_provider(&self) -> ProfileFileCredentialsProvider {
@@ -153,5 +112,89 @@ impl ProvideCredentials for ProfileKeys {
         Self: 'a,
     {
         future::ProvideCredentials::new(self.load())
+    }
+}
+
+/// Remembers the last provider of a profile that has worked. A provider reads the files only once, so it still has the
+/// former keys, and can also assume a role with them.
+#[derive(Debug, Default)]
+pub(super) struct Rotation(Mutex<Option<WorkingProvider>>);
+
+#[derive(Debug)]
+struct WorkingProvider {
+    provider: SharedCredentialsProvider,
+    /// Whether a failed reload was logged since this provider has read the files.
+    has_warned: bool,
+}
+
+impl Rotation {
+    /// Gets credentials from a `new` provider of the profile, or from the former provider if that fails.
+    pub(super) async fn load(
+        &self,
+        name: Option<&str>,
+        new: SharedCredentialsProvider,
+    ) -> provider::Result {
+        let is_reload = self.0.lock().is_some();
+        let loaded = if is_reload {
+            // The SDK would repeat its remarks about the files every second.
+            Box::pin(reload(name, &new))
+                .with_subscriber(Dispatch::none())
+                .await
+        } else {
+            new.provide_credentials().await
+        };
+        match loaded {
+            Ok(credentials) => {
+                *self.0.lock() = Some(WorkingProvider {
+                    provider: new,
+                    has_warned: false,
+                });
+                Ok(credentials)
+            }
+            Err(error) => {
+                let former = self.former_or(error)?;
+                former
+                    .provide_credentials()
+                    .with_subscriber(Dispatch::none())
+                    .await
+            }
+        }
+    }
+
+    fn former_or(
+        &self,
+        error: CredentialsError,
+    ) -> Result<SharedCredentialsProvider, CredentialsError> {
+        let mut former = self.0.lock();
+        let Some(former) = former.as_mut() else {
+            return Err(error);
+        };
+        if !former.has_warned {
+            former.has_warned = true;
+            tracing::warn!(
+                error = describe(&error),
+                "cannot reload the AWS profile; its former keys stay in use"
+            );
+        }
+        Ok(former.provider.clone())
+    }
+}
+
+/// Fails for keys that cannot work, such as the blank ones that a failed script leaves. The SDK accepts any text.
+async fn reload(name: Option<&str>, new: &SharedCredentialsProvider) -> provider::Result {
+    check_keys(name).await?;
+    let credentials = new.provide_credentials().await?;
+    // The provider reads the files by itself, and they may have changed since the first check.
+    check_keys(name).await?;
+    Ok(credentials)
+}
+
+async fn check_keys(name: Option<&str>) -> Result<(), CredentialsError> {
+    let profiles = read_profile(name)
+        .await
+        .map_err(CredentialsError::invalid_configuration)?;
+    match key_mistake(&profiles) {
+        Some(mistake) => Err(CredentialsError::invalid_configuration(mistake)),
+        None => Ok(()),
     }
 }

@@ -22,19 +22,13 @@ use aws_types::sdk_config::SharedHttpClient;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 
-use crate::store::profile_keys::{provider_settings, read_profile};
+use crate::runtime::proxy;
+use crate::store::profile_check::read_profile;
+use crate::store::profile_keys::{Rotation, provider_settings};
 use crate::types::error::describe;
 
 /// Time for which only the preferred route is tried. The other one must still fit into the timeout of a renewal.
 const HEAD_START: Duration = Duration::from_millis(500);
-const PROXY_VARIABLES: [&str; 6] = [
-    "HTTPS_PROXY",
-    "https_proxy",
-    "HTTP_PROXY",
-    "http_proxy",
-    "ALL_PROXY",
-    "all_proxy",
-];
 /// Settings with which a profile gets its credentials from AWS.
 const REMOTE_SETTINGS: [&str; 3] = ["role_arn", "sso_role_name", "login_session"];
 /// Settings with which a profile gets its credentials without a request of this process.
@@ -46,8 +40,9 @@ pub(super) async fn with_proxy_route(
     config: SdkConfig,
     profile: Option<&str>,
     proxied_client: SharedHttpClient,
+    sts_url: String,
 ) -> SdkConfig {
-    if PROXY_VARIABLES.into_iter().any(is_set)
+    if proxy::is_configured()
         && let Some(source) = RemoteSource::find(profile).await
         && let Some(direct) = config.credentials_provider()
     {
@@ -56,6 +51,8 @@ pub(super) async fn with_proxy_route(
             source,
             config: config.clone(),
             proxied_client,
+            proxied_rotation: Rotation::default(),
+            sts_url,
             preferred: Mutex::new(Route::Direct),
         };
         let provider = SharedCredentialsProvider::new(routes);
@@ -66,7 +63,7 @@ pub(super) async fn with_proxy_route(
 
 #[allow(
     clippy::disallowed_methods,
-    reason = "the SDK reads these variables, but does not tell whether they are set"
+    reason = "the SDK reads the variable, but does not tell whether it is set"
 )]
 fn is_set(variable: &str) -> bool {
     env::var_os(variable).is_some_and(|value| !value.is_empty())
@@ -82,7 +79,7 @@ enum RemoteSource {
 impl RemoteSource {
     /// Follows the order of the SDK's default chain, so that both routes yield the same identity.
     async fn find(profile: Option<&str>) -> Option<Self> {
-        let settings = read_profile(profile).await?;
+        let settings = read_profile(profile).await.ok()?;
         let has = |key| settings.get(key).is_some();
         if REMOTE_SETTINGS.into_iter().any(has) {
             let name = profile.map(str::to_owned);
@@ -106,6 +103,9 @@ struct BothRoutes {
     source: RemoteSource,
     config: SdkConfig,
     proxied_client: SharedHttpClient,
+    proxied_rotation: Rotation,
+    /// The URL whose proxy is named in errors.
+    sts_url: String,
     /// The route of the last success.
     preferred: Mutex<Route>,
 }
@@ -124,22 +124,43 @@ impl BothRoutes {
             }
             Either::Left((Err(direct), proxied)) => proxied
                 .await
-                .map_err(|proxied| both_failed(&direct, &proxied)),
+                .map_err(|proxied| self.both_failed(&direct, &proxied)),
             Either::Right((Err(proxied), direct)) => direct
                 .await
-                .map_err(|direct| both_failed(&direct, &proxied)),
+                .map_err(|direct| self.both_failed(&direct, &proxied)),
         }
     }
 
     async fn load_after(&self, delay: Duration, route: Route) -> provider::Result {
         tokio::time::sleep(delay).await;
-        let provider = match route {
-            Route::Direct => self.direct.clone(),
-            Route::Proxy => self.new_proxied_provider().await,
+        let credentials = match route {
+            Route::Direct => self.direct.provide_credentials().await?,
+            Route::Proxy => self.load_through_proxy().await?,
         };
-        let credentials = provider.provide_credentials().await?;
         *self.preferred.lock() = route;
         Ok(credentials)
+    }
+
+    async fn load_through_proxy(&self) -> provider::Result {
+        let provider = self.new_proxied_provider().await;
+        match &self.source {
+            RemoteSource::Profile { name } => {
+                self.proxied_rotation.load(name.as_deref(), provider).await
+            }
+            RemoteSource::WebIdentity => provider.provide_credentials().await,
+        }
+    }
+
+    fn both_failed(
+        &self,
+        direct: &CredentialsError,
+        proxied: &CredentialsError,
+    ) -> CredentialsError {
+        CredentialsError::provider_error(format!(
+            "without the proxy: {}; through the proxy: {}",
+            describe(direct),
+            proxy::with_route(describe(proxied), &self.sts_url)
+        ))
     }
 
     /// Each new provider reads the profile again, whose keys may have been rotated.
@@ -180,12 +201,4 @@ impl ProvideCredentials for BothRoutes {
     {
         future::ProvideCredentials::new(self.load())
     }
-}
-
-fn both_failed(direct: &CredentialsError, proxied: &CredentialsError) -> CredentialsError {
-    CredentialsError::provider_error(format!(
-        "without the proxy: {}; through the proxy: {}",
-        describe(direct),
-        describe(proxied)
-    ))
 }

@@ -84,6 +84,8 @@ pub(crate) struct SendFailure {
 pub(crate) struct QueueClient<'a> {
     client: Client,
     url: &'a str,
+    /// The URL to which the requests are sent.
+    endpoint: String,
 }
 
 impl<'a> QueueClient<'a> {
@@ -105,6 +107,7 @@ impl<'a> QueueClient<'a> {
         Ok(Self {
             client: Client::from_conf(config.build()),
             url,
+            endpoint: endpoint(&shared, "sqs").unwrap_or_else(|| url.to_owned()),
         })
     }
 
@@ -112,7 +115,7 @@ impl<'a> QueueClient<'a> {
         let request = self.client.send_message().queue_url(self.url);
         let request = request.message_body(body).delay_seconds(delay_secs.into());
         let sent = Box::pin(request.send()).await;
-        sent.map_err(|error| explain_sdk_error("SQS", &error))?;
+        sent.map_err(|error| explain_sdk_error("SQS", &self.endpoint, &error))?;
         Ok(())
     }
 
@@ -138,9 +141,10 @@ impl<'a> QueueClient<'a> {
             .await
             .map_err(|error| SendFailure {
                 index: 0,
-                why: error
-                    .code()
-                    .map_or_else(|| explain_sdk_error("SQS", &error), str::to_owned),
+                why: error.code().map_or_else(
+                    || explain_sdk_error("SQS", &self.endpoint, &error),
+                    str::to_owned,
+                ),
                 explanation: error.message().unwrap_or_default().to_owned(),
                 is_invalid: false,
             })?;

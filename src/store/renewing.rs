@@ -5,7 +5,7 @@
 //! freeze, and the connections also after a request has gone unanswered while few others got a response.
 //! Nothing is retried here.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -15,6 +15,7 @@ use object_store::client::{
 };
 
 use crate::runtime::freeze::RenewableClient;
+use crate::runtime::proxy::describe_route;
 use crate::store::{Error, Operation, Result, Store, delegate};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};
@@ -33,6 +34,8 @@ const SIGNS_OF_LIFE_MIN: u64 = 8;
 pub(super) struct Connections {
     pool: RenewableClient<HttpClient, object_store::Error>,
     responses: AtomicU64,
+    /// Whether the connections have seemed dead since the last response.
+    is_silent: AtomicBool,
 }
 
 impl Connections {
@@ -45,6 +48,7 @@ impl Connections {
         Ok(HttpClient::new(Self {
             pool,
             responses: AtomicU64::new(0),
+            is_silent: AtomicBool::new(false),
         }))
     }
 }
@@ -59,12 +63,14 @@ impl HttpService for Connections {
         let mut sent = PendingRequest {
             connections: self,
             client,
+            url: request.uri().clone(),
             responses_before: self.responses.load(Ordering::Relaxed),
             response_due: Some(Deadline::after(SILENCE_MAX)),
         };
         let response = sent.client.execute(request).await?;
         sent.response_due.take();
         self.responses.fetch_add(1, Ordering::Relaxed);
+        self.is_silent.store(false, Ordering::Relaxed);
         Ok(response)
     }
 }
@@ -73,6 +79,7 @@ impl HttpService for Connections {
 struct PendingRequest<'a> {
     connections: &'a Connections,
     client: Arc<HttpClient>,
+    url: http::Uri,
     /// Number of responses that the pool had received when this request was sent.
     responses_before: u64,
     /// Time after which a missing response marks the connection as dead; `None` once the response has arrived.
@@ -81,12 +88,23 @@ struct PendingRequest<'a> {
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        let Connections { pool, responses } = self.connections;
+        let Connections {
+            pool,
+            responses,
+            is_silent,
+        } = self.connections;
         let signs_of_life = responses.load(Ordering::Relaxed) - self.responses_before;
         if self.response_due.is_some_and(|due| due.has_passed())
             && signs_of_life < SIGNS_OF_LIFE_MIN
         {
             pool.discard(&self.client);
+            // The caller reports only a timeout, and knows nothing of a proxy.
+            if signs_of_life == 0
+                && !is_silent.swap(true, Ordering::Relaxed)
+                && let Some(route) = describe_route(&self.url.to_string())
+            {
+                tracing::warn!("no response from the store; {route}");
+            }
         }
     }
 }

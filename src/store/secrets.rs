@@ -6,7 +6,7 @@
 use aws_sdk_secretsmanager::{Client, config};
 
 use crate::store::Source;
-use crate::store::aws::{endpoint, service_config};
+use crate::store::aws::{endpoint, service_config, service_url};
 use crate::store::explain::explain_sdk_error;
 
 /// Reads the current text of the secret with this name or ARN.
@@ -20,7 +20,8 @@ pub(crate) async fn read_secret(id: &str) -> Result<String, Source> {
         .get_secret_value()
         .secret_id(id);
     let secret = Box::pin(request.send()).await;
-    let secret = secret.map_err(|error| explain_sdk_error("Secrets Manager", &error))?;
+    let url = service_url(&shared, "secrets manager");
+    let secret = secret.map_err(|error| explain_sdk_error("Secrets Manager", &url, &error))?;
     Ok(secret
         .secret_string
         .ok_or("the secret is binary: store the token as text")?)

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr, sync::Arc};
 
 use crate::store::encryption::ServerSideEncryption;
+use crate::store::file_url::{folder_of, warn_if_ambiguous};
 use crate::store::s3::{DIRECTORY_BUCKET_SUFFIX, S3Options, s3};
 use crate::store::{
     Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory, place::real_path,
@@ -19,6 +20,8 @@ const BUCKET_BYTES: std::ops::RangeInclusive<usize> = 3..=63;
 
 /// URL of a store: `s3://bucket[/prefix]`, `http://host[:port]/bucket[/prefix]` for an S3-compatible server, `file:///folder` or
 /// `memory:`.
+///
+/// Parsing percent-decodes the path of a folder, unless a folder with the literal name exists.
 ///
 /// The URL of a bucket can request server-side encryption with `?sse=AES256` or `?sse=aws:kms[&sse-kms-key-id=KEY]`.
 /// `Display` leaves this query out, because stores and backups recognise each other by that text.
@@ -40,6 +43,17 @@ enum Location {
 }
 
 impl StoreUrl {
+    /// The store in a folder. Unlike a URL, a path is never percent-decoded.
+    pub(crate) fn of_folder(folder: PathBuf) -> Result<Self, Invalid> {
+        if !folder.is_absolute() {
+            return Err(Invalid(format!(
+                "`{}` does not name an absolute folder",
+                folder.display()
+            )));
+        }
+        Ok(Self(Location::File(folder)))
+    }
+
     /// Bucket and key prefix of an `s3://` URL. The prefix is empty or ends with `/`.
     #[must_use]
     pub fn bucket(&self) -> Option<(&str, &str)> {
@@ -121,7 +135,7 @@ impl FromStr for StoreUrl {
                     "`{url}` does not name an absolute folder: write `file:///absolute/folder`, with three slashes"
                 )));
             }
-            return Ok(Self(Location::File(PathBuf::from(folder))));
+            return Ok(Self(Location::File(folder_of(folder))));
         }
         let server = ["http://", "https://"]
             .into_iter()
@@ -201,7 +215,10 @@ fn is_bucket(name: &str) -> bool {
 pub fn open(url: &StoreUrl, options: &S3Options) -> Result<Arc<dyn Store>, Invalid> {
     let store: Arc<dyn Store> = match &url.0 {
         Location::Memory => return Ok(memory()),
-        Location::File(folder) => Arc::new(LocalStore::new(folder)),
+        Location::File(folder) => {
+            warn_if_ambiguous(folder);
+            Arc::new(LocalStore::new(folder))
+        }
         Location::S3 {
             bucket,
             prefix,

@@ -1,4 +1,4 @@
-//! The file with the AWS credentials is replaced while a server runs.
+//! Files with AWS profiles that have mistakes, or are replaced while a server runs.
 
 use std::io::Write;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
 use crate::support::process::request;
 use crate::support::s3_server;
 use crate::support::server::ServerOptions;
-use crate::variables;
+use crate::{leat, stderr, variables};
 
 fn replace(file: &Path, content: &str) {
     let mut new = NamedTempFile::new_in(file.parent().unwrap()).unwrap();
@@ -117,4 +117,68 @@ async fn keys_in_variables_take_precedence_over_the_file() {
         .start();
     Client::with_basin_on(&server, "demo-basin").await;
     assert_eq!(s3.signers(), ["variable"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blank_keys_do_not_replace_working_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("credentials");
+    replace(&file, &profile("default", "first"));
+    let s3 = bucket().await;
+    let server = server_options("s3://bucket", &s3, &file).start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    client.stream("s").await;
+
+    replace(&file, &profile("default", "second").replace("hush", ""));
+    eventually("the blank key is noticed", async || {
+        client.append_bodies("s", &["x"]).await;
+        server.log().contains("is blank")
+    })
+    .await;
+    client.append_bodies("s", &["x"]).await;
+    assert_eq!(s3.signers(), ["first"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_profile_that_is_ignored_or_misread_gets_one_warning_without_its_secrets() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("config");
+    let s3 = bucket().await;
+    let mut all = crate::support::s3::variables(&s3.address);
+    all.extend(variables([
+        ("AWS_CONFIG_FILE", file.to_str().unwrap()),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+        ("AWS_PROFILE", "shop"),
+    ]));
+    let log_with = |content: &[u8]| {
+        std::fs::write(&file, content).unwrap();
+        stderr(&leat(&["inspect", "--store", "s3://bucket"], &all))
+    };
+    let mistakes: [(&[u8], &str); 9] = [
+        (
+            b"[profile shop]\n  aws_secret_access_key = hush\n",
+            "on line 2",
+        ),
+        (b"[profile shpo]\n", "`shop` is not defined"),
+        (b"[shop]\n", "write `[profile shop]`"),
+        (b"# B\xfcro\n[profile shop]\n", "save it as UTF-8"),
+        (b"\xef\xbb\xbf[profile shop]\n", "byte order mark"),
+        (b"# Shop\r[profile shop]\r", "CR alone"),
+        (
+            b"[profile shop]\naws_secret_access_key = 'hush'\n",
+            "in quotes",
+        ),
+        (b"[profile shop]\nregion = a\n  # hush\n", "indented line"),
+        (
+            b"[profile shop]\nrole_arn = a\nsource_profile = b\n",
+            "names no defined",
+        ),
+    ];
+    for (content, warning) in mistakes {
+        let log = log_with(content);
+        assert_eq!(log.matches(warning).count(), 1, "{log}");
+        assert!(!log.contains("hush"), "{log}");
+    }
+    let log = log_with(b"[profile shop]\r\naws_session_token =\r\ns3 =\r\n  a = b\r\n");
+    assert!(!log.contains("WARN"), "{log}");
 }

@@ -1,4 +1,4 @@
-//! Which requests for AWS credentials use the proxy in `HTTP_PROXY`.
+//! Which requests for AWS credentials use the proxy in `HTTP_PROXY`, and how errors name that proxy.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use crate::support::fault_proxy::{Fault, FaultProxy};
-use crate::support::{process::request, s3_server, server};
+use crate::support::{process::request, s3, s3_server, server};
 
 const ROLE: &str = "arn:aws:iam::123456789012:role/leat";
 const EXPIRY: &str = "2100-01-01T00:00:00Z";
@@ -57,6 +57,7 @@ impl Network {
         let folder = tempfile::tempdir().unwrap();
         let profiles = format!(
             "[keys]\naws_access_key_id = keys\naws_secret_access_key = hush\n\
+             [leftover]\nsource_profile = keys\n\
              [from-keys]\nrole_arn = {ROLE}\nsource_profile = keys\n\
              [from-container]\nrole_arn = {ROLE}\ncredential_source = EcsContainer\n"
         );
@@ -140,5 +141,51 @@ async fn the_error_names_both_routes() {
     assert!(
         log.contains("without the proxy: ") && log.contains("through the proxy: "),
         "{log}"
+    );
+    let proxy = format!("{} in HTTP_PROXY", network.proxy.address);
+    assert!(log.contains(&proxy), "{log}");
+}
+
+#[tokio::test]
+async fn a_source_profile_without_a_role_does_not_hide_the_role_of_the_container() {
+    let network = Network::start().await;
+    network
+        .assert_signer(&[("AWS_PROFILE", "leftover")], "container")
+        .await;
+}
+
+#[tokio::test]
+async fn a_failure_names_the_proxy_but_not_its_password() {
+    let bucket = s3_server::start_demanding(&[]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let refusing = listener.local_addr().unwrap().to_string();
+    let app = Router::new().fallback(|| async { http::StatusCode::PROXY_AUTHENTICATION_REQUIRED });
+    tokio::spawn(axum::serve(listener, app).into_future());
+    // A socket that does not listen refuses connections, and keeps its port from other tests.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let dead = socket.local_addr().unwrap().to_string();
+    let check = async |command: &str, variable: &str, proxy: &str| {
+        let output = tokio::process::Command::from(server::leat())
+            .args([command, "--store", "s3://bucket"])
+            .env_clear()
+            .envs(s3::variables(&bucket))
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .env(variable, format!("http://ann:hush@{proxy}"))
+            .env("NO_PROXY", &bucket)
+            .output()
+            .await
+            .unwrap();
+        let text = crate::stdout(&output) + &crate::stderr(&output);
+        assert!(
+            text.contains(&format!("proxy {proxy} in {variable}")),
+            "{text}"
+        );
+        assert!(!text.contains("hush"), "{text}");
+    };
+    tokio::join!(
+        check("inspect", "HTTP_PROXY", &dead),
+        check("setup", "all_proxy", &dead),
+        check("inspect", "http_proxy", &refusing),
     );
 }

@@ -260,3 +260,21 @@ fn the_allocator_has_a_single_arena() {
         "{shown}"
     );
 }
+
+#[tokio::test]
+async fn a_file_url_is_decoded_unless_its_literal_folder_exists() {
+    let folder = folder_with_store("my data").await;
+    let literal = folder.path().join("my%20data");
+    let url = format!("file://{}", literal.display());
+    let inspect = |store: &str| leat(&["inspect", "--store", store], &[]);
+    assert!(stdout(&inspect(&url)).contains("known-basin"));
+    assert!(!inspect(literal.to_str().unwrap()).status.success());
+
+    std::fs::rename(folder.path().join("my data"), &literal).unwrap();
+    for warnings in [0, 1] {
+        let output = inspect(&url);
+        assert!(stdout(&output).contains("known-basin"));
+        assert_eq!(stderr(&output).matches("both exist").count(), warnings);
+        std::fs::create_dir_all(folder.path().join("my data")).unwrap();
+    }
+}

@@ -158,7 +158,14 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ),
     ("hyper", &["src/serve*"]),
     ("socket2", &["src/serve*"]),
-    ("hyper_util", &["src/serve*", "src/lambda/runtime.rs"]),
+    (
+        "hyper_util",
+        &[
+            "src/serve*",
+            "src/lambda/runtime.rs",
+            "src/runtime/proxy.rs",
+        ],
+    ),
     ("tokio_rustls", &["src/serve*"]),
     ("rustls", &["src/serve*", "src/runtime/crypto.rs"]),
     (
@@ -187,6 +194,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
         "aws_config",
         &[
             "src/store/aws.rs",
+            "src/store/profile_check.rs",
             "src/store/profile_keys.rs",
             "src/store/proxied_credentials.rs",
         ],

@@ -25,6 +25,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, Registry, filter::Targets, registry::LookupSpan};
 
 use crate::runtime::freeze::RenewableClient;
+use crate::runtime::proxy::describe_route;
 use crate::types::time::{Clock, Deadline};
 
 /// Target of the spans. The log does not contain them.
@@ -122,6 +123,7 @@ struct Client {
 impl HttpClient for Client {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let http = self.http.current()?;
+        let url = request.uri().to_string();
         let request = request.try_into()?;
         let sent = self.runtime.spawn(async move {
             let response = http.execute(request).await?;
@@ -134,10 +136,16 @@ impl HttpClient for Client {
         // The exporter itself does not log.
         match &answer {
             Ok(answer) if answer.status().is_success() => {}
-            Ok(answer) => tracing::warn!(status = %answer.status(), "the collector refuses traces"),
+            Ok(answer) => {
+                tracing::warn!(status = %answer.status(), proxy = describe_route(&url), "the collector refuses traces")
+            }
             Err(error) => {
                 let error: &dyn std::error::Error = error;
-                tracing::warn!(error, "traces cannot be sent to the collector");
+                tracing::warn!(
+                    error,
+                    proxy = describe_route(&url),
+                    "traces cannot be sent to the collector"
+                );
             }
         }
         Ok(answer?)

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 
 use crate::config::tools::events::{EventsConfig, StreamArgs, Target};
 use crate::runtime::crypto::explain_connection_error;
+use crate::runtime::proxy;
 use crate::storage::cas::backoff::Backoff;
 use crate::tools::events::output::note;
 use crate::types::time::{Deadline, monotonic};
@@ -197,6 +198,14 @@ impl<'a> Client<'a> {
         Err(self.refused(status, &text))
     }
 
+    /// Adds the proxy, if this client uses one, to the reason of a failure.
+    fn with_route(&self, reason: String) -> String {
+        if self.config.is_loopback {
+            return reason;
+        }
+        proxy::with_route(reason, &self.config.url)
+    }
+
     fn unanswered(&self, error: &reqwest::Error) -> Failure {
         let what = if error.is_connect() {
             "cannot connect to"
@@ -207,7 +216,7 @@ impl<'a> Client<'a> {
             message: format!(
                 "{what} {}: {}",
                 self.config.url,
-                explain_connection_error(error)
+                self.with_route(explain_connection_error(error))
             ),
             is_temporary: self.has_connected,
             is_indefinite: !error.is_connect(),
@@ -236,7 +245,9 @@ impl<'a> Client<'a> {
             format!("{url} runs a release that lacks this request: update it")
         } else if code.is_empty() {
             let quote = self.quote(text);
-            format!("{url} has answered {status}, but not as Leat does: `{quote}`")
+            self.with_route(format!(
+                "{url} has answered {status}, but not as Leat does: `{quote}`"
+            ))
         } else {
             format!("{message} ({} {code})", status.as_u16())
         };

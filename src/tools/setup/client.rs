@@ -21,6 +21,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
+use crate::store::partition::Partition;
 use crate::store::{
     DEFAULT_REGION, Source, check_endpoint, explain_denial, explain_sdk_error, fips_bucket_url,
     root_element, service_config,
@@ -241,7 +242,12 @@ impl Client {
             endpoint,
             ..
         } = &self.target;
-        let reason = explain_sdk_error(endpoint.as_deref().unwrap_or("S3"), &error);
+        let on_aws = format!(
+            "https://{bucket}.s3.{region}.{}",
+            Partition::of(region).domain
+        );
+        let url = endpoint.as_deref().unwrap_or(&on_aws);
+        let reason = explain_sdk_error(endpoint.as_deref().unwrap_or("S3"), url, &error);
         let Some(response) = error.raw_response() else {
             return Err(Failure::Other(reason));
         };
