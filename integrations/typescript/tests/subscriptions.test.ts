@@ -14,7 +14,10 @@ import type { Added } from "./support.js";
 
 const HOUR_MS = 3_600_000;
 
-/** A stream, and a server for the handler that a test chooses later. Until then, it answers that it is unavailable. */
+/**
+ * A stream, and a server that has a handler only during `deliverUntil`. At other times it answers that it is unavailable,
+ * because a former handler would acknowledge events for which the next one then waits forever.
+ */
 async function setUpReceiver(context: TestContext) {
   const parts = await setUp();
   const failures: string[] = [];
@@ -33,6 +36,7 @@ async function setUpReceiver(context: TestContext) {
     current = handler;
     if (memory) await memory.deliver(handler).catch((error: Error) => assert.match(error.message, /has answered 500/));
     else while (!isDone()) await sleep(20, undefined, { signal: context.signal });
+    current = undefined;
     assert.ok(isDone());
   };
   return { ...parts, url, failures, deliverUntil };
