@@ -80,6 +80,11 @@ impl SavedStream {
         self.of_history().next()
     }
 
+    /// The newest manifest of any history. Its settings count, but its numbers may not.
+    pub(crate) fn newest_of_any_history(&self) -> Option<&Manifest> {
+        self.versions.first().map(|version| &version.manifest)
+    }
+
     /// Reads the saved copies of the very chunk, snapshot or producer page that a ref names.
     pub(crate) async fn read_copy(&self, lost: &Ref) -> Result<Vec<Slot>> {
         let mut slots = Vec::new();

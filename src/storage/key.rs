@@ -25,6 +25,7 @@
 //! | `data/<class>/<hh>/<incarnation>/<id>` | chunk: records of a stream |
 //! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
 //! | `index/<hh>/<incarnation>/00…0` | empty; the stream is being restored |
+//! | `index/<hh>/<incarnation>/{has-events,history,deleted}` | notes for the case that the manifest is lost |
 //! | `index/<hh>/<incarnation>/events/<id>/<size>/<start>-<level>-<shard>` | segment of an event index: the positions of types, tags and ids |
 //! | `index/<hh>/<incarnation>/events/<a constant id>/<edition>-<hash>` | saved state: the result of a fold by a client |
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
@@ -564,6 +565,16 @@ pub fn pages(hash: &StreamHash, incarnation: Incarnation) -> String {
 /// Key of an empty object that reveals the loss of a manifest, also if the stream is too short to have chunks.
 pub(crate) fn events_note(hash: &StreamHash, incarnation: Incarnation) -> String {
     format!("{}has-events", pages(hash, incarnation))
+}
+
+/// Key of the note that names the history of an incarnation that has left its first one.
+pub(crate) fn history_note(hash: &StreamHash, incarnation: Incarnation) -> String {
+    format!("{}history", pages(hash, incarnation))
+}
+
+/// Key of an empty object that marks an incarnation as deleted while it is kept for its forks.
+pub(crate) fn deletion_note(hash: &StreamHash, incarnation: Incarnation) -> String {
+    format!("{}deleted", pages(hash, incarnation))
 }
 
 /// Prefix of the inbox of an incarnation.

@@ -24,6 +24,7 @@
 //! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `ranges` | the ranges of stored numbers, which decoders check |
 //! | `shared_error` | copies an error for each waiter of shared work |
+//! | `stream_notes` | what a repair must know of a stream whose manifest is lost |
 //! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 
@@ -48,6 +49,7 @@ pub mod placement;
 pub(crate) mod ranges;
 mod shared_error;
 pub mod startup;
+pub(crate) mod stream_notes;
 pub(crate) mod subscriptions;
 pub(crate) mod unusable_manifest;
 

@@ -27,6 +27,7 @@ use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::storage::key::{MANIFESTS, all_in_express, in_express};
+use crate::storage::stream_notes::note_history;
 use crate::store::{
     ETag, Error, Fetched, Listed, Object, Operation, Result, Store, delegate, list_all,
 };
@@ -301,7 +302,12 @@ impl Placement {
             .replace(&lost.key, restored.to_stored(), &lost.pointer)
             .await
         {
-            Ok(_) => Ok(true),
+            Ok(_) => {
+                if restored.header.is_live() {
+                    note_history(&*self.inner, &restored).await;
+                }
+                Ok(true)
+            }
             // A conflict does not prove that another write succeeded: S3 also responds with 409 to concurrent requests.
             // So check whether the manifest is still lost.
             Err(error @ Error::Conflict { .. }) => self

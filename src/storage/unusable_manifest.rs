@@ -17,6 +17,7 @@ use crate::storage::format::{due_marker::DueMarker, identity::Identity, salvage:
 use crate::storage::journal_survey;
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::storage::lost_stream::catalog_entries;
+use crate::storage::stream_notes::note_history;
 use crate::store::{Object, Store, list_all};
 use crate::types::id::Incarnation;
 
@@ -128,6 +129,9 @@ impl<'a> UnusableManifest<'a> {
             base,
         )
         .await?;
+        if next.header.is_live() {
+            note_history(self.store, &next).await;
+        }
         // Delete the manifest's versions in the express store. A process that appends there does not read the pointer
         // in the main store, and would go on.
         for key in &self.in_express {

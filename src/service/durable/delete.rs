@@ -20,7 +20,7 @@ use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::{EntryState, Lifecycle};
 use crate::storage::format::durable_state::{DurableState, Stage, StreamId};
 use crate::storage::format::{bucket::BucketRecord, manifest::Manifest};
-use crate::storage::key::CatalogEntry;
+use crate::storage::{key::CatalogEntry, stream_notes::note_deletion};
 use crate::store::Purpose;
 use crate::types::durable::Unusable;
 use crate::types::error::describe;
@@ -160,7 +160,10 @@ impl Deletion<'_> {
             is_changed.then(|| manifest.with_durable(next()))
         };
         match stream.update(change).await {
-            Ok(Updated::Changed(_)) => Ok(true),
+            Ok(Updated::Changed(deleted)) => {
+                note_deletion(self.context.store(), &deleted).await;
+                Ok(true)
+            }
             Ok(Updated::Unchanged(found)) => {
                 let durable = durable_state(&found.doc)?;
                 Ok(durable.stage == Stage::DeletedWithForks && !durable.forks.is_empty())

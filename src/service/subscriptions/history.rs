@@ -11,6 +11,8 @@
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Origin;
+use crate::engine::Updated;
+use crate::storage::stream_notes::note_history;
 use crate::service::subscriptions::source::Source;
 use crate::storage::format::feed_position::after_loss;
 use crate::storage::format::manifest::Manifest;
@@ -92,7 +94,9 @@ impl Positions<'_> {
         }
         let change = |now: &Manifest| doc.lost_from(now).map(|_| after_loss(now));
         let updated = Box::pin(self.0.stream.update(change)).await;
-        updated.map_err(|error| self.0.failed(error))?;
+        if let Updated::Changed(committed) = updated.map_err(|error| self.0.failed(error))? {
+            note_history(self.0.subscriptions.context.store(), &committed).await;
+        }
         Ok(())
     }
 }

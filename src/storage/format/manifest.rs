@@ -22,7 +22,7 @@ use bytes::Bytes;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::erasure_list::{Cause, ErasureList};
 use crate::storage::feed_role::FeedRole;
-use crate::storage::format::durable_state::DurableState;
+use crate::storage::format::durable_state::{DurableState, Stage};
 use crate::storage::format::encrypted_record;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::inbox::Inbox;
@@ -174,7 +174,7 @@ impl Manifest {
         let header = self.header.next(self.header.incarnation, State::Tombstone);
         // The tombstone tells the sweeper where to look for objects. That includes the current data class, which may
         // hold an upload that no manifest ever named.
-        let index_used = if self.may_have_chunks() {
+        let index_used = if self.may_have_chunks() || self.may_have_notes() {
             INDEX_USED
         } else {
             0
@@ -387,6 +387,12 @@ impl Manifest {
             !EXPRESS_USED
         };
         self.classes_used & any != 0 || self.header.event_index().is_some()
+    }
+
+    /// Whether the stream may have the notes of `stream_notes.rs`, which lie among the index pages.
+    fn may_have_notes(&self) -> bool {
+        let stage = self.log.durable.as_ref().map(|durable| durable.stage);
+        stage == Some(Stage::DeletedWithForks) || !self.header.is_without_losses()
     }
 
     /// Whether the manifest names a due marker. Once a stream has one, it always has one.

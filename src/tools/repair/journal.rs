@@ -24,7 +24,7 @@ use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
 use crate::storage::format::manifest::{Attachment, LogState, Manifest};
 use crate::storage::format::{identity::Identity, salvage::SalvageOutcome, tail::InlineCommit};
 use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
-use crate::storage::{cas::document::load, damaged::salvage, key};
+use crate::storage::{cas::document::load, damaged::salvage, key, stream_notes::note_history};
 use crate::tools::inspect::Damage;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::writer::{Writer, push_commit};
@@ -329,10 +329,13 @@ pub(super) async fn detach(
         limits,
         deadline,
     };
-    match commit.send(work.store(), work.engine.latency()).await? {
-        Outcome::Committed(_) => Ok(()),
-        Outcome::Conflict(_) => Err(Error::Changed),
+    if let Outcome::Conflict(_) = commit.send(work.store(), work.engine.latency()).await? {
+        return Err(Error::Changed);
     }
+    if may_be_shorter {
+        note_history(work.store(), &next).await;
+    }
+    Ok(())
 }
 
 /// Asks the sweeper to visit a journal.

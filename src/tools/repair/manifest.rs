@@ -29,7 +29,7 @@ use crate::storage::format::{manifest::Manifest, salvage::SalvageOutcome, usage:
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};
-use crate::storage::{self, unusable_manifest::UnusableManifest};
+use crate::storage::{self, stream_notes::has_deletion_note, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
 use crate::tools::repair::erasures::{self, warn_of_new_name};
 use crate::tools::repair::journal::Journals;
@@ -44,6 +44,8 @@ use crate::tools::repair::{
 use crate::types::display::records;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;
+
+const COMPLETE_DELETION: &str = "complete the deletion of the stream";
 
 /// Replaces a manifest that cannot be read.
 pub(super) async fn replace_damaged(
@@ -216,13 +218,15 @@ pub(super) async fn replace_lost(
     if !found.entries.contains(entry) || found.object.is_some() != found.intact.is_some() {
         return Err(Error::Changed);
     }
+    let is_deleted = has_deletion_note(work.store(), &identity.hash(), entry.incarnation).await?;
     match found.intact.as_ref().map(|manifest| &manifest.header) {
         Some(header) if header.incarnation == entry.incarnation => {
             if header.is_live() {
                 return Err(Error::Changed);
             }
-            work.does("complete the deletion of the stream");
+            work.does(COMPLETE_DELETION);
         }
+        Some(_) if is_deleted => work.does(COMPLETE_DELETION),
         Some(header) if header.state != State::Tombstone => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
             warn_of_new_name(work, identity).await?;
@@ -357,6 +361,14 @@ async fn rebuild(
     found: &UnusableManifest<'_>,
     entry: &CatalogEntry,
 ) -> Result<()> {
+    if has_deletion_note(work.store(), &identity.hash(), entry.incarnation).await? {
+        work.does(COMPLETE_DELETION);
+        work.loses("the list of its forks, so its name is free again; the forks stay");
+        if work.may_commit()? {
+            found.end(std::slice::from_ref(entry), work.now_ms()).await?;
+        }
+        return Ok(());
+    }
     // A feed must not use sequence numbers a second time. The next plan builds a new one.
     if let Some(feed) = feed_at(work, identity).await? {
         work.loses("the newest events, and the positions of the readers of the feed: it is built again from the streams");

@@ -8,6 +8,8 @@ use std::collections::HashSet;
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::storage::format::{durable_state::DurableState, erased::Form, maintenance::PendingCopy};
 use crate::storage::key::{self, StreamKind};
+use crate::backup::SavedStream;
+use crate::storage::stream_notes::noted_history;
 use crate::tools::repair::journal::JournalRecords;
 use crate::tools::repair::loose::LooseChunks;
 use crate::tools::repair::numbering::{Numbering, unbounded};
@@ -25,7 +27,8 @@ pub(super) async fn from_remains(
     mut next: Manifest,
     pending: Option<&JournalRecords>,
 ) -> Result<Manifest> {
-    work.load_saved(&next, None).await?;
+    let history = noted_history(work.store(), &next.hash, next.header.incarnation).await?;
+    work.load_saved(&next, history).await?;
     let saved = work.saved_version().map(|version| version.manifest.clone());
     let logs = pending
         .map(|pending| &pending.log)
@@ -49,7 +52,11 @@ pub(super) async fn from_remains(
         );
     }
     if let Some(saved) = &saved {
-        take_settings(work, &mut next, saved);
+        next.log.trim_point = next.log.trim_point.max(saved.log.trim_point);
+    }
+    let settings = work.saved.as_ref().and_then(SavedStream::newest_of_any_history);
+    if let Some(settings) = settings.cloned() {
+        take_settings(work, &mut next, &settings);
     } else if end.is_some() || !loose.is_empty() {
         guess_settings(work, &mut next, &loose)?;
     }
@@ -115,7 +122,7 @@ pub(super) async fn from_remains(
         });
     }
     writer.shrink(&mut next).await?;
-    if writer.finish().await?.has_guess && saved.is_some() && next.cipher.is_some() {
+    if writer.finish().await?.has_guess && work.saved.is_some() && next.cipher.is_some() {
         work.loses("perhaps the means to decrypt the records at guessed positions");
     }
     work.effect.losses.extend(doubts.unwrap_or_default());
@@ -131,18 +138,11 @@ pub(super) async fn from_remains(
 
 /// What may have happened to a stream since it was saved. Only the lost manifest could tell.
 fn describe_doubts(saved: &Manifest, pieces: &[Piece]) -> Vec<String> {
-    let deletion = "perhaps its deletion: if it was deleted since the backup, but kept for its forks or a feed, \
-                    it returns, so delete it again; forks since the backup are unknown to it";
-    let mut doubts = vec![deletion.to_owned()];
-    let held = saved.first_held()..saved.log.next_seq_num;
-    if !held.is_empty() {
-        doubts.push(format!(
-            "perhaps the positions of {}: if the stream has begun another history since the backup, they are a guess, \
-             and newer records that had them move or are set aside; in that case, repair without --from",
-            records(&held)
-        ));
-    }
-    let next = pieces.iter().find(|piece| piece.span.end_seq() > held.end);
+    let unnoted = "perhaps another history or a deletion since the backup, if a release before 0.1.11 or an \
+                   interrupted command has left no note of it: then repair without --from, or delete the stream again";
+    let mut doubts = vec![unnoted.to_owned()];
+    let saved_end = saved.log.next_seq_num;
+    let next = pieces.iter().find(|piece| piece.span.end_seq() > saved_end);
     if let Some(gap) = next.filter(|piece| matches!(piece.source, Source::Lost)) {
         doubts.push(format!(
             "perhaps a trim or the expiry of {}: if so, repair without --from, \
@@ -173,12 +173,16 @@ fn take_settings(work: &mut Work<'_>, next: &mut Manifest, saved: &Manifest) {
     next.config.storage_class = saved.config.storage_class;
     next.config.timestamping = saved.config.timestamping;
     next.creation_digest = saved.creation_digest;
-    next.log.trim_point = next.log.trim_point.max(saved.log.trim_point);
     if saved.cipher.is_some() {
         next.header.set_origin(saved.header.origin());
     }
     if let Some(durable) = &mut next.log.durable {
         durable.lifetime = Lifetime::Unlimited;
+    } else if let Some(durable) = &saved.log.durable {
+        // The backup has another history, in which the positions of its snapshot and producers mean nothing.
+        let content_type = durable.content_type.clone();
+        let state = DurableState::new(content_type, Lifetime::Unlimited, work.now_ms());
+        next.log.durable = Some(Box::new(state));
     }
     let limits = match saved.log.durable.as_ref().map(|durable| durable.lifetime) {
         None => describe_limits(

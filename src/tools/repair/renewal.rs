@@ -6,9 +6,10 @@
 
 use futures::{StreamExt, TryStreamExt};
 
-use crate::engine::{self, EarlierMarks, Engine, States};
+use crate::engine::{self, EarlierMarks, Engine, States, Updated};
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names};
 use crate::storage::format::{feed_position::after_loss, manifest::Manifest};
+use crate::storage::stream_notes::note_history;
 use crate::tools::inspect::Result;
 use crate::types::name::{ContainerName, StreamName};
 
@@ -75,7 +76,11 @@ async fn renew(
         Renewal::Edition => Box::pin(States(&stream).drop_all(EarlierMarks::Ended)).await,
         Renewal::History => {
             let change = |now: &Manifest| Some(next_history(now, names));
-            Box::pin(stream.update(change)).await.map(drop)
+            let updated = Box::pin(stream.update(change)).await;
+            if let Ok(Updated::Changed(committed)) = &updated {
+                note_history(&**engine.store(), committed).await;
+            }
+            updated.map(drop)
         }
     };
     match outcome {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::backup::{self, Rescue, SavedStream, SavedVersion};
 use crate::engine::{self, Engine, Stream, Updated};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::{self, damaged, placement::Placement};
+use crate::storage::{self, damaged, placement::Placement, stream_notes::note_history};
 use crate::store::{self, Object, Store};
 use crate::types::{event::History, name::ContainerName};
 
@@ -73,7 +73,7 @@ impl<'a> Work<'a> {
         self.engine.clock().now_ms()
     }
 
-    /// Looks for a stream in the backup, and tells the operator what is found. `history` is `None` if it is lost.
+    /// Looks for a stream in the backup, and tells the operator what is found. `history` is `None` if it is unknown.
     pub(super) async fn load_saved(
         &mut self,
         stream: &Manifest,
@@ -195,8 +195,11 @@ impl<'a> Work<'a> {
         if !self.may_commit()? {
             return Ok(());
         }
-        if let Updated::Unchanged(_) = stream.update(edit).await? {
+        let Updated::Changed(committed) = stream.update(edit).await? else {
             return Err(Error::Changed);
+        };
+        if self.effect.actions.iter().any(|action| action == NEW_HISTORY) {
+            note_history(self.store(), &committed).await;
         }
         Ok(())
     }

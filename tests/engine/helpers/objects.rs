@@ -55,6 +55,13 @@ pub(crate) async fn assert_tidy(cluster: &Cluster) {
             && (!key.starts_with("due/catalog/")
                 || key::due_at_ms(key) <= Some(cluster.clock.now_ms()))
     });
+    // The notes for repairs stay for as long as their stream.
+    for manifest in manifests(cluster).await {
+        let prefix = key::pages(&manifest.hash, manifest.header.incarnation);
+        for note in ["history", "deleted"] {
+            there.remove(&format!("{prefix}{note}"));
+        }
+    }
     let left: Vec<_> = there.difference(&named).collect();
     let missing: Vec<_> = named.difference(&there).collect();
     assert!(

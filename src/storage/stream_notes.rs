@@ -1,0 +1,56 @@
+//! Keeps two facts about a stream outside its manifest, for the repair that follows the loss of that manifest.
+//!
+//! Without them, a repair would trust the numbers in a backup of a former history, and bring back a deleted stream that
+//! was kept for its forks. Only repairs read these *notes*. A note is written after its commit, so it never claims what
+//! has not happened, and its failure is only logged. See `docs/design/repairs.md`.
+
+use bytes::Bytes;
+
+use crate::storage::{format::manifest::Manifest, key};
+use crate::store::{self, Store};
+use crate::types::id::{Incarnation, StreamHash};
+use crate::types::{error::describe, event::History};
+
+/// Notes the history that a committed version has begun.
+pub(crate) async fn note_history(store: &dyn Store, committed: &Manifest) {
+    let key = key::history_note(&committed.hash, committed.header.incarnation);
+    write(store, &key, committed.header.history().to_string().into()).await;
+}
+
+/// Notes that a committed version has deleted its stream, although the catalog still lists that stream.
+pub(crate) async fn note_deletion(store: &dyn Store, committed: &Manifest) {
+    let key = key::deletion_note(&committed.hash, committed.header.incarnation);
+    write(store, &key, Bytes::new()).await;
+}
+
+async fn write(store: &dyn Store, key: &str, content: Bytes) {
+    if let Err(error) = store.put(key, content).await {
+        tracing::warn!(
+            error = describe(&error),
+            key,
+            "cannot leave a note for later repairs; make a new backup, which has the same facts"
+        );
+    }
+}
+
+/// The last history that an incarnation has begun, or `None` if it is not known to have left its first one.
+pub(crate) async fn noted_history(
+    store: &dyn Store,
+    hash: &StreamHash,
+    incarnation: Incarnation,
+) -> store::Result<Option<History>> {
+    let note = store.get(&key::history_note(hash, incarnation)).await?;
+    // A damaged note still shows that the history has changed, so it stands for one that no backup has.
+    let parse = |bytes: &[u8]| String::from_utf8_lossy(bytes).parse().unwrap_or(History(0));
+    Ok(note.map(|note| parse(&note.bytes)))
+}
+
+/// Whether an incarnation is known to be deleted.
+pub(crate) async fn has_deletion_note(
+    store: &dyn Store,
+    hash: &StreamHash,
+    incarnation: Incarnation,
+) -> store::Result<bool> {
+    let note = store.get(&key::deletion_note(hash, incarnation)).await?;
+    Ok(note.is_some())
+}
