@@ -144,7 +144,7 @@ where
             Some(Err(error @ Error::Indefinite { .. })) => {
                 let may_help = waits_for_outage || patience.is_throttled;
                 let is_retried = match error.cause::<Silent>() {
-                    Some(_) => patience.try_after_silence(),
+                    Some(_) => patience.try_after_silence(operation),
                     None => may_help && patience.try_again(&error, pause),
                 };
                 if !is_retried {
@@ -247,15 +247,18 @@ impl Patience {
     }
 
     /// Decides whether another attempt follows a silent one, and gives it more time.
-    fn try_after_silence(&mut self) -> bool {
+    fn try_after_silence(&mut self, operation: Operation) -> bool {
         let Some(longer) = SILENCES.into_iter().find(|limit| *limit > self.silence_max) else {
             return false;
         };
         let is_hurried = self.has_time_limit || Priority::of_task().serves_client();
-        if self.if_silent.has_passed() || is_hurried && longer > CLIENT_SILENCE_MAX {
-            return false;
-        }
-        self.silence_max = longer;
+        self.silence_max = match operation {
+            _ if self.if_silent.has_passed() => return false,
+            // A healthy store can need that long for the listing of a large bucket.
+            Operation::List if is_hurried => SILENCE_MAX,
+            _ if is_hurried && longer > CLIENT_SILENCE_MAX => return false,
+            _ => longer,
+        };
         self.postpone(Deadline::after(OUTAGE_WAIT));
         true
     }

@@ -27,7 +27,7 @@ use crate::types::time::{Deadline, monotonic};
 
 /// The limit of a first attempt that can be retried.
 pub(super) const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// The longest limit of a client's retry. Some stores need seconds for the listing of a large bucket.
+/// The longest limit of a client's retry, except for a listing.
 pub(super) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(7);
 /// The longest limit, which also applies if the caller has chosen none.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -388,6 +388,13 @@ mod tests {
         let put = || tokio::time::timeout(SECOND * 9 / 2, store.put("key", Bytes::new()));
         put().await.unwrap_err();
         put().await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gets_a_listing_that_takes_most_of_the_longest_limit() {
+        let (store, requests) = store(|_| SECOND * 28, none).await;
+        assert_eq!(store.list(all_keys()).await.unwrap().len(), 1);
+        assert_eq!(requests.load(Ordering::SeqCst), 2);
     }
 
     #[tokio::test(start_paused = true)]

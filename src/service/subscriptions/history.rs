@@ -8,15 +8,15 @@
 //! A loss that nobody has repaired shows only as a position beyond the tail, and new appends soon hide that. The first
 //! sender or sweep that sees it therefore stores it. See `docs/design/positions.md`.
 
+use crate::engine::Updated;
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Origin;
-use crate::engine::Updated;
-use crate::storage::stream_notes::note_history;
 use crate::service::subscriptions::source::Source;
 use crate::storage::format::feed_position::after_loss;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::subscription::Subscription;
+use crate::storage::stream_notes::note_history;
 use crate::types::event::History;
 
 /// Checks that the positions of subscriptions are valid in one feed or stream.

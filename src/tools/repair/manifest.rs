@@ -365,7 +365,9 @@ async fn rebuild(
         work.does(COMPLETE_DELETION);
         work.loses("the list of its forks, so its name is free again; the forks stay");
         if work.may_commit()? {
-            found.end(std::slice::from_ref(entry), work.now_ms()).await?;
+            found
+                .end(std::slice::from_ref(entry), work.now_ms())
+                .await?;
         }
         return Ok(());
     }

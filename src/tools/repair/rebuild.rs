@@ -5,10 +5,10 @@
 
 use std::collections::HashSet;
 
+use crate::backup::SavedStream;
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::storage::format::{durable_state::DurableState, erased::Form, maintenance::PendingCopy};
 use crate::storage::key::{self, StreamKind};
-use crate::backup::SavedStream;
 use crate::storage::stream_notes::noted_history;
 use crate::tools::repair::journal::JournalRecords;
 use crate::tools::repair::loose::LooseChunks;
@@ -54,7 +54,10 @@ pub(super) async fn from_remains(
     if let Some(saved) = &saved {
         next.log.trim_point = next.log.trim_point.max(saved.log.trim_point);
     }
-    let settings = work.saved.as_ref().and_then(SavedStream::newest_of_any_history);
+    let settings = work
+        .saved
+        .as_ref()
+        .and_then(SavedStream::newest_of_any_history);
     if let Some(settings) = settings.cloned() {
         take_settings(work, &mut next, &settings);
     } else if end.is_some() || !loose.is_empty() {

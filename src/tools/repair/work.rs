@@ -198,7 +198,12 @@ impl<'a> Work<'a> {
         let Updated::Changed(committed) = stream.update(edit).await? else {
             return Err(Error::Changed);
         };
-        if self.effect.actions.iter().any(|action| action == NEW_HISTORY) {
+        if self
+            .effect
+            .actions
+            .iter()
+            .any(|action| action == NEW_HISTORY)
+        {
             note_history(self.store(), &committed).await;
         }
         Ok(())

@@ -427,22 +427,35 @@ async fn a_damaged_backup_displaces_no_record_of_the_store() {
 #[apply(simulated_test!)]
 async fn a_backup_of_an_earlier_history_moves_no_record() {
     let cluster = with_chunks(1).await;
-    cluster.process().append("s", &["old"]).await.expect("appended");
+    cluster
+        .process()
+        .append("s", &["old"])
+        .await
+        .expect("appended");
     cluster.process().save().await;
     lose_manifest(&cluster, "s").await;
     repair(&cluster).await;
     cluster.clock.advance_ms(10);
-    cluster.process().append("s", &[&body(1)]).await.expect("appended");
+    cluster
+        .process()
+        .append("s", &[&body(1)])
+        .await
+        .expect("appended");
     lose_manifest(&cluster, "s").await;
     let shown = heal(&cluster).await;
-    for part in ["the saved stream has another history", "take its configuration", "records 0 to 1: they are a guess"] {
+    for part in [
+        "the saved stream has another history",
+        "take its configuration",
+        "records 0 to 1: they are a guess",
+    ] {
         assert!(shown.contains(part), "{shown}");
     }
     assert_stream(&cluster.process(), "s", 2, 0..0).await;
 }
 
 #[apply(simulated_test!)]
-async fn the_numbers_of_a_backup_count_only_if_it_was_made_after_the_last_repair_that_began_a_history() {
+async fn the_numbers_of_a_backup_count_only_if_it_was_made_after_the_last_repair_that_began_a_history()
+ {
     for prefix in ["manifest/", "index/", "express/manifest/"] {
         for is_saved_again in [false, true] {
             let cluster = match prefix {
@@ -463,7 +476,11 @@ async fn the_numbers_of_a_backup_count_only_if_it_was_made_after_the_last_repair
             }
             lose_manifest(&cluster, "s").await;
             let shown = heal(&cluster).await;
-            assert_eq!(shown.contains("use the backup of"), is_saved_again, "{prefix}: {shown}");
+            assert_eq!(
+                shown.contains("use the backup of"),
+                is_saved_again,
+                "{prefix}: {shown}"
+            );
         }
     }
 }
@@ -524,9 +541,16 @@ async fn the_deleted_source_of_a_fork_stays_deleted_and_leaves_nothing_behind() 
         let process = cluster.process();
         process.create("s", &new("a")).await.expect("created");
         let source = key::manifest(&manifest_of(&cluster, "s").await.hash);
-        process.create("fork", &fork_of("s", None)).await.expect("forked");
+        process
+            .create("fork", &fork_of("s", None))
+            .await
+            .expect("forked");
         process.save().await;
-        process.service.delete_durable(&at("s")).await.expect("deleted");
+        process
+            .service
+            .delete_durable(&at("s"))
+            .await
+            .expect("deleted");
         let process = cluster.process();
         if let Some(how) = how {
             harm(&cluster, &source, how).await;
@@ -534,7 +558,11 @@ async fn the_deleted_source_of_a_fork_stays_deleted_and_leaves_nothing_behind() 
             assert!(is_gone(&process.text("s").await));
         }
         assert_eq!(process.text("fork").await.expect("readable"), "a");
-        process.service.delete_durable(&at("fork")).await.expect("deleted");
+        process
+            .service
+            .delete_durable(&at("fork"))
+            .await
+            .expect("deleted");
         clean_up(&cluster).await;
         assert_eq!(keys(&cluster, "index/").await, [""; 0]);
     }
@@ -550,7 +578,10 @@ async fn a_deleted_stream_that_waits_for_its_feed_stays_deleted() {
         harm(&cluster, &key, how).await;
         let shown = heal(&cluster).await;
         let tail = cluster.process().tail("s").await;
-        assert!(matches!(tail, Err(leat::Error::StreamNotFound { .. })), "{tail:?}: {shown}");
+        assert!(
+            matches!(tail, Err(leat::Error::StreamNotFound { .. })),
+            "{tail:?}: {shown}"
+        );
     }
 }
 
@@ -564,14 +595,21 @@ async fn the_records_after_a_gap_behind_the_backup_keep_their_stored_numbers() {
         process.append("s", &[&body(n)]).await.expect("appended");
         process.service.wait_until_idle().await;
         if n == 7 {
-            expired = [keys(&cluster, "data/").await, keys(&cluster, "index/").await].concat();
+            expired = [
+                keys(&cluster, "data/").await,
+                keys(&cluster, "index/").await,
+            ]
+            .concat();
         }
     }
     for key in expired {
         harm(&cluster, &key, Harm::Removed).await;
     }
     lose_manifest(&cluster, "s").await;
-    assert_loss(&heal(&cluster).await, Some("perhaps a trim or the expiry of records 1 to"));
+    assert_loss(
+        &heal(&cluster).await,
+        Some("perhaps a trim or the expiry of records 1 to"),
+    );
     assert_stream(&cluster.process(), "s", 24, 1..8).await;
 }
 
