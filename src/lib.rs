@@ -90,8 +90,9 @@
 //!
 //! # When to use a server instead
 //!
-//! **The library has all rights to its bucket, and no access token limits it.** Run the server for browsers, for
-//! programs in other languages, and for any program that may see only some streams or events. Both can share a store.
+//! **A program that opens the store has all rights to its bucket.** If it may see only some streams or events, run the
+//! server, and [connect](typed::EventStream::connect) with a URL and an access token. The same models and commands work
+//! then. Browsers and programs in other languages need the server, too. Both can share a store.
 //!
 //! # Features
 //!
@@ -109,6 +110,7 @@
 pub mod api;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod backup;
+mod client;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod commands;
 mod compat;

@@ -35,7 +35,7 @@ pub(super) async fn run(config: &EventsConfig) -> Result<(), BoxError> {
 /// Runs the subcommand. Signal handlers are installed only after stdin was read, so that Ctrl-C still ends a command
 /// that waits for input.
 async fn run_action(config: &EventsConfig, reached: &mut ResumePoint) -> Result<(), BoxError> {
-    let client = &mut Client::new(config)?;
+    let client = &Client::new(config)?;
     match &config.action {
         Action::Read { args, backwards } if *backwards => {
             read::run(client, args, Mode::Backwards, reached).await

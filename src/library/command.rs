@@ -22,12 +22,14 @@ use crate::library::command_id::{
     CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
 };
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::folding::{Bounds, FoldState, Folding, turn_key};
+use crate::library::folding::{Bounds, FoldPlan, FoldState, Folding, turn_key};
 use crate::library::model::{Model, Part, Provisional, matches};
 use crate::library::turns::{HOLD_TIME_MAX, Turn};
 use crate::runtime::priority::Priority;
 use crate::service::Error;
-use crate::types::event::{Appended, Condition, Declined, NewEvent, StoredEvent};
+use crate::types::event::{
+    Appended, Condition, Declined, EventPage, EventRead, NewEvent, StoredEvent,
+};
 use crate::types::id::{random_below, random_hex};
 use crate::types::limits::TOLERATED_MAX;
 use crate::types::query::{Query, QueryItem};
@@ -41,8 +43,8 @@ const FIRST_PAUSE_MS: u64 = 10;
 const AGE_AFTER_WAIT: Duration = Duration::from_secs(1);
 
 /// A tag that no event is meant to have. Queries have no other way to match nothing. An event with this tag would change no
-/// state, and only make a command decide again.
-const UNUSED_TAG: &str = "leat-no-event";
+/// state, and only make a command decide again. With the prefix of a command, a token with `only_events` may use it, too.
+const UNUSED_TAG: &str = "command:leat-no-event";
 
 /// What a command reads for an empty list of models. It still needs the head and the history of the stream, for the
 /// condition that protects its id.
@@ -157,7 +159,7 @@ impl<'a, S> Command<'a, S> {
         let mut failures = 0;
         let mut needs_current_state = false;
         loop {
-            let turn = self.stream.leat.0.turns.take(&keys, wait_deadline).await;
+            let turn = self.stream.local.turns.take(&keys, wait_deadline).await;
             // A stale state is safe, because the append condition then fails. That does not hold if the model has
             // narrowed its condition.
             let may_be_old = turn.has_waited && !needs_current_state && !self.model.is_narrowed;
@@ -197,19 +199,27 @@ impl<'a, S> Command<'a, S> {
             max_age,
             before: None,
         };
+        let mut plans = self.plans(bounds);
+        let id_page = self.fetch_first_pages(&mut plans, self.id.as_ref()).await?;
         if let Some(id) = self.id.as_ref().filter(|id| id.has_input()) {
-            if let Some(earlier) = id.find(self.stream, &self.items, max_age).await? {
+            if let Some(earlier) = id
+                .find(self.stream, &self.items, max_age, id_page.as_deref())
+                .await?
+            {
                 drop(turn);
                 return Ok(Attempt::Appended(self.repeat(earlier, decide).await?));
             }
             // The search has just loaded the stream, so the next reads need not ask the store again.
             bounds.max_age = AGE_AFTER_WAIT;
         }
-        let parts = self.fold(bounds).await;
+        let parts = self.run_plans(plans, bounds).await;
         // The search for the command's id comes last, so that it covers all events in the states. A duplicate does not
         // need the states, so their error waits.
+        let id_page = id_page.filter(|page| parts.iter().flatten().all(|part| covers(page, part)));
         if let Some(id) = &self.id
-            && let Some(earlier) = id.find(self.stream, &self.items, bounds.max_age).await?
+            && let Some(earlier) = id
+                .find(self.stream, &self.items, bounds.max_age, id_page.as_deref())
+                .await?
         {
             drop(turn);
             return Ok(Attempt::Appended(self.repeat(earlier, decide).await?));
@@ -244,12 +254,47 @@ impl<'a, S> Command<'a, S> {
         };
         let appended = self.append(approval, &parts, turn).await;
         // The turn has ended, so the next command does not wait for the queue.
-        self.stream.leat.announce_appends().await;
+        self.stream.backend.announce_appends().await;
         Ok(Attempt::Appended(appended?))
     }
 
     async fn fold(&self, bounds: Bounds) -> EventResult<Vec<FoldState>> {
-        try_join_all(self.foldings.iter().map(|folding| folding.run(bounds))).await
+        let mut plans = self.plans(bounds);
+        self.fetch_first_pages(&mut plans, None).await?;
+        self.run_plans(plans, bounds).await
+    }
+
+    fn plans(&self, bounds: Bounds) -> Vec<FoldPlan> {
+        self.foldings
+            .iter()
+            .map(|folding| folding.plan(bounds))
+            .collect()
+    }
+
+    /// Gives the plans their first pages, if the backend can fetch them together. Returns that of the search for `id`.
+    async fn fetch_first_pages(
+        &self,
+        plans: &mut [FoldPlan],
+        id: Option<&CommandId>,
+    ) -> EventResult<Option<Box<EventPage>>> {
+        let pairs = self.foldings.iter().zip(plans.iter());
+        let mut reads: Vec<_> = pairs
+            .map(|(folding, plan)| folding.first_read(plan))
+            .collect();
+        reads.extend(id.map(|id| EventRead::from(id.item())));
+        let mut pages = self.stream.backend.first_pages(&reads).await?.into_iter();
+        for plan in plans {
+            plan.first_page = pages.next().flatten().map(Box::new);
+        }
+        Ok(pages.next().flatten().map(Box::new))
+    }
+
+    async fn run_plans(&self, plans: Vec<FoldPlan>, bounds: Bounds) -> EventResult<Vec<FoldState>> {
+        let pairs = self.foldings.iter().zip(plans);
+        let folds: Vec<_> = pairs
+            .map(|(folding, plan)| folding.run(plan, bounds))
+            .collect();
+        try_join_all(folds).await
     }
 
     /// Advances all parts to the highest position that any has read, so that they show one moment. `None` if an erasure
@@ -262,9 +307,12 @@ impl<'a, S> Command<'a, S> {
             max_age: Duration::ZERO,
             before: Some(next_position(&parts)),
         };
-        let pairs = self.foldings.iter().zip(&parts);
-        let reads = pairs.map(|(folding, part)| folding.advance(part.clone(), bounds));
-        let aligned = try_join_all(reads).await?;
+        let mut plans: Vec<_> = parts
+            .iter()
+            .map(|part| FoldPlan::after(part.clone(), bounds))
+            .collect();
+        self.fetch_first_pages(&mut plans, None).await?;
+        let aligned = self.run_plans(plans, bounds).await?;
         // An erasure that has changed none of the states does not matter.
         let is_unchanged = json_of(&aligned) == json_of(&parts);
         let all = [parts.as_slice(), aligned.as_slice()].concat();
@@ -341,7 +389,7 @@ impl<'a, S> Command<'a, S> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.stream.leat.now_ms()
+        self.stream.backend.now_ms()
     }
 
     /// Appends the events of a decision on these parts.
@@ -373,7 +421,8 @@ impl<'a, S> Command<'a, S> {
         let condition = Condition::no_match(Query::from_iter(items))
             .after(parts.iter().map(|part| part.head).min().flatten())
             .in_history(parts.first().and_then(|part| part.history));
-        if events.first().is_some_and(|first| first.id.is_some()) {
+        let has_own_id = events.first().is_some_and(|first| first.id.is_some());
+        if has_own_id {
             let oldest = parts.iter().map(|part| part.oldest).max().unwrap_or(0);
             if let Some(appended) = self.find_event_id(&events, &condition, oldest).await? {
                 return Ok(appended);
@@ -381,7 +430,10 @@ impl<'a, S> Command<'a, S> {
         } else if is_tolerant && let Some(first) = events.first_mut() {
             first.id = Some(random_hex());
         }
-        self.stream.append_as_given(events, Some(condition)).await
+        let mut appended = self.stream.append_as_given(events, Some(condition)).await?;
+        // Only a request of this call, whose response was lost, can have stored a random id.
+        appended.is_repeat &= has_own_id;
+        Ok(appended)
     }
 
     /// Looks for an earlier append with the id of the first event.
@@ -423,6 +475,11 @@ async fn pause(failures: &mut u32) {
     let pause_ms = random_below(FIRST_PAUSE_MS << (*failures).min(5));
     tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     *failures += 1;
+}
+
+/// Whether the search of a page has included all events in a state.
+fn covers(page: &EventPage, part: &FoldState) -> bool {
+    page.history == part.history && page.head >= part.head
 }
 
 fn json_of(parts: &[FoldState]) -> Vec<Arc<str>> {

@@ -16,7 +16,6 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::{LazyLock, Once};
 use std::time::Duration;
 
-use futures::FutureExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -24,7 +23,7 @@ use crate::library::event_error::{EventError, EventResult};
 use crate::library::{CommandInput, Stream};
 use crate::service::{Error, Result};
 use crate::types::due::{DueComparison, DueTime};
-use crate::types::event::{Appended, EventRead, NewEvent, StoredEvent};
+use crate::types::event::{Appended, EventPage, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::query::{Query, QueryItem};
 use crate::types::same_json::is_same_json;
@@ -130,28 +129,20 @@ impl CommandId {
     }
 
     /// The first append with the tag. A later one can have it too, if an earlier release has copied the tags of an event.
-    /// `items` are those of all queries of the current call.
+    /// `items` are those of all queries of the current call. `fetched` is the first page of a read of [`Self::item`], if the
+    /// caller has one.
     pub(super) async fn find(
         &self,
         stream: &Stream,
         items: &[QueryItem],
         max_age: Duration,
-    ) -> Result<Option<StoredCommand>> {
-        let read = EventRead::from(self.item()).with_max_age(max_age);
-        let service = stream.leat.open_service()?;
-        let mut reader = service
-            .events()
-            .open_reader(&stream.target, read)
-            .boxed()
-            .await?;
-        let mut tagged = Vec::new();
-        let last_page = loop {
-            let mut page = reader.read_page(BATCH_RECORDS_MAX).boxed().await?;
-            tagged.append(&mut page.events);
-            if !page.has_more {
-                break page;
-            }
+        fetched: Option<&EventPage>,
+    ) -> EventResult<Option<StoredCommand>> {
+        let last_page = match fetched {
+            Some(page) if !page.has_more => page.clone(),
+            _ => self.read_tagged(stream, max_age).await?,
         };
+        let mut tagged = last_page.events;
         // Drop the placeholders of lost events, which match every query.
         tagged.retain(|event| event.tags.contains(&self.tag));
         let Some((first, timestamp)) = tagged
@@ -179,6 +170,20 @@ impl CommandId {
             events,
             appended,
         }))
+    }
+
+    /// Reads all events with the tag, and returns them in the last page.
+    async fn read_tagged(&self, stream: &Stream, max_age: Duration) -> EventResult<EventPage> {
+        let read = EventRead::from(self.item()).with_max_age(max_age);
+        let mut reader = stream.pages(read).await?;
+        let mut events = Vec::new();
+        loop {
+            let mut page = reader.next_page(BATCH_RECORDS_MAX).await??;
+            events.append(&mut page.events);
+            if !page.has_more {
+                return Ok(EventPage { events, ..page });
+            }
+        }
     }
 
     /// The prefixes of the tags that `items` read and `events` lack, although those have another tag with the same prefix.

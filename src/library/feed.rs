@@ -9,6 +9,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures::FutureExt;
 
+use crate::library::backend::PageReader;
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::{ReadStream, event_error::EventError};
 use crate::library::{Records, Stream, of_basin};
@@ -138,9 +139,15 @@ impl Feed {
     }
 
     async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {
-        let Stream { leat, target, .. } = &self.stream;
-        let service = leat.open_service()?.with_feed_filter(self.filter.clone());
-        let opened = Matches::open(leat, &service, target, read, at_end).await;
+        let Stream {
+            backend, target, ..
+        } = &self.stream;
+        let service = backend
+            .service("Feed")?
+            .with_feed_filter(self.filter.clone());
+        let reader = PageReader::of_service(&service, target, read.clone()).await;
+        let reader = reader.map_err(EventError::into_untyped)?;
+        let opened = Matches::of_reader(&self.stream, reader, read, at_end).await;
         let matches = opened.map_err(EventError::into_untyped)?;
         // Check after opening: if the feed has not been replaced by now, the read has opened the right one.
         self.check_is_current().await?;
@@ -148,10 +155,12 @@ impl Feed {
     }
 
     async fn check_is_current(&self) -> Result<()> {
-        let Stream { leat, target, .. } = &self.stream;
+        let Stream {
+            backend, target, ..
+        } = &self.stream;
         let basin = (&target.basin).into();
-        let current = leat
-            .open_service()?
+        let current = backend
+            .service("Feed")?
             .feeds()
             .setup()
             .feed(&basin)

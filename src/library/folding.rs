@@ -15,7 +15,6 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use futures::FutureExt;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use serde::Serialize;
@@ -138,6 +137,34 @@ enum Start {
     FirstEvent,
 }
 
+/// A fold that has chosen its start, so that the first pages of several folds can be fetched together.
+pub(super) struct FoldPlan {
+    start: Start,
+    /// The result of [`Folding::first_read`], if the caller has fetched it.
+    pub(super) first_page: Option<Box<EventPage>>,
+}
+
+impl From<Start> for FoldPlan {
+    fn from(start: Start) -> Self {
+        Self {
+            start,
+            first_page: None,
+        }
+    }
+}
+
+impl FoldPlan {
+    /// Continues after a state if that is of use, and otherwise after a saved state.
+    pub(super) fn after(folded: FoldState, bounds: Bounds) -> Self {
+        let is_early_enough = bounds.before.is_none() || folded.head < bounds.before;
+        if is_early_enough && folded.is_sound() {
+            Start::Cached(folded).into()
+        } else {
+            Start::Saved.into()
+        }
+    }
+}
+
 /// How an attempt has ended, unless it has failed.
 enum Attempt {
     Finished(Pass),
@@ -189,34 +216,37 @@ impl<'a> Folding<'a> {
         })
     }
 
-    /// Folds the events that follow a cached state, a saved state, or the start of the stream.
-    pub(super) async fn run(&self, bounds: Bounds) -> EventResult<FoldState> {
+    /// Plans a fold of the events that follow a cached state, a saved state, or the start of the stream.
+    pub(super) fn plan(&self, bounds: Bounds) -> FoldPlan {
         match self.cache().get(&self.key) {
-            Some(cached) => self.advance(cached, bounds).await,
-            None => self.run_from(Start::Saved, bounds).await,
+            Some(cached) => FoldPlan::after(cached, bounds),
+            None => Start::Saved.into(),
         }
     }
 
-    /// Folds the events that follow a state, if that is of use.
-    pub(super) async fn advance(
-        &self,
-        folded: FoldState,
-        bounds: Bounds,
-    ) -> EventResult<FoldState> {
-        let is_early_enough = bounds.before.is_none() || folded.head < bounds.before;
-        let start = if is_early_enough && folded.is_sound() {
-            Start::Cached(folded)
-        } else {
-            Start::Saved
-        };
-        self.run_from(start, bounds).await
+    /// The read with which a fold begins.
+    pub(super) fn first_read(&self, plan: &FoldPlan) -> EventRead {
+        if let Start::Cached(cached) = &plan.start {
+            return self.read_after(cached);
+        }
+        let mut read = EventRead::from(self.part.query.clone());
+        if matches!(plan.start, Start::Saved) && self.part.is_saved {
+            read.state = Some(self.name.clone());
+        }
+        read
     }
 
-    async fn run_from(&self, mut start: Start, bounds: Bounds) -> EventResult<FoldState> {
+    fn read_after(&self, folded: &FoldState) -> EventRead {
+        EventRead::from(self.part.query.clone())
+            .after(folded.head)
+            .in_history(folded.history)
+    }
+
+    pub(super) async fn run(&self, mut plan: FoldPlan, bounds: Bounds) -> EventResult<FoldState> {
         for _ in 0..STRICT_ATTEMPTS {
-            start = match self.attempt(start, bounds, OnChange::Restart).await? {
+            plan = match self.attempt(plan, bounds, OnChange::Restart).await? {
                 Attempt::Finished(pass) => return Ok(self.keep(pass.folded, bounds).await),
-                Attempt::Restart(next) => next,
+                Attempt::Restart(next) => next.into(),
             };
         }
         self.run_across_editions(bounds).await
@@ -230,7 +260,7 @@ impl<'a> Folding<'a> {
         // Make at least two passes, even after the deadline, because a result needs a second pass to confirm it.
         while attempts < 2 || !self.deadline.has_passed() {
             attempts += 1;
-            let attempt = self.attempt(Start::FirstEvent, bounds, OnChange::GoOn);
+            let attempt = self.attempt(Start::FirstEvent.into(), bounds, OnChange::GoOn);
             let Attempt::Finished(pass) = attempt.await? else {
                 continue;
             };
@@ -248,25 +278,26 @@ impl<'a> Folding<'a> {
 
     async fn attempt(
         &self,
-        start: Start,
+        mut plan: FoldPlan,
         bounds: Bounds,
         on_change: OnChange,
     ) -> EventResult<Attempt> {
-        let (mut folded, mut saved_name) = match start {
-            Start::Cached(cached) => (Some(cached), None),
-            Start::Saved if self.part.is_saved => (None, Some(self.name.clone())),
-            Start::Saved | Start::FirstEvent => (None, None),
+        let mut read = self.first_read(&plan);
+        let mut fetched = plan.first_page.take();
+        let mut folded = match plan.start {
+            Start::Cached(cached) => Some(cached),
+            Start::Saved | Start::FirstEvent => None,
         };
         let mut erased = Vec::new();
         let mut unsaved_pages = 0;
         let mut next_save = Deadline::after(SAVE_AFTER_TIME);
         loop {
-            let mut read = EventRead::from(self.part.query.clone()).with_max_age(bounds.max_age);
-            read.state = saved_name.take();
-            if let Some(folded) = &folded {
-                read = read.after(folded.head).in_history(folded.history);
-            }
-            let Some(mut page) = self.first_page(read, BATCH_RECORDS_MAX).await? else {
+            read.max_age = bounds.max_age;
+            let page = match fetched.take() {
+                Some(page) => Some(*page),
+                None => self.first_page(read, BATCH_RECORDS_MAX).await?,
+            };
+            let Some(mut page) = page else {
                 self.cache().remove(&self.key);
                 return Ok(Attempt::Restart(Start::Saved));
             };
@@ -304,6 +335,7 @@ impl<'a> Folding<'a> {
             } else if bounds.before.is_none() && next.is_sound() {
                 self.cache().insert(self.key.clone(), next.clone());
             }
+            read = self.read_after(&next);
             folded = Some(next);
         }
     }
@@ -346,12 +378,8 @@ impl<'a> Folding<'a> {
         read: EventRead,
         events_max: usize,
     ) -> EventResult<Option<EventPage>> {
-        let events = self.stream.leat.open_service()?.events();
-        let mut reader = events
-            .open_reader(&self.stream.target, read)
-            .boxed()
-            .await?;
-        let page = reader.try_next_page(events_max).boxed().await?;
+        let mut reader = self.stream.pages(read).await?;
+        let page = reader.next_page(events_max).await?;
         Ok(page.ok())
     }
 
@@ -441,7 +469,7 @@ impl<'a> Folding<'a> {
     }
 
     fn cache(&self) -> &Cache<FoldKey, FoldState, ByBytes> {
-        &self.stream.leat.0.states.0
+        &self.stream.local.states.0
     }
 
     async fn save(&self, edition: Edition, position: u64, json: &str) -> EventResult<()> {
@@ -450,14 +478,10 @@ impl<'a> Folding<'a> {
             query: &self.part.query,
         };
         let state = SavedState::new(edition, position, json).map_err(invalid)?;
-        let events = self.stream.leat.open_service()?.events();
-        // A refused save is harmless: it means that the events have changed, which the next read notices.
-        let _declined = events
-            .states()
-            .save(&self.stream.target, fold, state)
-            .boxed()
-            .await?;
-        Ok(())
+        let Stream {
+            backend, target, ..
+        } = self.stream;
+        backend.save_state(target, fold, state).await
     }
 }
 

@@ -4,22 +4,15 @@
 //! not received, so the condition that it builds is safe even after a partial read. An error is sticky, so that a
 //! failed read never looks complete.
 
-use std::{time::Duration, vec};
+use std::vec;
 
-use futures::FutureExt;
-
+use crate::library::backend::{Backend, PageReader};
 use crate::library::command_id::{unmark, warn_of_copied_tags};
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::{Leat, ReadStream, closed};
-use crate::service::{Error, Result, Service};
-use crate::service::{events::EventReader, s2::StreamRef};
+use crate::library::{ReadStream, Stream, closed};
+use crate::service::{Error, Result};
 use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
-
-/// Events in the first page. Later pages grow, so that a program that needs only the first match loads little.
-const FIRST_PAGE_EVENTS: usize = 32;
-/// Longest single wait of a follower.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What a read does when it has returned all stored events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,13 +26,14 @@ pub(super) enum AtEnd {
 /// It returns the events of a stream or feed that match a query, and loads them in pages.
 #[derive(Debug)]
 pub struct Matches {
-    leat: Leat,
-    reader: EventReader,
+    backend: Backend,
+    reader: PageReader,
     query: Query,
     direction: Direction,
     at_end: AtEnd,
     /// Events that are loaded, but not returned yet.
     page: vec::IntoIter<StoredEvent>,
+    /// The limit of the next page, which grows with each one.
     page_events_max: usize,
     has_more: bool,
     /// Position up to which pages were loaded.
@@ -52,24 +46,27 @@ pub struct Matches {
 
 impl Matches {
     /// Begins a read, and loads its first page.
-    pub(super) async fn open(
-        leat: &Leat,
-        service: &Service,
-        target: &StreamRef,
+    pub(super) async fn open(stream: &Stream, read: EventRead, at_end: AtEnd) -> EventResult<Self> {
+        let reader = stream.pages(read.clone()).await?;
+        Self::of_reader(stream, reader, read, at_end).await
+    }
+
+    /// Loads the first page of a reader that was opened for this read.
+    pub(super) async fn of_reader(
+        stream: &Stream,
+        reader: PageReader,
         read: EventRead,
         at_end: AtEnd,
     ) -> EventResult<Self> {
         warn_of_copied_tags(&read.query);
-        let query = read.query.clone();
-        let direction = read.direction;
         let mut matches = Self {
-            leat: leat.clone(),
-            reader: service.events().open_reader(target, read).boxed().await?,
-            query,
-            direction,
+            backend: stream.backend.clone(),
+            page_events_max: reader.first_limit(read.direction),
+            reader,
+            query: read.query,
+            direction: read.direction,
             at_end,
             page: vec::IntoIter::default(),
-            page_events_max: FIRST_PAGE_EVENTS,
             has_more: true,
             head: None,
             oldest: 0,
@@ -77,6 +74,9 @@ impl Matches {
             failure: None,
         };
         matches.load().await?;
+        if matches.has_more && at_end == AtEnd::Stop {
+            matches.reader.exclude_later_events().await?;
+        }
         Ok(matches)
     }
 
@@ -103,10 +103,9 @@ impl Matches {
             if !self.has_more && (self.at_end == AtEnd::Stop || self.reader.has_reached_bound()) {
                 return Ok(None);
             }
-            let mut draining = self.leat.draining().subscribe();
             let loaded = tokio::select! {
                 biased;
-                () = draining.wait_for(|is_draining| *is_draining).map(drop) => None,
+                () = self.backend.closed() => None,
                 loaded = self.load() => Some(loaded),
             };
             self.failure = match loaded {
@@ -121,7 +120,7 @@ impl Matches {
     async fn load(&mut self) -> EventResult<()> {
         // `has_more` is set before the wait, so that a change is not missed if the future is dropped.
         if !std::mem::replace(&mut self.has_more, true) {
-            self.reader.wait_for_change(WAIT_MAX).boxed().await?;
+            self.reader.wait().await?;
         }
         let EventPage {
             events,
@@ -130,11 +129,7 @@ impl Matches {
             oldest,
             history,
             ..
-        } = self
-            .reader
-            .try_next_page(self.page_events_max)
-            .boxed()
-            .await??;
+        } = self.reader.next_page(self.page_events_max).await??;
         self.page_events_max = (4 * self.page_events_max).min(BATCH_RECORDS_MAX);
         // `max`, because in a backward read the first page has the highest head.
         self.head = self.head.max(head);

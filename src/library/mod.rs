@@ -9,6 +9,7 @@
 //! ends the journal. Each step has a timeout, and none is needed for durability. After a crash, other processes release
 //! the journal's streams and send unfinished deliveries again.
 
+mod backend;
 mod basin;
 mod builder;
 mod command;
@@ -123,11 +124,18 @@ struct Shared {
     stop_deliveries: watch::Sender<bool>,
     /// Work that can be interrupted at any point. It ends with the last handle.
     tasks: Mutex<JoinSet<()>>,
+    local: Arc<LocalState>,
+    /// What a [`Builder`] has set. The program `leat` sets up its deliveries itself.
+    deliveries: OnceLock<DeliveryConfig>,
+}
+
+/// What the library keeps in memory above a backend. All streams of a store share it, and so do the clones of a connected
+/// stream. Two connections do not, because their tokens may show them different events.
+#[derive(Debug, Default)]
+struct LocalState {
     states: folding::StateCache,
     turns: turns::Turns,
     handlers: reactions::HandlerState,
-    /// What a [`Builder`] has set. The program `leat` sets up its deliveries itself.
-    deliveries: OnceLock<DeliveryConfig>,
 }
 
 impl Leat {
@@ -203,9 +211,7 @@ impl Leat {
         Self(Arc::new(Shared {
             service,
             process,
-            states: folding::StateCache::default(),
-            turns: turns::Turns::default(),
-            handlers: reactions::HandlerState::default(),
+            local: Arc::default(),
             deliveries: OnceLock::new(),
             draining: watch::Sender::new(false),
             stop_deliveries,
@@ -279,7 +285,7 @@ impl Leat {
     /// can still use the store, but must not wait for this call.
     pub async fn close(&self) {
         let was_delivering = !self.0.stop_deliveries.is_closed();
-        self.0.handlers.finish(self).await;
+        self.0.local.handlers.finish(self).await;
         self.stop(DELETION_TIMEOUT).await;
         if was_delivering && *self.0.stop_deliveries.borrow() {
             // Deliveries have ended before the last reactions, whose appends are left to the other servers.

@@ -1,28 +1,31 @@
 //! The library's handle of a stream: appends, reads, commands and erasures.
 //!
-//! A handle is a name with options, and passes its calls to the service that the HTTP API uses too. An append that ends
+//! A handle is a name with options, and passes its calls to its [`Backend`]. An append that ends
 //! with [`Error::Indefinite`], or whose future is dropped, may have been stored. It is safe to retry only with a
 //! sequence number, an event id or a command id.
 
-use std::{task::Poll, vec};
+use std::{sync::Arc, task::Poll, vec};
 
 use futures::FutureExt;
 
+use crate::client::{Connection, RemoteStream};
+use crate::library::backend::{Backend, PageReader};
 use crate::library::command::Command;
 use crate::library::command_id::{CommandId, query_without_copied_tags, without_copied_tags};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
-use crate::library::{CommandInput, Leat, ReadStream, closed, invalid};
+use crate::library::{CommandInput, Leat, LocalState, ReadStream, closed, invalid};
 use crate::runtime::priority::Priority;
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
-use crate::service::{Error, Result, ServiceError};
-use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
+use crate::service::{Error, Result};
+use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{
     Appended, Condition, Declined, EventRead, IndexStatus, NewEvent, StoredEvent,
 };
+use crate::types::name::{BasinName, StreamName};
 use crate::types::query::Query;
 use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
@@ -32,9 +35,13 @@ use crate::types::record::{
 /// A stream of plain records or untyped events; for an enum of events, use [`EventStream`](crate::typed::EventStream).
 ///
 /// A stream belongs to a basin, and its records have the sequence numbers 0, 1, 2, …
+///
+/// A [connected](crate::typed::EventStream::connect) stream has only events. Its calls for plain records, and those that
+/// configure or delete it, fail with [`Error::Invalid`].
 #[derive(Clone, Debug)]
 pub struct Stream {
-    pub(super) leat: Leat,
+    pub(super) backend: Backend,
+    pub(super) local: Arc<LocalState>,
     pub(super) target: StreamRef,
     fencing_token: Option<FencingToken>,
     pub(super) code_version: Option<String>,
@@ -43,11 +50,24 @@ pub struct Stream {
 impl Stream {
     pub(super) fn new(leat: Leat, target: StreamRef) -> Self {
         Self {
-            leat,
+            local: leat.0.local.clone(),
+            backend: Backend::Embedded(leat),
             target,
             fencing_token: None,
             code_version: None,
         }
+    }
+
+    pub(super) fn connected(connection: Connection, basin: &str, name: &str) -> Result<Self> {
+        let basin = BasinName::try_from(basin).map_err(invalid)?;
+        let name = StreamName::try_from(name).map_err(invalid)?;
+        Ok(Self {
+            backend: Backend::Remote(RemoteStream::new(connection, basin.clone(), name.clone())),
+            local: Arc::default(),
+            target: StreamRef::new(basin, name),
+            fencing_token: None,
+            code_version: None,
+        })
     }
 
     /// Sets the key of an encrypted stream: 32 bytes in base64. It has no effect on a stream without a cipher.
@@ -79,36 +99,15 @@ impl Stream {
     /// Creates the stream, or gives an existing one this configuration over the defaults of its basin.
     pub async fn ensure(&self, config: StreamConfigLayer) -> Result<()> {
         let StreamRef { basin, name, .. } = &self.target;
-        let service = self.leat.open_service()?;
+        let service = self.backend.service("Stream::ensure")?;
         Priority::inherit(service.streams().ensure_config(basin, name, config).boxed()).await?;
         Ok(())
     }
 
     /// Creates the basin and the stream with infinite retention, and leaves existing ones as they are.
-    pub(super) async fn create_for_events(&self) -> Result<()> {
-        let StreamRef { basin, name, .. } = &self.target;
-        let service = self.leat.open_service()?;
-        let unless_existing = |error| match error {
-            ServiceError::AlreadyExists { .. } => Ok(()),
-            error => Err(error),
-        };
-        let config = BasinConfig::event_store();
-        let forever = config.default_stream_config;
-        let created = service
-            .basins()
-            .create_basin(basin, config, None)
-            .boxed()
-            .await;
-        created.map(drop).or_else(unless_existing)?;
-        let created = service
-            .streams()
-            .create_stream(basin, name, forever, None)
-            .boxed()
-            .await;
-        created.map(drop).or_else(unless_existing)?;
-        let config = service.streams().stream_config(basin, name).boxed().await?;
-        if let RetentionPolicy::Age(seconds) = config.retention_policy {
-            tracing::warn!(stream = %name, seconds, "the stream deletes old events: give it an infinite `retention_policy`");
+    pub(super) async fn create_for_events(&self) -> EventResult<()> {
+        if let Some(seconds) = self.backend.set_up(&self.target).await? {
+            tracing::warn!(stream = %self.target.name, seconds, "the stream deletes old events: give it an infinite `retention_policy`");
         }
         Ok(())
     }
@@ -116,7 +115,7 @@ impl Stream {
     /// Deletes the stream with its records.
     pub async fn delete(&self) -> Result<()> {
         let StreamRef { basin, name, .. } = &self.target;
-        let service = self.leat.open_service()?;
+        let service = self.backend.service("Stream::delete")?;
         Ok(service.streams().delete_stream(basin, name).boxed().await?)
     }
 
@@ -152,16 +151,16 @@ impl Stream {
     async fn append_if(&self, seq_num: Option<u64>, records: Vec<Record>) -> Result<AppendAck> {
         let input =
             AppendInput::new(records, seq_num, self.fencing_token.clone()).map_err(invalid)?;
-        let service = self.leat.open_service()?;
+        let service = self.backend.service("Stream::append")?;
         let appended =
             Priority::inherit(service.records().append(&self.target, input).boxed()).await;
-        self.leat.announce_appends().await;
+        self.backend.announce_appends().await;
         Ok(appended?)
     }
 
     /// The sequence number of the next record, and the timestamp of the last.
     pub async fn tail(&self) -> Result<StreamPosition> {
-        let service = self.leat.open_service()?;
+        let service = self.backend.service("Stream::tail")?;
         Ok(service.records().check_tail(&self.target).boxed().await?)
     }
 
@@ -185,14 +184,17 @@ impl Stream {
             limits: ReadLimits::default(),
             wait_secs,
         };
-        let service = self.leat.open_service()?;
+        let leat = self
+            .backend
+            .leat(wait_secs.map_or("Stream::follow", |_| "Stream::read"))?;
+        let service = leat.open_service()?;
         Ok(Records {
             session: service
                 .records()
                 .read_session(&self.target, request)
                 .boxed()
                 .await?,
-            leat: self.leat.clone(),
+            leat: leat.clone(),
             batch: vec::IntoIter::default(),
             is_following: wait_secs.is_none(),
             failure: None,
@@ -235,7 +237,7 @@ impl Stream {
             .map(|event| without_copied_tags(event, given.items()))
             .collect();
         let appended = self.append_as_given(events, condition).await;
-        self.leat.announce_appends().await;
+        self.backend.announce_appends().await;
         appended.map_err(AppendError::of)
     }
 
@@ -249,12 +251,7 @@ impl Stream {
             let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
             return Err(Error::Invalid(why.to_owned()).into());
         }
-        let service = self.leat.open_service()?;
-        let append = service
-            .events()
-            .append_events(&self.target, events, condition);
-        let appended = Priority::inherit(append.boxed()).await;
-        Ok(appended.map_err(Error::from)??)
+        self.backend.append(&self.target, events, condition).await
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would
@@ -281,9 +278,12 @@ impl Stream {
     }
 
     async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {
-        let service = self.leat.open_service()?;
-        let opened = Matches::open(&self.leat, service, &self.target, read, at_end).await;
+        let opened = Matches::open(self, read, at_end).await;
         opened.map_err(EventError::into_untyped)
+    }
+
+    pub(super) async fn pages(&self, read: EventRead) -> EventResult<PageReader> {
+        self.backend.open_reader(&self.target, read).await
     }
 
     /// The last event that matches a query, if there is one.
@@ -382,8 +382,8 @@ impl Stream {
 
     /// Drops the saved states of the stream. Each process then folds its models again, beginning with its next read.
     pub async fn drop_states(&self) -> Result<()> {
-        let events = self.leat.open_service()?.events();
-        Ok(events.states().drop_all(&self.target).boxed().await?)
+        let dropped = self.backend.drop_states(&self.target).await;
+        dropped.map_err(EventError::into_untyped)
     }
 
     /// Like [`read_events`](Self::read_events), but then waits for new events until the store is closed. A read that goes
@@ -411,12 +411,9 @@ impl Stream {
     /// # Ok(()) }
     /// ```
     pub async fn erase(&self, request: Erase) -> Result<Erased> {
-        let basin = (&self.target.basin).into();
-        let name = &self.target.name;
         loop {
-            let erasures = self.leat.open_service()?.erasures();
-            let erase = erasures.erase_records(&basin, name, &request).boxed();
-            let erased = Priority::inherit(erase).await?;
+            let erased = self.backend.erase(&self.target, &request).await;
+            let erased = erased.map_err(EventError::into_untyped)?;
             if erased.is_complete || request.is_dry_run {
                 return Ok(erased);
             }
@@ -427,7 +424,7 @@ impl Stream {
     pub async fn delete_and_erase(&self) -> Result<Erased> {
         let StreamRef { basin, name, .. } = &self.target;
         loop {
-            let erasures = self.leat.open_service()?.erasures();
+            let erasures = self.backend.service("Stream::delete_and_erase")?.erasures();
             let erased = erasures.erase_stream(basin, name).boxed().await?;
             if erased.is_complete {
                 return Ok(erased);
@@ -439,8 +436,8 @@ impl Stream {
     ///
     /// Without an index, a query reads all records. Releases without events cannot change a stream that has one.
     pub async fn build_index(&self) -> Result<IndexStatus> {
-        let events = self.leat.open_service()?.events();
-        Ok(events.build_index(&self.target).boxed().await?)
+        let built = self.backend.build_index(&self.target).await;
+        built.map_err(EventError::into_untyped)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::client::ShownSubscription;
 use crate::service::subscriptions::Status;
 
 /// The lag and the failures of a subscription, from
@@ -24,6 +25,17 @@ pub struct SubscriptionStatus {
 }
 
 impl SubscriptionStatus {
+    pub(super) fn of_shown(shown: &ShownSubscription) -> Self {
+        Self {
+            lag: Duration::from_millis(shown.lag_ms),
+            failures: shown.failures,
+            last_error: shown.last_error(),
+            parked_events: shown.parked_events,
+            expired_events: shown.expired_events,
+            is_paused: shown.is_paused(),
+        }
+    }
+
     pub(super) fn of(status: Status) -> Self {
         let progress = status.doc.progress;
         Self {

@@ -59,6 +59,7 @@ pub mod record;
 pub(crate) mod same_json;
 pub mod sample;
 pub mod secret;
+pub(crate) mod sent_event;
 pub(crate) mod spelling;
 pub(crate) mod state;
 pub(crate) mod store_time;

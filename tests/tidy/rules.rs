@@ -16,7 +16,7 @@ const LAYERS: &[&[&str]] = &[
     &["library"],
     &["serve", "lambda", "tools"],
     &["config"],
-    &["api"],
+    &["api", "client"],
     &["sweeper", "backup"],
     &["service"],
     &[
@@ -112,7 +112,9 @@ const CONFINED: [(&str, &[&str]); 40] = [
         &[
             "src/api/*",
             "src/serve*",
+            "src/client/connection.rs",
             "src/library/mod.rs",
+            "src/library/typed/stream.rs",
             "src/library/reactions/*",
             "src/library/testing/receiver.rs",
             "src/lambda*",
@@ -121,6 +123,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     (
         "http",
         &[
+            "src/client/*",
             "src/api/*",
             "src/serve*",
             "src/lambda*",
@@ -150,6 +153,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     (
         "tower",
         &[
+            "src/client/connection.rs",
             "src/store/sockets.rs",
             "src/api/*",
             "src/serve*",
@@ -176,8 +180,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/api/subscriptions/webhooks/*",
             "src/serve/mod.rs",
             "src/runtime/telemetry/traces.rs",
-            "src/config/tools/events.rs",
-            "src/tools/events/client.rs",
+            "src/client/*",
         ],
     ),
     ("opentelemetry", &["src/runtime/telemetry/traces.rs"]),

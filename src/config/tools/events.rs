@@ -5,11 +5,11 @@
 //! `--help` texts.
 
 use clap::{Args, Subcommand, value_parser};
-use reqwest::Url;
 use serde_json::value::RawValue;
 
+use crate::client::Address;
 use crate::config::tools::transfer::{Cursor, parse_cursor};
-use crate::config::{Lookup, check::Checker, is_loopback};
+use crate::config::{Lookup, check::Checker};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
 use crate::types::subscription::SubscriptionName;
@@ -184,21 +184,16 @@ pub(crate) struct TimersArgs {
 /// The settings of `leat events`.
 #[derive(Debug)]
 pub(crate) struct EventsConfig {
-    /// The address without `/v1`, and without a slash at its end.
-    pub(crate) url: String,
-    pub(crate) is_loopback: bool,
+    pub(crate) url: Address,
     pub(crate) token: Option<String>,
     pub(crate) action: Action,
 }
 
 impl EventsArgs {
     pub(crate) fn check(self, checker: &mut Checker<'_>, lookup: Lookup<'_>) -> EventsConfig {
-        let url = Url::parse(&self.url).ok().filter(is_address);
+        let url = Address::parse(&self.url);
         if url.is_none() {
-            // The value is not repeated, because it may contain a password or a link.
-            checker.problem(
-                "--url (LEAT_URL) must be an address such as http://127.0.0.1:4437, without a user name, `?` or `#`",
-            );
+            checker.problem(format!("--url (LEAT_URL) must be {}", Address::FORM));
         }
         // The token has no flag, because other users of the machine can see the command line.
         let token = lookup("LEAT_TOKEN").unwrap_or_default().trim().to_owned();
@@ -209,11 +204,8 @@ impl EventsArgs {
             checker
                 .problem("this would erase every event: select some with --tag, --type or --query");
         }
-        let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
-        let address = url.as_ref().map_or("", Url::as_str).trim_end_matches('/');
         EventsConfig {
-            url: address.strip_suffix("/v1").unwrap_or(address).to_owned(),
-            is_loopback: is_loopback(&format!("{host}:0")),
+            url: url.unwrap_or_default(),
             token: Some(token).filter(|token| !token.is_empty()),
             action: self.action,
         }
@@ -244,12 +236,6 @@ impl QueryArgs {
             ..QueryItem::default()
         })
     }
-}
-
-fn is_address(url: &Url) -> bool {
-    matches!(url.scheme(), "http" | "https")
-        && !url.authority().contains('@')
-        && !url.as_str().contains(['?', '#'])
 }
 
 fn parse_query(text: &str) -> Result<Query, Invalid> {

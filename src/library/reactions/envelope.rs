@@ -3,15 +3,9 @@
 //! `service/subscriptions/payload.rs` writes these bodies. Unknown fields are ignored, because the sender may be a later
 //! release of Leat.
 
-use std::collections::BTreeMap;
-
-use base64::{Engine, prelude::BASE64_STANDARD};
-use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
-use crate::types::event::{History, StoredEvent};
-use crate::types::record::Header;
+use crate::types::{event::History, sent_event::SentEvent};
 
 /// A batch of events from one subscription.
 #[derive(Deserialize)]
@@ -40,86 +34,5 @@ impl Envelope {
 
     pub(super) fn has_timers(&self) -> bool {
         self.when.as_deref() == Some("due")
-    }
-}
-
-/// An event as Leat has sent it, or the notice that events have expired.
-#[derive(Deserialize)]
-pub(super) struct SentEvent {
-    pub(super) position: u64,
-    #[serde(default)]
-    pub(super) timestamp: u64,
-    #[serde(rename = "type")]
-    pub(super) event_type: Option<String>,
-    tags: Vec<String>,
-    id: Option<String>,
-    due_at: Option<u64>,
-    data: Option<Box<RawValue>>,
-    data_base64: Option<Base64>,
-    #[serde(default)]
-    metadata: BTreeMap<String, String>,
-    #[serde(default)]
-    metadata_base64: Vec<(Base64, Base64)>,
-    /// The number of events up to `position` that were gone before their delivery.
-    pub(super) expired: Option<u64>,
-    /// Whether the event was too large to send, and must be read from the stream.
-    #[serde(default, rename = "reference")]
-    pub(super) is_reference: bool,
-    #[serde(default, rename = "lost")]
-    is_lost: bool,
-    #[serde(default, rename = "erased")]
-    is_erased: bool,
-}
-
-impl SentEvent {
-    /// The tags that begin with the prefix. `None` if the tags are unknown, so that the event may have any key.
-    pub(super) fn keys(&self, prefix: &str) -> Option<Vec<&str>> {
-        let lacks_tags = self.is_reference && self.tags.is_empty();
-        if self.expired.is_some() || self.is_lost || lacks_tags {
-            return None;
-        }
-        let tags = self.tags.iter().map(String::as_str);
-        Some(tags.filter(|tag| tag.starts_with(prefix)).collect())
-    }
-
-    pub(super) fn to_stored(&self) -> StoredEvent {
-        let texts = self.metadata.iter().map(|(name, value)| Header {
-            name: name.clone().into(),
-            value: value.clone().into(),
-        });
-        let binary = self.metadata_base64.iter().map(|(name, value)| Header {
-            name: name.0.clone(),
-            value: value.0.clone(),
-        });
-        let data = match (&self.data, &self.data_base64) {
-            (Some(json), _) => json.get().to_owned().into(),
-            (None, Some(Base64(bytes))) => bytes.clone(),
-            (None, None) => Bytes::new(),
-        };
-        StoredEvent {
-            position: self.position,
-            timestamp: self.timestamp,
-            event_type: self.event_type.clone(),
-            tags: self.tags.clone(),
-            id: self.id.clone(),
-            stream: None,
-            metadata: texts.chain(binary).collect(),
-            data,
-            is_lost: self.is_lost,
-            is_erased: self.is_erased,
-            due_at: self.due_at,
-        }
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(try_from = "String")]
-struct Base64(Bytes);
-
-impl TryFrom<String> for Base64 {
-    type Error = base64::DecodeError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        Ok(Self(BASE64_STANDARD.decode(text)?.into()))
     }
 }

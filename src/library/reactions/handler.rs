@@ -141,7 +141,7 @@ impl<E: DomainEvent> Handler<E> {
     ///
     /// Each reaction needs a subscription with [`Subscription::to_handler`](crate::reactions::Subscription::to_handler), for
     /// which this program has started no other handler. A Lambda function cannot start a handler, because it is frozen
-    /// between invocations.
+    /// between invocations. A [connected](EventStream::connect) stream cannot either, and needs [`route`](Self::route).
     pub async fn start(&self) -> Result<(), EventError> {
         in_process::start(&self.reactor, &self.parallelism, self.poll_interval)
             .boxed()
@@ -171,7 +171,7 @@ impl<E: DomainEvent> Handler<E> {
     }
 
     fn state(&self) -> &HandlerState {
-        &self.stream().untyped().leat.0.handlers
+        &self.stream().untyped().local.handlers
     }
 
     /// Runs the reactions for the messages of a queue, one at a time. `deadline_ms` is the `deadline` in Lambda's

@@ -49,9 +49,9 @@ impl<E: DomainEvent> Reactions for StartedHandler<E> {
     }
 
     fn subscribed_query(&self, name: &SubscriptionName) -> Option<Query> {
-        let Stream { leat, target, .. } = self.reactor.stream.untyped();
+        let Stream { local, target, .. } = self.reactor.stream.untyped();
         let id = (target.basin.clone(), name.clone());
-        leat.0.handlers.subscribed_query(&id)
+        local.handlers.subscribed_query(&id)
     }
 }
 
@@ -61,7 +61,10 @@ pub(super) async fn start<E: DomainEvent>(
     parallelism: &Parallelism,
     poll_interval: Duration,
 ) -> EventResult<()> {
-    let stream @ Stream { leat, target, .. } = reactor.stream.untyped();
+    let stream @ Stream {
+        backend, target, ..
+    } = reactor.stream.untyped();
+    let leat = backend.leat("Handler::start")?;
     if leat.is_opened_in_function() {
         return refuse(
             "`Handler::start` does not work in a Lambda function, which is frozen between invocations: use `handle_sqs` or `route`",
@@ -82,7 +85,12 @@ pub(super) async fn start<E: DomainEvent>(
     let Some(topic) = topic else {
         return refuse("the handler has no reaction: add one with `Handler::on`");
     };
-    let pass = leat.0.handlers.started_gate.enter().ok_or_else(closed)?;
+    let pass = stream
+        .local
+        .handlers
+        .started_gate
+        .enter()
+        .ok_or_else(closed)?;
     register(stream, &names)?;
     if leat.0.process == Process::Test {
         return Ok(());
@@ -109,14 +117,14 @@ fn register(stream: &Stream, names: &[SubscriptionName]) -> EventResult<()> {
     let ids = names
         .iter()
         .map(|name| (stream.target.basin.clone(), name.clone()));
-    let mut started = stream.leat.0.handlers.started.lock();
+    let mut started = stream.local.handlers.started.lock();
     if let Some((_, name)) = ids.clone().find(|id| started.contains(id)) {
         return refuse(format!(
             "this program has already started a handler for the subscription `{name}`: give each reaction a subscription of its own"
         ));
     }
     for id in ids {
-        stream.leat.0.handlers.warn_if_refused(&id);
+        stream.local.handlers.warn_if_refused(&id);
         started.insert(id);
     }
     Ok(())

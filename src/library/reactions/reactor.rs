@@ -13,12 +13,13 @@ use http::StatusCode;
 
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
-use crate::library::reactions::envelope::{Envelope, SentEvent};
+use crate::library::reactions::envelope::Envelope;
 use crate::library::reactions::error::{FailureKind, ReactionError};
 use crate::library::reactions::response::{Failure, Reply};
 use crate::library::typed::{DomainEvent, EventStream, RecordedEvent};
-use crate::library::{Process, Stream};
+use crate::library::{Process, backend::Backend};
 use crate::types::event::{Declined, EventRead, History, StoredEvent};
+use crate::types::sent_event::SentEvent;
 use crate::types::time::Deadline;
 
 /// After its time is over, a reaction has this long to report its own error, or a twentieth of its time if that is less.
@@ -167,8 +168,9 @@ impl<E: DomainEvent> Reactor<E> {
     /// In a Lambda function, waits for background work, because the process is frozen after the response. Appends are
     /// durable even if the time limit cuts this wait short.
     pub(super) async fn prepare_for_freeze(&self, limit: TimeLimit) {
-        let leat = &self.stream.untyped().leat;
-        if leat.0.process == Process::Function {
+        if let Backend::Embedded(leat) = &self.stream.untyped().backend
+            && leat.0.process == Process::Function
+        {
             let _ = tokio::time::timeout(limit.cut.remaining(), leat.wait_until_idle()).await;
         }
     }
@@ -186,7 +188,7 @@ impl<E: DomainEvent> Reactor<E> {
             Err(panic) => ReactionError::of_panic(&*panic),
         };
         // A store that is being closed refuses the calls of every reaction.
-        if self.stream.untyped().leat.open_service().is_err() {
+        if self.stream.untyped().backend.is_closed() {
             error.kind = FailureKind::Unavailable;
         }
         Err(batch.failure(index, error))
@@ -238,15 +240,13 @@ impl<E: DomainEvent> Reactor<E> {
         if !sent.is_reference {
             return Ok(sent.expired.is_none().then(|| sent.to_stored()));
         }
-        let Stream { leat, target, .. } = self.stream.untyped();
         let read = EventRead::default()
             .after(sent.position.checked_sub(1))
             .before(sent.position.saturating_add(1));
-        let mut matches =
-            match Matches::open(leat, leat.open_service()?, target, read, AtEnd::Stop).await {
-                Err(EventError::Declined(Declined::EventsGone { .. })) => return Ok(None),
-                opened => opened?,
-            };
+        let mut matches = match Matches::open(self.stream.untyped(), read, AtEnd::Stop).await {
+            Err(EventError::Declined(Declined::EventsGone { .. })) => return Ok(None),
+            opened => opened?,
+        };
         match matches.next_with_command().await? {
             // The placeholder of a repair need not have the timestamp of its event.
             Some(event) if event.is_lost || event.timestamp == sent.timestamp => Ok(Some(event)),

@@ -1,7 +1,7 @@
 //! Checks that Leat has signed the request of a webhook.
 //!
-//! Each process that delivers lists its public key in the store before it signs. So a handler needs neither the root
-//! token nor a request to a server. Anybody can send an unknown key id, so the list is loaded only every few seconds. A
+//! Each process that delivers lists its public key in the store before it signs. So a handler needs no root token, and
+//! gets the keys from its store or server. Anybody can send an unknown key id, so the list is loaded only every few seconds. A
 //! genuine request that is refused meanwhile counts as an outage, and comes again.
 
 use std::time::Duration;
@@ -10,9 +10,10 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::StatusCode;
 use tokio::sync::Mutex;
 
+use crate::library::backend::Backend;
 use crate::library::reactions::response::Reply;
-use crate::service::subscriptions::{PublishedKey, Subscriptions};
-use crate::types::{error::describe, secret::PublicKey, time::Deadline};
+use crate::service::subscriptions::PublishedKey;
+use crate::types::{secret::PublicKey, time::Deadline};
 
 /// How far the time of a signature may be from the present, in either direction.
 pub(super) const SIGNATURE_AGE_MS_MAX: u64 = 300_000;
@@ -97,18 +98,15 @@ impl KeyCache {
     pub(super) async fn key_of(
         &self,
         signature: &Signature<'_>,
-        subscriptions: &Subscriptions,
+        backend: &Backend,
     ) -> Result<PublicKey, Reply> {
         let mut loaded = self.0.lock().await;
         let may_load = loaded.next_load.is_none_or(|next| next.has_passed());
         if loaded.find(signature.key_id).is_none() && may_load {
-            let listed = subscriptions.listed_keys().await;
+            let listed = backend.webhook_keys().await;
             loaded.next_load = Some(Deadline::after(RELOAD_PAUSE));
             loaded.keys = listed.map_err(|error| {
-                tracing::error!(
-                    error = describe(&error),
-                    "cannot load the keys that sign webhooks"
-                );
+                tracing::error!(error, "cannot load the keys that sign webhooks");
                 // The caller can be anybody, so it does not get the cause.
                 let text =
                     "the request could not be checked; the log of the receiver has the cause";

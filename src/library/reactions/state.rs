@@ -89,7 +89,7 @@ impl HandlerState {
         tokio::spawn(async move {
             tokio::time::sleep(START_TIME).await;
             if let Some(leat) = shared.upgrade().map(Leat) {
-                leat.0.handlers.warn_unless_delivered(&leat, &id);
+                leat.0.local.handlers.warn_unless_delivered(&leat, &id);
             }
         });
     }

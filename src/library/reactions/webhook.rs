@@ -56,8 +56,9 @@ impl<E: DomainEvent> Webhook<'_, E> {
         let time = sender_waits.saturating_sub(age_of(&parts.extensions));
         let limit = TimeLimit::new(time.min(time_left_in(&parts.extensions)));
 
-        let leat = &self.reactor.stream.untyped().leat;
-        let signature = Signature::new(header(&parts, "webhook-signature"), leat.now_ms())?;
+        let stream = self.reactor.stream.untyped();
+        let signature =
+            Signature::new(header(&parts, "webhook-signature"), stream.backend.now_ms())?;
         let Ok(opened) = timeout(limit.end.remaining(), self.open(&signature, body)).await else {
             let text = "the request could not be checked in time";
             return Err(Reply::new(StatusCode::SERVICE_UNAVAILABLE, text));
@@ -101,10 +102,10 @@ impl<E: DomainEvent> Webhook<'_, E> {
         if envelope.events.is_empty() {
             return Ok(Reply::new(StatusCode::OK, ""));
         }
-        let leat = &self.reactor.stream.untyped().leat;
+        let stream = self.reactor.stream.untyped();
         // The response must reach Leat in time. Without one, Leat would blame the events of this request.
-        let admitted = leat
-            .0
+        let admitted = stream
+            .local
             .handlers
             .order
             .admit(envelope, sending, limit.half.remaining());
@@ -122,13 +123,12 @@ impl<E: DomainEvent> Webhook<'_, E> {
 
     /// Returns the batch in a body that Leat has signed for one of the reactions.
     async fn open(&self, signature: &Signature<'_>, body: Body) -> Result<Envelope, Reply> {
-        let leat = &self.reactor.stream.untyped().leat;
-        let subscriptions = leat.service().subscriptions();
-        let key = leat
-            .0
+        let stream = self.reactor.stream.untyped();
+        let key = stream
+            .local
             .handlers
             .keys
-            .key_of(signature, subscriptions)
+            .key_of(signature, &stream.backend)
             .await?;
         let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
             let text = "the body exceeds 8 MiB, or is incomplete";

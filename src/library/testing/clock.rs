@@ -124,7 +124,7 @@ impl TestClock {
         stream: &Stream,
         names: &[String],
     ) -> Result<(), ReactionError> {
-        let service = stream.leat.service();
+        let service = stream.backend.leat("TestClock")?.service();
         if !service.engine().clock().is_clone_of(&self.clock) {
             return Err(ReactionError::from(
                 "the store of the handler was not opened with this `test_clock`",
@@ -188,7 +188,12 @@ impl Default for TestClock {
 }
 
 async fn statuses_of(stream: &Stream, names: &[String]) -> Result<Vec<Status>, ReactionError> {
-    let manage = stream.leat.service().subscriptions().manage();
+    let manage = stream
+        .backend
+        .leat("TestClock")?
+        .service()
+        .subscriptions()
+        .manage();
     let mut statuses = Vec::new();
     for name in names {
         let found = Subscriber::new(stream, name)?.find().await?;

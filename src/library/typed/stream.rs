@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use futures::{FutureExt, TryStreamExt};
 
+use crate::client::Connection;
+use crate::library::backend::connection_to;
 use crate::library::command::Command;
 use crate::library::command_id::{CommandId, with_clear_last_tag};
 use crate::library::event_error::{CommandError, EventError, EventResult};
@@ -36,8 +38,48 @@ impl<E: DomainEvent> EventStream<E> {
     /// The handle of a stream in a basin, which is a group of streams. It sends no request, and fails only if a name or
     /// a declaration is wrong. The name of a basin has 8 to 48 lowercase letters, digits and hyphens.
     pub fn new(leat: &Leat, basin: &str, stream: &str) -> Result<Self, EventError> {
+        Self::of_stream(leat.basin(basin)?.stream(stream)?)
+    }
+
+    /// The handle of a stream on a server or function, such as `http://127.0.0.1:4437`, with its access token. It sends no
+    /// request. Create it once and clone it, because only clones share connections and cached states.
+    ///
+    /// Events, models, commands, read models and webhooks work as with [`new`](Self::new). Plain records and
+    /// [started handlers](crate::reactions::Handler::start) need the store itself, and return an error. No store can be
+    /// closed, so a follower ends when it is dropped.
+    ///
+    /// A failing request is retried for 30 seconds. An append is still stored only once, because its first event gets a
+    /// random id unless it has one. If the outcome stays unknown, the error [is indefinite](EventError::is_indefinite).
+    pub fn connect(
+        url: &str,
+        token: Option<&str>,
+        basin: &str,
+        stream: &str,
+    ) -> Result<Self, EventError> {
+        Self::of_stream(Stream::connected(
+            connection_to(url, token)?,
+            basin,
+            stream,
+        )?)
+    }
+
+    /// Like [`connect`](Self::connect), but passes the requests to a router. For tests in simulated time.
+    #[doc(hidden)]
+    pub fn over_router(
+        router: axum::Router,
+        basin: &str,
+        stream: &str,
+    ) -> Result<Self, EventError> {
+        Self::of_stream(Stream::connected(
+            Connection::to_router(router),
+            basin,
+            stream,
+        )?)
+    }
+
+    fn of_stream(stream: Stream) -> EventResult<Self> {
         Ok(Self {
-            stream: leat.basin(basin)?.stream(stream)?,
+            stream,
             beginning: Beginning::Start,
             codec: Arc::new(Codec::new()?),
         })
@@ -64,17 +106,17 @@ impl<E: DomainEvent> EventStream<E> {
         &self.stream
     }
 
-    /// The time by which timers become due, in milliseconds since 1970. It follows the clock of the object store, or
+    /// The time by which timers become due, in milliseconds since 1970. It follows the clock of the object store or server, or
     /// the [`TestClock`](crate::testing::TestClock) in a test.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
-        self.stream.leat.now_ms()
+        self.stream.backend.now_ms()
     }
 
     /// Creates the basin and the stream if they are missing, so that events never expire. Call it once for each
     /// deployment. It changes nothing that exists, and logs a warning if the stream deletes events.
     pub async fn set_up(&self) -> Result<(), EventError> {
-        Ok(self.stream.create_for_events().boxed().await?)
+        self.stream.create_for_events().boxed().await
     }
 
     /// Runs a command: passes the state of a model to `decide`, and appends the events that it returns.
@@ -206,7 +248,7 @@ impl<E: DomainEvent> EventStream<E> {
     ) -> EventResult<Appended> {
         let events = events.into_iter().map(with_clear_last_tag).collect();
         let appended = self.stream.append_as_given(events, condition).await;
-        self.stream.leat.announce_appends().await;
+        self.stream.backend.announce_appends().await;
         appended
     }
 
@@ -236,8 +278,7 @@ impl<E: DomainEvent> EventStream<E> {
 
     async fn reader(&self, mut read: EventRead, at_end: AtEnd) -> EventResult<EventReader<E>> {
         read.query = self.codec.expand(&read.query)?;
-        let Stream { leat, target, .. } = &self.stream;
-        let open = Matches::open(leat, leat.open_service()?, target, read.clone(), at_end);
+        let open = Matches::open(&self.stream, read.clone(), at_end);
         let matches = open.boxed().await?;
         EventReader::new(self.codec.clone(), matches, &read, self.beginning)
     }

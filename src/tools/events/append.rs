@@ -18,7 +18,8 @@ use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
 use crate::tools::events::versions::newest_version;
 use crate::types::event_version::VERSION;
-use crate::types::text::{any_value, explain_json, parse_json, without_bom};
+use crate::types::sent_event::any_owned_value;
+use crate::types::text::{explain_json, parse_json, without_bom};
 use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
 
 /// An event as the API takes it, or as a read has printed it. The server checks the values.
@@ -30,7 +31,7 @@ struct Event {
     tags: Option<Vec<String>>,
     id: Option<String>,
     metadata: Option<BTreeMap<String, String>>,
-    #[serde(default, deserialize_with = "data")]
+    #[serde(default, deserialize_with = "any_owned_value")]
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
     data_base64: Option<String>,
@@ -132,7 +133,7 @@ impl<'a> Append<'a> {
 
     /// Checks for events without a schema version whose type has newer versions, since readers would upcast them by
     /// mistake. That is an error at a terminal. A script only gets a warning, because it may predate the new version.
-    pub(crate) async fn check_versions(&self, client: &mut Client<'_>) -> Result<(), BoxError> {
+    pub(crate) async fn check_versions(&self, client: &Client<'_>) -> Result<(), BoxError> {
         let doubtful = self.events.iter().filter(|event| event.may_lack_version());
         let types: BTreeSet<_> = doubtful.flat_map(|event| &event.event_type).collect();
         for event_type in types {
@@ -153,9 +154,9 @@ impl<'a> Append<'a> {
         Ok(())
     }
 
-    pub(crate) async fn send(&self, client: &mut Client<'_>) -> Result<(), BoxError> {
+    pub(crate) async fn send(&self, client: &Client<'_>) -> Result<(), BoxError> {
         let body = serde_json::to_string(self)?;
-        let call = client.call("events", "", Some(&body), Patience::Short);
+        let call = client.call::<AppendResponse>("events", "", Some(&body), Patience::Short);
         let answer = match call.await {
             Ok(answer) => answer,
             Err(failure) if failure.is_indefinite => {
@@ -166,6 +167,7 @@ impl<'a> Append<'a> {
             }
             Err(failure) => return Err(failure.into()),
         };
+        let is_repeat = answer.is_repeat();
         let AppendResponse {
             first,
             last,
@@ -180,7 +182,7 @@ impl<'a> Append<'a> {
             );
         }
         // With a random id, a duplicate can only be this command's own retry, which is not worth a note.
-        if answer.is_repeat && self.random_id.is_none() {
+        if is_repeat && self.random_id.is_none() {
             note("An earlier request has stored this already, so it was not stored again.");
         }
         let line = if first == last {
@@ -297,9 +299,4 @@ fn parse_events(input: &[u8]) -> Result<Vec<Event>, BoxError> {
         return Err(format!("event number {} of stdin {why}", events.len() + 1).into());
     }
     Ok(events)
-}
-
-/// Deserializes `data` so that a JSON `null` is a value, and not an absent field.
-fn data<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Ok(any_value(json)?.map(RawValue::to_owned))
 }

@@ -31,7 +31,7 @@ struct EraseResponse {
 }
 
 /// Shows what would be erased. Without `--dry-run` or `--yes`, it then asks, and fails if the user does not agree.
-pub(crate) async fn preview(client: &mut Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
+pub(crate) async fn preview(client: &Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
     let body = json!({"query": args.selection.query(), "dry_run": true}).to_string();
     let call = client.call::<EraseResponse>("erase", "", Some(&body), Patience::Short);
     let answer = call.await?;
@@ -47,7 +47,7 @@ pub(crate) async fn preview(client: &mut Client<'_>, args: &EraseArgs) -> Result
 }
 
 /// Sends the erasure request until the erasure is complete. Each request continues where the last one stopped.
-pub(crate) async fn run(client: &mut Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
+pub(crate) async fn run(client: &Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
     let body = json!({"query": args.selection.query()}).to_string();
     let mut has_begun = false;
     loop {

@@ -5,23 +5,15 @@
 //! outages.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::{json, value::RawValue};
+use serde_json::value::RawValue;
 
+use crate::client::{WaitLimit, parameter, place_query};
 use crate::config::{stores::BoxError, tools::events::ReadArgs};
-use crate::tools::events::client::{Client, Failure, Patience, parameter};
+use crate::tools::events::client::{Client, Failure, Patience};
 use crate::tools::events::output::{note, print_events};
-use crate::tools::events::wait::WaitLimit;
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
-
-/// Gateways take URLs of about 8 KiB, which also have the name of the stream.
-const URL_QUERY_BYTES_MAX: usize = 6_000;
-/// Pause after a long poll without events. A function that has little time does not wait at all.
-const IDLE_PAUSE: Duration = Duration::from_millis(250);
-/// Pause between two requests behind a gateway that allows no long poll.
-const POLL_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -56,7 +48,7 @@ impl ResumePoint {
 }
 
 pub(crate) async fn run(
-    client: &mut Client<'_>,
+    client: &Client<'_>,
     args: &ReadArgs,
     mode: Mode,
     reached: &mut ResumePoint,
@@ -120,8 +112,7 @@ pub(crate) async fn run(
             break;
         }
         if !page.has_more && page.events.is_empty() {
-            let pause = wait_limit.secs().map_or(POLL_PAUSE, |_| IDLE_PAUSE);
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(wait_limit.idle_pause()).await;
         }
     }
     if printed == 0 && io::stdout().is_terminal() {
@@ -131,21 +122,12 @@ pub(crate) async fn run(
 }
 
 async fn fetch(
-    client: &mut Client<'_>,
+    client: &Client<'_>,
     query: &Query,
     mut parameters: String,
     patience: Patience,
 ) -> Result<ReadAnswer, Failure> {
-    // Omit an empty query. For a token that is limited to a query, the server then uses that query.
-    let given = (!query.items().is_empty()).then(|| json!(query));
-    let in_url = parameter("query", given);
-    // Only a long query goes into the body, because release 0.1.3 lacks that route.
-    let (route, body) = if in_url.len() > URL_QUERY_BYTES_MAX {
-        ("events/query", Some(json!({"query": query}).to_string()))
-    } else {
-        parameters += &in_url;
-        ("events", None)
-    };
+    let (route, body) = place_query(query, &mut parameters);
     let answer = client.call(route, &parameters, body.as_deref(), patience);
     Ok(answer.await?.body)
 }

@@ -7,7 +7,7 @@ use crate::config::stores::BoxError;
 use crate::tools::events::client::Client;
 use crate::tools::events::output::note;
 
-pub(crate) async fn drop_all(client: &mut Client<'_>) -> Result<(), BoxError> {
+pub(crate) async fn drop_all(client: &Client<'_>) -> Result<(), BoxError> {
     match client.delete("state").await {
         Ok(()) => {
             note("Dropped the saved states. Running clients drop theirs with their next read.");

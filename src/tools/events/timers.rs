@@ -8,8 +8,9 @@ use std::io::{self, IsTerminal};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::client::parameter;
 use crate::config::{stores::BoxError, tools::events::TimersArgs};
-use crate::tools::events::client::{Client, Patience, parameter};
+use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print_events};
 
 #[derive(Deserialize)]
@@ -18,7 +19,7 @@ struct TimerPage {
     cursor: Option<String>,
 }
 
-pub(crate) async fn list(client: &mut Client<'_>, args: &TimersArgs) -> Result<(), BoxError> {
+pub(crate) async fn list(client: &Client<'_>, args: &TimersArgs) -> Result<(), BoxError> {
     let mut cursor = None;
     let mut printed = 0;
     while args.limit.is_none_or(|limit| printed < limit) {

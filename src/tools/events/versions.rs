@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::tools::events::client::{Client, Patience, encode};
+use crate::client::encode;
+use crate::tools::events::client::{Client, Patience};
 use crate::types::event_version::{SAMPLE_EVENTS, VERSION};
 
 #[derive(Deserialize)]
@@ -23,7 +24,7 @@ struct Event {
 
 /// The highest version among the newest events of a type, or 1 if none has one. Returns `None` if the read fails, since
 /// the token may permit only appends.
-pub(super) async fn newest_version(client: &mut Client<'_>, event_type: &str) -> Option<u32> {
+pub(super) async fn newest_version(client: &Client<'_>, event_type: &str) -> Option<u32> {
     let event_type = encode(event_type);
     let parameters = format!("&type={event_type}&backwards=true&limit={SAMPLE_EVENTS}");
     let read = client.call::<Page>("events", &parameters, None, Patience::Short);

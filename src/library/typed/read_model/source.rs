@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
+use crate::library::Stream;
+use crate::library::backend::{Backend, PageReader};
 use crate::library::command_id::warn_of_copied_tags;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::Beginning;
@@ -20,8 +22,7 @@ use crate::library::typed::read_model::checkpoint::{
     Checkpoint, PartialErasure, Progress, source_id,
 };
 use crate::library::typed::read_model::contract::Step;
-use crate::library::{Leat, Stream};
-use crate::service::{Error, events::EventReader};
+use crate::service::Error;
 use crate::types::event::{Declined, EventPage, EventRead};
 use crate::types::feed::INCOMPLETE_FEED;
 use crate::types::limits::BATCH_RECORDS_MAX;
@@ -30,8 +31,6 @@ use crate::types::query::Query;
 
 /// The `max_age` of a read that only needs the version of the stream which this process has just seen.
 pub(super) const RECENT: Duration = Duration::from_secs(5);
-/// Longest wait of a follower, after which it notices if the application has emptied the checkpoint.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Pages that are searched for erased events before the progress is committed. Ranges can be wide, and a call that is
 /// cancelled by a timeout would otherwise begin again each time.
 const SEARCHED_PAGES_MAX: usize = 64;
@@ -49,7 +48,7 @@ pub(in crate::library::typed) struct Source<E> {
 pub(super) struct Batch<E> {
     /// Each step with the checkpoint after it. There is none if the tables are current.
     pub(super) steps: Vec<(Step<E>, Checkpoint)>,
-    /// The end of the stream when the page was read, if the page shows it.
+    /// The end of the stream at which the catch-up aims, if it is known.
     pub(super) end: Option<Progress>,
 }
 
@@ -71,17 +70,19 @@ impl<E: DomainEvent> Source<E> {
         })
     }
 
-    pub(super) fn leat(&self) -> &Leat {
-        &self.stream.leat
+    pub(super) fn backend(&self) -> &Backend {
+        &self.stream.backend
     }
 
-    /// The next steps. If the stream does not continue the tables, the only step empties them.
+    /// The next steps. If the stream does not continue the tables, the only step empties them. `goal` is the end that
+    /// an earlier batch of this catch-up has reported.
     pub(super) async fn batch_after(
         &self,
         from: Checkpoint,
+        goal: Option<Progress>,
         max_age: Duration,
     ) -> EventResult<Batch<E>> {
-        match self.continuation(from, max_age).boxed().await {
+        match self.continuation(from, goal, max_age).boxed().await {
             Err(error) if from.progress.is_some() && is_outdated(&error) => {
                 tracing::warn!(stream = %self.stream.target.name, cause = %error, "a read model must be rebuilt");
                 Ok(Batch {
@@ -93,17 +94,25 @@ impl<E: DomainEvent> Source<E> {
         }
     }
 
-    async fn continuation(&self, from: Checkpoint, max_age: Duration) -> EventResult<Batch<E>> {
+    async fn continuation(
+        &self,
+        from: Checkpoint,
+        goal: Option<Progress>,
+        max_age: Duration,
+    ) -> EventResult<Batch<E>> {
         let (mut reader, page) = self.page_after(from, max_age, BATCH_RECORDS_MAX).await?;
         let mut steps = Vec::new();
         let Some(mut to) = progress_after(&page)? else {
             return Ok(Batch { steps, end: None });
         };
-        let end = if page.has_more {
-            let last = reader.last_position();
-            last.map(|position| Progress::new(position, to.mark))
-        } else {
-            Some(to)
+        let end = match goal {
+            // After a restore, the former goal cannot be reached.
+            Some(goal) if goal.mark.index == to.mark.index => Some(goal),
+            _ if page.has_more => {
+                let last = reader.last_position().await?;
+                last.map(|position| Progress::new(position, to.mark))
+            }
+            _ => Some(to),
         };
 
         let mut reached = from.progress;
@@ -152,7 +161,7 @@ impl<E: DomainEvent> Source<E> {
         from: Checkpoint,
         max_age: Duration,
         limit: usize,
-    ) -> EventResult<(EventReader, EventPage)> {
+    ) -> EventResult<(PageReader, EventPage)> {
         let mut read = EventRead::from(self.query.clone());
         if let Some(progress) = from.progress {
             read.after = Some(progress.position);
@@ -164,11 +173,9 @@ impl<E: DomainEvent> Source<E> {
             }
         }
         let after = read.after;
-        let events = self.leat().open_service()?.events();
-        let open = events.open_reader(&self.stream.target, read);
-        let mut reader = open.boxed().await?;
+        let mut reader = self.stream.pages(read).await?;
         loop {
-            let page = reader.try_next_page(limit).boxed().await??;
+            let page = reader.next_page(limit).await??;
             if page.oldest > 0 && self.beginning == Beginning::Start {
                 return Err(if page.is_incomplete_feed && after.is_none() {
                     Error::invalid(INCOMPLETE_FEED.to_owned()).into()
@@ -187,7 +194,7 @@ impl<E: DomainEvent> Source<E> {
     /// The ranges cover the erasures between the mark of the tables and `page_mark`.
     async fn erased(
         &self,
-        reader: &mut EventReader,
+        reader: &mut PageReader,
         mut progress: Progress,
         ranges: &[Positions],
         page_mark: Mark,
@@ -209,7 +216,7 @@ impl<E: DomainEvent> Source<E> {
                 }
                 pages += 1;
                 reader.move_to(next..end);
-                next = match reader.try_next_page(BATCH_RECORDS_MAX).boxed().await? {
+                next = match reader.next_page(BATCH_RECORDS_MAX).await? {
                     Ok(page) => {
                         for stored in page.events.into_iter().filter(|event| event.is_erased) {
                             erased.push(self.codec.decode(stored)?);
@@ -226,19 +233,20 @@ impl<E: DomainEvent> Source<E> {
         Ok((erased, Progress::new(progress.position, mark)))
     }
 
-    /// Waits until a step may follow the checkpoint.
+    /// Waits until a step may follow the checkpoint. The wait has a timeout, after which the caller notices if the
+    /// application has emptied the checkpoint.
     ///
     /// `follower` keeps the stream's poller alive between waits. A new poller would send a request at once, and then
     /// use its shortest interval.
     pub(super) async fn wait_after(
         &self,
         from: Checkpoint,
-        follower: &mut Option<EventReader>,
+        follower: &mut Option<PageReader>,
     ) -> EventResult<()> {
         let wait = async {
             let (mut reader, page) = self.page_after(from, RECENT, 1).await?;
             if progress_after(&page)? == from.progress {
-                reader.wait_for_change(WAIT_MAX).boxed().await?;
+                reader.wait().await?;
                 *follower = Some(reader);
             }
             Ok(())

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::library::event_error::{EventError, EventResult};
@@ -60,19 +59,19 @@ impl<'a, M: ReadModel> Updater<'a, M> {
     }
 
     pub(in crate::library::typed) async fn keep_current(&self) -> Result<(), M::Error> {
-        let mut draining = self.source.leat().draining().subscribe();
+        let backend = self.source.backend();
         let mut follower = None;
         loop {
             let reached = match self.reach_end(RECENT).await {
-                Err(_) if *draining.borrow() => return Ok(()),
+                Err(_) if backend.is_closed() => return Ok(()),
                 reached => reached?,
             };
             let waited = tokio::select! {
                 biased;
-                () = draining.wait_for(|is_draining| *is_draining).map(drop) => Ok(()),
+                () = backend.closed() => Ok(()),
                 waited = self.source.wait_after(reached, &mut follower) => waited,
             };
-            if *draining.borrow() {
+            if backend.is_closed() {
                 return Ok(());
             }
             waited?;
@@ -92,28 +91,24 @@ impl<'a, M: ReadModel> Updater<'a, M> {
             }
             let batch = match prefetch.take().filter(|prefetch| prefetch.from == stored) {
                 Some(prefetch) => output_of(prefetch.task).await?,
-                None => self.source.batch_after(stored, max_age).await?,
+                None => self.source.batch_after(stored, goal, max_age).await?,
             };
             max_age = RECENT;
             let Some(&(_, last)) = batch.steps.last() else {
                 break;
             };
-            // After a restore, the former goal cannot be reached.
-            goal = match (goal, batch.end) {
-                (Some(goal), Some(end)) if goal.mark.index == end.mark.index => Some(goal),
-                (_, end) => end,
-            };
+            goal = batch.end;
             if !goal.is_some_and(|goal| last.covers(goal)) {
-                prefetch = Some(self.prefetch(last));
+                prefetch = Some(self.prefetch(last, goal));
             }
             stored = self.commit(stored, batch).await?;
         }
         Ok(stored)
     }
 
-    fn prefetch(&self, from: Checkpoint) -> Prefetch<M::Event> {
+    fn prefetch(&self, from: Checkpoint, goal: Option<Progress>) -> Prefetch<M::Event> {
         let source = self.source.clone();
-        let task = tokio::spawn(async move { source.batch_after(from, RECENT).await });
+        let task = tokio::spawn(async move { source.batch_after(from, goal, RECENT).await });
         let task = AbortOnDropHandle::new(task);
         Prefetch { from, task }
     }

@@ -6,16 +6,19 @@
 //!
 //! The settings pass the validation of the HTTP API, so that both have the same limits.
 
+mod remote;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api;
+use crate::library::backend::Backend;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::subscription_status::SubscriptionStatus;
-use crate::library::{Process, Stream, invalid, of_basin};
+use crate::library::{Leat, Process, Stream, closed, invalid, of_basin};
 use crate::service::subscriptions::{
     self, Change, HANDLER_URL, Settings, Subscription as Document, Tuning,
 };
@@ -198,8 +201,14 @@ impl Subscription {
     /// Validates the options. Returns the settings of a new subscription, and the tuning that they still lack.
     fn check(&self, stream: &str) -> EventResult<(Settings, Tuning)> {
         self.query.check().map_err(invalid)?;
+        let request = self.to_request(stream).to_string();
+        Ok(api::check_subscription(&request).map_err(invalid)?)
+    }
+
+    /// The body of the request that would create this subscription.
+    fn to_request(&self, stream: &str) -> Value {
         let options = &self.options;
-        let request = json!({
+        json!({
             "stream": stream,
             "format": "events",
             "query": self.query,
@@ -213,8 +222,9 @@ impl Subscription {
             "batch_events": options.batch_events,
             "batch_bytes": options.batch_bytes,
             "headers": options.headers,
-        });
-        Ok(api::check_subscription(&request.to_string()).map_err(invalid)?)
+            "position": options.position,
+            "history": options.history.map(|history| history.to_string()),
+        })
     }
 }
 
@@ -233,7 +243,6 @@ fn millis(duration: Duration) -> u64 {
 
 /// Manages the subscription with one name, on behalf of one stream.
 pub(super) struct Subscriber<'a> {
-    service: &'a Service,
     stream: &'a Stream,
     basin: ContainerName,
     name: SubscriptionName,
@@ -241,8 +250,10 @@ pub(super) struct Subscriber<'a> {
 
 impl<'a> Subscriber<'a> {
     pub(super) fn new(stream: &'a Stream, name: &str) -> EventResult<Self> {
+        if stream.backend.is_closed() {
+            return Err(closed().into());
+        }
         Ok(Self {
-            service: stream.leat.open_service()?,
             stream,
             basin: (&stream.target.basin).into(),
             name: name.try_into().map_err(invalid)?,
@@ -256,18 +267,22 @@ impl<'a> Subscriber<'a> {
         wanted: Subscription,
         expand: impl FnOnce(&Query) -> EventResult<Query>,
     ) -> EventResult<()> {
-        let handlers = &self.stream.leat.0.handlers;
+        let handlers = &self.stream.local.handlers;
         handlers.note_subscribe(self.id(), None);
         let query = expand(&wanted.query)?;
-        self.store(wanted.query(query.clone())).await?;
+        let wanted = wanted.query(query.clone());
+        match &self.stream.backend {
+            Backend::Embedded(leat) => self.store(leat, wanted).await?,
+            Backend::Remote(remote) => self.store_remotely(remote, &wanted).await?,
+        }
         handlers.note_subscribe(self.id(), Some(query));
         Ok(())
     }
 
-    async fn store(&self, mut wanted: Subscription) -> EventResult<()> {
+    async fn store(&self, leat: &Leat, mut wanted: Subscription) -> EventResult<()> {
         use subscriptions::Error::{NotFound, Taken};
         // A test clock passes all deliveries to its handler as webhooks.
-        if self.stream.leat.0.process == Process::Test
+        if leat.0.process == Process::Test
             && let Some(queue) = wanted.options.queue.take()
         {
             wanted.options.url = Some(queue);
@@ -283,16 +298,18 @@ impl<'a> Subscriber<'a> {
         for _ in 0..ATTEMPTS_MAX {
             let (settings, tuning) = wanted.check(self.stream.target.name.as_str())?;
             let outcome = match self.find().await? {
-                None => Box::pin(self.create(settings, &tuning, &wanted.options)).await,
+                None => {
+                    Box::pin(self.create(leat.service(), settings, &tuning, &wanted.options)).await
+                }
                 Some(found) => {
-                    self.check_may_change(&found, wanted)?;
-                    Box::pin(self.change(&found, tuning, wanted)).await
+                    self.check_may_change(&found.settings, wanted)?;
+                    Box::pin(self.change(leat, &found, tuning, wanted)).await
                 }
             };
             if !matches!(outcome, Err(Taken(_) | NotFound(_))) {
                 outcome?;
-                let leat = &self.stream.leat;
-                leat.0
+                self.stream
+                    .local
                     .handlers
                     .expect_delivery(leat, self.id(), destination);
                 return Ok(());
@@ -302,20 +319,31 @@ impl<'a> Subscriber<'a> {
     }
 
     pub(super) async fn unsubscribe(&self) -> EventResult<()> {
+        if let Backend::Remote(remote) = &self.stream.backend {
+            return self.delete_remotely(remote).await;
+        }
         if self.find().await?.is_some() {
-            let manage = self.service.subscriptions().manage();
+            let manage = self.service()?.subscriptions().manage();
             Box::pin(manage.unsubscribe(&self.basin, &self.name)).await?;
         }
-        self.stream.leat.0.handlers.forget(&self.id());
+        self.stream.local.handlers.forget(&self.id());
         Ok(())
     }
 
     pub(super) async fn status(&self) -> EventResult<SubscriptionStatus> {
         let missing = || subscriptions::Error::NotFound(self.name.clone());
+        if let Backend::Remote(remote) = &self.stream.backend {
+            let found = self.find_remotely(remote).await?.ok_or_else(missing)?;
+            return Ok(SubscriptionStatus::of_shown(&found));
+        }
         let found = self.find().await?.ok_or_else(missing)?;
-        let manage = self.service.subscriptions().manage();
+        let manage = self.service()?.subscriptions().manage();
         let status = Box::pin(manage.subscription_status(found)).await?;
         Ok(SubscriptionStatus::of(status))
+    }
+
+    fn service(&self) -> EventResult<&'a Service> {
+        Ok(self.stream.backend.leat("Handler::start")?.service())
     }
 
     fn id(&self) -> SubscriptionId {
@@ -324,8 +352,8 @@ impl<'a> Subscriber<'a> {
 
     /// The URL that this process stores for [`Subscription::to_handler`].
     fn handler_url(&self) -> &'static str {
-        match self.stream.leat.0.process {
-            Process::Test => TEST_HANDLER_URL,
+        match &self.stream.backend {
+            Backend::Embedded(leat) if leat.0.process == Process::Test => TEST_HANDLER_URL,
             _ => HANDLER_URL,
         }
     }
@@ -344,7 +372,7 @@ impl<'a> Subscriber<'a> {
 
     /// Loads the subscription, unless it has ended with its stream. Fails if it follows another stream.
     pub(super) async fn find(&self) -> EventResult<Option<Document>> {
-        let manage = self.service.subscriptions().manage();
+        let manage = self.service()?.subscriptions().manage();
         let found = match manage.subscription(&self.basin, &self.name).await {
             Err(subscriptions::Error::NotFound(_)) => return Ok(None),
             found => found?,
@@ -352,9 +380,15 @@ impl<'a> Subscriber<'a> {
         if Box::pin(manage.has_ended(&found)).await? {
             return Ok(None);
         }
+        self.check_is_own(found.settings.stream.as_deref())?;
+        Ok(Some(found))
+    }
+
+    /// Fails unless the subscription follows this stream. `followed` is `None` for the feed.
+    fn check_is_own(&self, followed: Option<&str>) -> EventResult<()> {
         let own = self.stream.target.name.as_str();
-        match found.settings.stream.as_deref() {
-            Some(stream) if stream == own => Ok(Some(found)),
+        match followed {
+            Some(stream) if stream == own => Ok(()),
             Some(other) => Err(self.differs(&format!("follows `{other}`, and not `{own}`"))),
             None => Err(self.differs(&format!("follows the feed, and not `{own}`"))),
         }
@@ -362,16 +396,17 @@ impl<'a> Subscriber<'a> {
 
     async fn create(
         &self,
+        service: &Service,
         mut settings: Settings,
         tuning: &Tuning,
         options: &Options,
     ) -> subscriptions::Result<()> {
-        let subscriptions = self.service.subscriptions();
+        let subscriptions = service.subscriptions();
         tuning.apply(subscriptions, &mut settings).await?;
         let manage = subscriptions.manage();
         let unindexed = Box::pin(manage.stream_to_index(&self.basin, &settings)).await?;
         if unindexed.is_some() {
-            Box::pin(self.service.events().build_index(&self.stream.target)).await?;
+            Box::pin(service.events().build_index(&self.stream.target)).await?;
         }
         let Options {
             position, history, ..
@@ -380,9 +415,8 @@ impl<'a> Subscriber<'a> {
         Ok(())
     }
 
-    fn check_may_change(&self, found: &Document, wanted: &Subscription) -> EventResult<()> {
+    fn check_may_change(&self, stored: &Settings, wanted: &Subscription) -> EventResult<()> {
         let Subscription { query, options } = wanted;
-        let stored = &found.settings;
         let may_switch = stored.is_for_handler() || options.is_for_handler();
         let fixed = [
             (
@@ -419,18 +453,15 @@ impl<'a> Subscriber<'a> {
 
     async fn change(
         &self,
+        leat: &Leat,
         found: &Document,
         tuning: Tuning,
         wanted: &Subscription,
     ) -> subscriptions::Result<()> {
-        // Resuming would let a trial restore call the real receivers, and would overrule an operator.
         if found.progress.is_paused {
-            tracing::warn!(
-                subscription = %self.name,
-                "the subscription is paused, as after a restore, and sends nothing until you resume it in the console"
-            );
+            self.warn_of_pause();
         }
-        let subscriptions = self.service.subscriptions();
+        let subscriptions = leat.service().subscriptions();
         let stored = &found.settings;
         let options = &wanted.options;
         let has_new_query = !is_same_query(&stored.to_query(), &wanted.query);
@@ -445,7 +476,7 @@ impl<'a> Subscriber<'a> {
         change.switch_receiver(&mut tuned);
         change.tuning.apply(subscriptions, &mut tuned).await?;
         // A program that delivers to itself subscribes when it starts, probably with a corrected reaction.
-        let delivers_to_itself = self.stream.leat.delivers_locally() || options.is_for_handler();
+        let delivers_to_itself = leat.delivers_locally() || options.is_for_handler();
         let ends_backoff = delivers_to_itself && found.progress.failures > 0;
         if tuned == *stored && change.url == stored.url && !has_new_query && !ends_backoff {
             return Ok(());
@@ -455,6 +486,14 @@ impl<'a> Subscriber<'a> {
         }
         Box::pin(subscriptions.manage().change_subscription(found, &change)).await?;
         Ok(())
+    }
+
+    /// A paused subscription stays so. Resuming would let a trial restore call the real receivers, and would overrule an operator.
+    fn warn_of_pause(&self) {
+        tracing::warn!(
+            subscription = %self.name,
+            "the subscription is paused, as after a restore, and sends nothing until you resume it in the console"
+        );
     }
 
     fn differs(&self, how: &str) -> EventError {

@@ -1,0 +1,184 @@
+//! One read of events over HTTP, page by page, which can wait for more.
+//!
+//! Each request carries the position and the history of the previous page. So any server can continue the read, and
+//! declines if the stream was restored or trimmed meanwhile. The position advances only when a page is returned, so the
+//! futures of a reader may be dropped at any time.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::client::failure::Failure;
+use crate::client::request::{Request, parameter, place_query};
+use crate::client::stream::{ATTEMPT_TIMEOUT, RemoteStream};
+use crate::client::wait::GATEWAY_TIMEOUT_MIN;
+use crate::client::wire::Page;
+use crate::types::error::Invalid;
+use crate::types::event::{Declined, Direction, EventPage, EventRead};
+use crate::types::limits::BATCH_RECORDS_MAX;
+use crate::types::state::StateName;
+use crate::types::time::monotonic;
+
+/// The counterpart of the service's reader.
+#[derive(Debug)]
+pub(crate) struct RemoteReader {
+    pub(crate) stream: Arc<RemoteStream>,
+    /// The read, with the bounds of its next page.
+    read: EventRead,
+    /// The limit of the last page, which a long poll uses, too.
+    limit: usize,
+    /// The next page, if a long poll has brought it.
+    polled: Option<EventPage>,
+    /// Whether the last page has shown a stream that has never had an event.
+    was_empty: bool,
+}
+
+impl RemoteReader {
+    pub(crate) fn new(stream: Arc<RemoteStream>, read: EventRead) -> Result<Self, Invalid> {
+        read.query.check()?;
+        Ok(Self {
+            stream,
+            read,
+            limit: BATCH_RECORDS_MAX,
+            polled: None,
+            was_empty: false,
+        })
+    }
+
+    /// The next page. The inner error says why the read cannot continue without a gap.
+    pub(crate) async fn next_page(
+        &mut self,
+        limit: usize,
+    ) -> Result<Result<EventPage, Declined>, Failure> {
+        self.limit = limit;
+        let page = match self.polled.take() {
+            Some(page) => page,
+            None => match self.fetch(&self.read, limit).await? {
+                Ok(page) => page,
+                Err(declined) => return Ok(Err(declined)),
+            },
+        };
+        // A read without `after` begins at the oldest event, so the server does not notice this gap.
+        if self.was_empty && page.oldest > 0 {
+            return Ok(Err(Declined::EventsGone {
+                oldest: page.oldest,
+            }));
+        }
+        self.was_empty = page.head.is_none() && page.oldest == 0;
+        self.read.state = None;
+        self.read.history = page.history;
+        match self.read.direction {
+            Direction::Forwards => self.read.after = page.next,
+            Direction::Backwards => self.read.before = page.next,
+        }
+        Ok(Ok(page))
+    }
+
+    /// Waits with one long poll for matching events, or for erasures if the read has `since`.
+    ///
+    /// A gateway that cuts off the wait looks like an outage. So that failure does not count, and the next page tells the
+    /// two apart.
+    pub(crate) async fn wait(&mut self) -> Result<(), Failure> {
+        let wait_secs = self.stream.wait_limit.lock().secs();
+        if let Some(wait_secs) = wait_secs {
+            let timeout = ATTEMPT_TIMEOUT + Duration::from_secs(wait_secs);
+            let request = self
+                .request(&self.read, self.limit, Some(wait_secs))
+                .with_timeout(timeout);
+            let began = monotonic();
+            match self.stream.connection.send_once::<Page>(&request).await {
+                Ok(response) => self.polled = Some(response.body.0),
+                Err(failure) if failure.is_temporary() => {
+                    let waited = monotonic().saturating_duration_since(began);
+                    if failure.code().is_empty() && waited >= GATEWAY_TIMEOUT_MIN {
+                        self.stream.wait_limit.lock().note_cut(waited);
+                    }
+                }
+                Err(mut failure) => {
+                    failure.is_indefinite = false;
+                    return Err(failure);
+                }
+            }
+        }
+        if self
+            .polled
+            .as_ref()
+            .is_none_or(|page| page.events.is_empty())
+        {
+            let pause = self.stream.wait_limit.lock().idle_pause();
+            tokio::time::sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    /// Asks for the last position of the stream; `None` if the stream is empty, or has another history by now.
+    pub(crate) async fn last_position(&self) -> Result<Option<u64>, Failure> {
+        let read = EventRead::default()
+            .backwards()
+            .in_history(self.read.history);
+        let page = self.fetch(&read, 1).await?;
+        Ok(page.ok().and_then(|page| page.head))
+    }
+
+    /// Ends a forward read at the present end of the stream.
+    pub(crate) async fn exclude_later_events(&mut self) -> Result<(), Failure> {
+        if self.read.direction == Direction::Forwards
+            && let Some(last) = self.last_position().await?
+        {
+            let before = self.read.before.unwrap_or(u64::MAX);
+            self.read.before = Some(before.min(last.saturating_add(1)));
+        }
+        Ok(())
+    }
+
+    /// Lets the next pages cover this range of positions.
+    pub(crate) fn move_to(&mut self, range: Range<u64>) {
+        self.polled = None;
+        self.read.after = range.start.checked_sub(1);
+        self.read.before = Some(range.end);
+    }
+
+    /// Whether no event can follow the last page, because the read has reached its bound or goes backwards.
+    pub(crate) fn has_reached_bound(&self) -> bool {
+        let next = self.read.first_position();
+        self.read.direction == Direction::Backwards
+            || self.read.before.is_some_and(|before| next >= before)
+    }
+
+    async fn fetch(
+        &self,
+        read: &EventRead,
+        limit: usize,
+    ) -> Result<Result<EventPage, Declined>, Failure> {
+        // With a limit, but without a history or a wait, the server would accept a position beyond the end.
+        let wait_secs = (read.after.is_some() && read.history.is_none()).then_some(0);
+        match self
+            .stream
+            .fetch::<Page>(self.request(read, limit, wait_secs))
+            .await
+        {
+            Ok(Page(page)) => Ok(Ok(page)),
+            Err(failure) => match failure.declined() {
+                Some(declined) => Ok(Err(declined)),
+                None => Err(failure),
+            },
+        }
+    }
+
+    fn request(&self, read: &EventRead, limit: usize, wait_secs: Option<u64>) -> Request {
+        let is_backwards = read.direction == Direction::Backwards;
+        let mut parameters = [
+            parameter("limit", Some(limit)),
+            parameter("after", read.after),
+            parameter("before", read.before),
+            parameter("history", read.history),
+            parameter("backwards", is_backwards.then_some(true)),
+            parameter("state", read.state.as_ref().map(StateName::as_str)),
+            parameter("since", read.since),
+            parameter("wait", wait_secs),
+        ]
+        .concat();
+        let (route, json) = place_query(&read.query, &mut parameters);
+        Request::new(self.stream.path(route) + parameters.as_str(), json)
+    }
+}

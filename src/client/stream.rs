@@ -1,0 +1,348 @@
+//! The operations on one stream of events, as requests to a server or function.
+//!
+//! Each request may reach another server. So no read passes on its `max_age`, with which that server could miss what the
+//! previous response has shown. The timeouts are those of the TypeScript client.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use http::Method;
+use parking_lot::Mutex;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use crate::client::connection::{Connection, Response};
+use crate::client::failure::Failure;
+use crate::client::request::{Request, encode, stream_path};
+use crate::client::wait::WaitLimit;
+use crate::client::wire::{Page, Receipt, append_json, reads_json, state_json};
+use crate::types::erasure::{Erase, Erased, Selector};
+use crate::types::event::{Appended, Condition, EventPage, EventRead, IndexStatus, NewEvent};
+use crate::types::id::random_hex;
+use crate::types::limits::READS_MAX;
+use crate::types::name::{BasinName, StreamName};
+use crate::types::state::{Fold, SavedState};
+use crate::types::time::Deadline;
+
+/// How long a request is retried after its first failure.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+/// The time for one attempt, without the wait of a long poll.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for saving a state, which no caller needs.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request is retried without a warning.
+const SILENT_TIME: Duration = Duration::from_secs(2);
+
+/// A stream of events on a server or function.
+#[derive(Debug)]
+pub(crate) struct RemoteStream {
+    pub(super) connection: Connection,
+    pub(crate) basin: BasinName,
+    pub(crate) name: StreamName,
+    pub(super) wait_limit: Mutex<WaitLimit>,
+    /// Whether the log has a warning about the current outage.
+    has_warned: AtomicBool,
+    /// Becomes `false` when the token turns out to lack that permission.
+    may_save_states: AtomicBool,
+}
+
+impl RemoteStream {
+    pub(crate) fn new(connection: Connection, basin: BasinName, name: StreamName) -> Arc<Self> {
+        Arc::new(Self {
+            connection,
+            basin,
+            name,
+            wait_limit: Mutex::default(),
+            has_warned: AtomicBool::new(false),
+            may_save_states: AtomicBool::new(true),
+        })
+    }
+
+    /// The time of the server, or of this machine before the first response.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.connection.clock.now_ms()
+    }
+
+    /// Appends events at most once. The first event gets an id, by which Leat recognises a retry.
+    pub(crate) async fn append(
+        &self,
+        mut events: Vec<NewEvent>,
+        condition: Option<Condition>,
+    ) -> Result<Appended, Failure> {
+        let has_own_id = events.first().is_some_and(|first| first.id.is_some());
+        if let Some(first) = events.first_mut() {
+            first.id.get_or_insert_with(random_hex);
+        }
+        let json = append_json(&events, condition.as_ref())?;
+        let sent = self
+            .send::<Receipt>(Request::new(self.path("events"), Some(json)))
+            .await;
+        let response = sent.map_err(|mut failure| {
+            // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
+            // No other refusal proves that an earlier attempt has stored nothing.
+            if matches!(failure.code(), "condition_failed" | "id_in_use") {
+                failure.is_indefinite = false;
+            }
+            failure
+        })?;
+        let history = response
+            .header("leat-history")
+            .and_then(|text| text.parse().ok());
+        let mut appended = response.body.to_appended(history);
+        // Only an attempt of this call can have stored a random id.
+        appended.is_repeat = has_own_id && response.is_repeat();
+        if appended.has_other_due_time {
+            tracing::warn!(
+                basin = %self.basin,
+                stream = %self.name,
+                position = appended.first,
+                "an append with another due time counts as a retry, so the stored time stays"
+            );
+        }
+        Ok(appended)
+    }
+
+    /// The first pages of forward reads without an end, with one request for up to eight. A read that gets `None` must
+    /// be sent alone, which also reports its error.
+    pub(crate) async fn first_pages(
+        &self,
+        reads: &[EventRead],
+    ) -> Result<Vec<Option<EventPage>>, Failure> {
+        let requests: Vec<_> = reads
+            .chunks(READS_MAX)
+            .map(|reads| self.read_together(reads))
+            .collect();
+        let pages = try_join_all(requests).await?;
+        Ok(pages.into_iter().flatten().collect())
+    }
+
+    async fn read_together(&self, reads: &[EventRead]) -> Result<Vec<Option<EventPage>>, Failure> {
+        #[derive(Deserialize)]
+        struct Body {
+            pages: Vec<Option<Page>>,
+        }
+
+        if reads.len() == 1 || reads.iter().any(|read| read.query.check().is_err()) {
+            return Ok(vec![None; reads.len()]);
+        }
+        let request = Request::new(self.path("events/query"), Some(reads_json(reads)));
+        match self.fetch::<Body>(request).await {
+            Ok(Body { pages }) if pages.len() == reads.len() => Ok(pages
+                .into_iter()
+                .map(|page| page.map(|Page(page)| page))
+                .collect()),
+            Err(failure) if failure.is_temporary() => Err(failure),
+            // The token may forbid one of the reads, or a gateway may lack the route.
+            Ok(_) | Err(_) => Ok(vec![None; reads.len()]),
+        }
+    }
+
+    /// Tries once to save a state. It is no failure if the events have changed, or if the token may only read.
+    pub(crate) async fn save_state(
+        &self,
+        fold: Fold<'_>,
+        state: &SavedState,
+    ) -> Result<(), Failure> {
+        if !self.may_save_states.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let request = Request::new(self.path("state"), Some(state_json(fold, state)))
+            .with_method(Method::PUT)
+            .with_timeout(SAVE_TIMEOUT);
+        match self.connection.send_once::<()>(&request).await {
+            Err(failure) if is_denied(&failure) => {
+                self.may_save_states.store(false, Ordering::Relaxed);
+                Ok(())
+            }
+            Err(failure) if failure.declined().is_none() => Err(failure),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(crate) async fn drop_states(&self) -> Result<(), Failure> {
+        self.send::<()>(Request::delete(self.path("state"))).await?;
+        Ok(())
+    }
+
+    /// Begins or continues an erasure.
+    pub(crate) async fn erase(&self, erase: &Erase) -> Result<Erased, Failure> {
+        #[derive(Deserialize)]
+        struct Body {
+            records: u64,
+            copies: u64,
+            searched: u64,
+            is_complete: bool,
+        }
+
+        erase.check()?;
+        let (field, selector) = match &erase.selector {
+            Selector::Positions(positions) => ("positions", json!(positions)),
+            Selector::Query(query) => ("query", json!(query)),
+        };
+        let json = json!({
+            field: selector,
+            "dry_run": erase.is_dry_run,
+            "confirm_all": erase.confirms_all,
+            "history": erase.history.map(|history| history.to_string()),
+        });
+        let request = Request::new(self.path("erase"), Some(json.to_string()));
+        let body: Body = if erase.is_dry_run {
+            self.fetch(request).await?
+        } else {
+            self.send(request).await?.body
+        };
+        Ok(Erased {
+            records: body.records,
+            copies: body.copies,
+            searched: body.searched,
+            is_complete: body.is_complete,
+        })
+    }
+
+    pub(crate) async fn build_index(&self) -> Result<IndexStatus, Failure> {
+        #[derive(Deserialize)]
+        struct Body {
+            indexed_to: u64,
+            tail: u64,
+            is_complete: bool,
+            last_bare_reference: Option<u64>,
+        }
+
+        let request = Request::new(self.path("index"), Some("{}".to_owned()));
+        let body: Body = self.send(request.with_method(Method::PUT)).await?.body;
+        Ok(IndexStatus {
+            indexed_to: body.indexed_to,
+            tail: body.tail,
+            is_complete: body.is_complete,
+            last_bare_reference: body.last_bare_reference,
+        })
+    }
+
+    /// Creates the basin and the stream if they are missing, and returns the retention of the stream in seconds. A
+    /// token without those permissions is enough if it can read the stream.
+    pub(crate) async fn set_up(&self) -> Result<Option<u64>, Failure> {
+        let denial = match self.create_basin_and_stream().await {
+            Err(failure) if is_denied(&failure) => failure,
+            outcome => return outcome,
+        };
+        let request = Request::new(self.path("events") + "&limit=1", None);
+        match self.fetch::<Page>(request).await {
+            Ok(Page(page)) => Ok(page.retention_secs),
+            Err(failure) if failure.is_temporary() => Err(failure),
+            Err(_) => Err(denial),
+        }
+    }
+
+    async fn create_basin_and_stream(&self) -> Result<Option<u64>, Failure> {
+        #[derive(Deserialize)]
+        struct Config {
+            retention_policy: Retention,
+        }
+
+        #[derive(Deserialize)]
+        struct Retention {
+            age: Option<u64>,
+        }
+
+        let basin = self.basin.as_str();
+        let stream = self.name.as_str();
+        let forever = json!({"retention_policy": {"infinite": {}}});
+        let config = json!({"default_stream_config": forever, "create_stream_on_append": true});
+        match self
+            .create(
+                "basins".to_owned(),
+                json!({"basin": basin, "config": config}),
+            )
+            .await
+        {
+            // The token may be for the streams of a basin that exists.
+            Err(failure) if is_denied(&failure) => {}
+            created => created?,
+        }
+        let json = json!({"stream": stream, "config": forever});
+        self.create(format!("streams?basin={basin}"), json).await?;
+        let path = format!("streams/{}?basin={basin}", encode(stream));
+        let config: Config = self.fetch(Request::new(path, None)).await?;
+        Ok(config.retention_policy.age)
+    }
+
+    /// Creates a basin or a stream, unless it exists.
+    async fn create(&self, path: String, json: Value) -> Result<(), Failure> {
+        #[derive(Deserialize)]
+        struct Created {
+            #[serde(rename = "name")]
+            _name: String,
+        }
+
+        match self
+            .send::<Created>(Request::new(path, Some(json.to_string())))
+            .await
+        {
+            Err(failure) if failure.code() != "resource_already_exists" => Err(failure),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// The public keys with which Leat signs webhooks, in base64url.
+    pub(crate) async fn webhook_keys(&self) -> Result<Vec<String>, Failure> {
+        #[derive(Deserialize)]
+        struct KeySet {
+            keys: Vec<Key>,
+        }
+
+        #[derive(Deserialize)]
+        struct Key {
+            x: Option<String>,
+        }
+
+        let request = Request::new("stream/__ds/jwks.json".to_owned(), None);
+        let KeySet { keys } = self.fetch(request).await?;
+        Ok(keys.into_iter().filter_map(|key| key.x).collect())
+    }
+
+    pub(super) fn path(&self, route: &str) -> String {
+        stream_path(&self.basin, &self.name, route)
+    }
+
+    /// Sends a request that changes nothing, so that its failure is never indefinite.
+    pub(super) async fn fetch<T: DeserializeOwned>(&self, request: Request) -> Result<T, Failure> {
+        match self.send(request).await {
+            Ok(response) => Ok(response.body),
+            Err(mut failure) => {
+                failure.is_indefinite = false;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Sends a request, and retries it after temporary failures. It warns once in each outage, so that the call does not
+    /// seem to hang.
+    pub(super) async fn send<T: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<Response<T>, Failure> {
+        let request = request.with_timeout(ATTEMPT_TIMEOUT);
+        let silence = Deadline::after(SILENT_TIME);
+        let should_retry = |failure: &Failure, _: Duration| {
+            if failure.is_temporary()
+                && silence.has_passed()
+                && !self.has_warned.swap(true, Ordering::Relaxed)
+            {
+                tracing::warn!(error = %failure, "a request keeps failing, and is retried for up to {RETRY_TIME:?}");
+            }
+            failure.is_temporary()
+        };
+        let response = self
+            .connection
+            .send(&request, RETRY_TIME, should_retry)
+            .await?;
+        self.has_warned.store(false, Ordering::Relaxed);
+        Ok(response)
+    }
+}
+
+fn is_denied(failure: &Failure) -> bool {
+    failure.code() == "permission_denied"
+}

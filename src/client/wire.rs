@@ -1,0 +1,250 @@
+//! The JSON of appends and pages, as the client writes and reads it (*pure*).
+//!
+//! `api/events/input.rs` and `output.rs` are the other side. Unknown fields are ignored, because the server may be a later
+//! release. The data of events and states stays raw JSON, so that no number is rounded.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json, value::RawValue};
+
+use crate::types::display::size;
+use crate::types::error::Invalid;
+use crate::types::event::{Appended, Condition, EventPage, EventRead, History, NewEvent};
+use crate::types::feed::INCOMPLETE_FEED;
+use crate::types::limits::REQUEST_BODY_BYTES_MAX;
+use crate::types::query::{Query, QueryItem};
+use crate::types::sent_event::SentEvent;
+use crate::types::state::{Edition, Fold, SavedState, StateName};
+use crate::types::text::as_json;
+
+#[derive(Serialize)]
+struct NewEventJson<'a> {
+    #[serde(rename = "type")]
+    event_type: &'a str,
+    tags: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a str>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<&'a str, &'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due_at: Option<u64>,
+}
+
+impl<'a> NewEventJson<'a> {
+    fn new(event: &'a NewEvent) -> Result<Self, Invalid> {
+        let mut metadata = BTreeMap::new();
+        for header in &event.metadata {
+            match (str::from_utf8(&header.name), str::from_utf8(&header.value)) {
+                (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
+                    metadata.insert(name, value);
+                }
+                _ => {
+                    return Err(Invalid(format!(
+                        "the metadata {:?} cannot be sent over HTTP: use UTF-8, and each name only once",
+                        String::from_utf8_lossy(&header.name)
+                    )));
+                }
+            }
+        }
+        let data = as_json(&event.data);
+        let is_binary = data.is_none() && !event.data.is_empty();
+        Ok(Self {
+            event_type: &event.event_type,
+            tags: &event.tags,
+            id: event.id.as_deref(),
+            metadata,
+            data,
+            data_base64: is_binary.then(|| BASE64_STANDARD.encode(&event.data)),
+            due_at: event.due_at,
+        })
+    }
+}
+
+pub(super) fn append_json(
+    events: &[NewEvent],
+    condition: Option<&Condition>,
+) -> Result<String, Invalid> {
+    #[derive(Serialize)]
+    struct Body<'a> {
+        events: Vec<NewEventJson<'a>>,
+        condition: Option<Value>,
+    }
+
+    let body = Body {
+        events: events
+            .iter()
+            .map(NewEventJson::new)
+            .collect::<Result<_, _>>()?,
+        condition: condition.map(condition_json),
+    };
+    let json = serde_json::to_string(&body).expect("texts and numbers are JSON");
+    // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
+    if json.len() > REQUEST_BODY_BYTES_MAX {
+        return Err(Invalid(format!(
+            "the events of one append may have at most 1 MiB, but their JSON has {}",
+            size(json.len() as u64)
+        )));
+    }
+    Ok(json)
+}
+
+fn condition_json(condition: &Condition) -> Value {
+    /// The JSON of a [`QueryItem`] itself lacks the tolerance.
+    #[derive(Serialize)]
+    struct Item<'a> {
+        #[serde(flatten)]
+        item: &'a QueryItem,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        tolerate: Option<u32>,
+    }
+
+    let items = condition
+        .fail_if_events_match
+        .items()
+        .iter()
+        .map(|item| Item {
+            item,
+            tolerate: (item.tolerate > 0).then_some(item.tolerate),
+        });
+    json!({
+        "fail_if_events_match": Vec::from_iter(items),
+        "after": condition.after,
+        "history": condition.history.map(|history| history.to_string()),
+    })
+}
+
+/// The body of a request for the first pages of several forward reads.
+pub(super) fn reads_json(reads: &[EventRead]) -> String {
+    let reads = reads.iter().map(|read| {
+        json!({
+            "query": read.query,
+            "after": read.after,
+            "history": read.history.map(|history| history.to_string()),
+            "state": read.state.as_ref().map(StateName::as_str),
+        })
+    });
+    json!({"reads": Vec::from_iter(reads)}).to_string()
+}
+
+pub(super) fn state_json(fold: Fold<'_>, state: &SavedState) -> String {
+    #[derive(Serialize)]
+    struct Body<'a> {
+        name: &'a str,
+        query: &'a Query,
+        position: u64,
+        edition: String,
+        data: &'a RawValue,
+    }
+
+    let body = Body {
+        name: fold.name.as_str(),
+        query: fold.query,
+        position: state.position,
+        edition: state.edition.to_string(),
+        data: serde_json::from_str(state.data()).expect("a state is JSON"),
+    };
+    serde_json::to_string(&body).expect("texts and numbers are JSON")
+}
+
+/// The body of the response to an append.
+#[derive(Deserialize)]
+pub(super) struct Receipt {
+    first: u64,
+    last: u64,
+    warning: Option<String>,
+}
+
+impl Receipt {
+    /// The result of the append, if that was no duplicate.
+    pub(super) fn to_appended(&self, history: Option<History>) -> Appended {
+        let warning = self.warning.as_deref().unwrap_or_default();
+        Appended {
+            first: self.first,
+            last: self.last,
+            is_repeat: false,
+            has_other_due_time: warning.contains("`due_at`"),
+            history,
+            retention_secs: retention_secs_in(warning),
+        }
+    }
+}
+
+/// A page from a response.
+#[derive(Deserialize)]
+#[serde(try_from = "PageJson")]
+pub(super) struct Page(pub(super) EventPage);
+
+#[derive(Deserialize)]
+struct PageJson {
+    state: Option<StateJson>,
+    events: Vec<SentEvent>,
+    head: Option<u64>,
+    next: Option<u64>,
+    has_more: bool,
+    oldest: u64,
+    history: Option<String>,
+    edition: Option<String>,
+    mark: Option<String>,
+    erased: Option<Vec<[u64; 2]>>,
+    warning: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct StateJson {
+    position: u64,
+    data: Box<RawValue>,
+}
+
+impl TryFrom<PageJson> for Page {
+    type Error = Invalid;
+
+    fn try_from(json: PageJson) -> Result<Self, Invalid> {
+        let edition: Option<Edition> = json.edition.as_deref().map(str::parse).transpose()?;
+        let state = match (json.state, edition) {
+            (Some(state), Some(edition)) => {
+                Some(SavedState::new(edition, state.position, state.data.get())?)
+            }
+            (Some(_), None) => return Err(Invalid("a state needs an edition".to_owned())),
+            (None, _) => None,
+        };
+        let warning = json.warning.unwrap_or_default();
+        let range_of = |[first, last]: [u64; 2]| first..=last;
+        Ok(Self(EventPage {
+            events: json.events.iter().map(SentEvent::to_stored).collect(),
+            head: json.head,
+            next: json.next,
+            has_more: json.has_more,
+            oldest: json.oldest,
+            is_incomplete_feed: warning == INCOMPLETE_FEED,
+            history: json.history.as_deref().map(str::parse).transpose()?,
+            retention_secs: retention_secs_in(&warning),
+            edition,
+            mark: json.mark.as_deref().map(str::parse).transpose()?,
+            erased: json
+                .erased
+                .map(|ranges| ranges.into_iter().map(range_of).collect()),
+            state,
+        }))
+    }
+}
+
+/// The retention that a warning names. Responses have no field for it.
+fn retention_secs_in(warning: &str) -> Option<u64> {
+    let (_, rest) = warning.split_once("deletes events after ")?;
+    let (age, _) = rest.split_once(':')?;
+    let (number, unit) = age.split_once(' ')?;
+    let unit_secs = match unit.trim_end_matches('s') {
+        "day" => 86_400,
+        "hour" => 3_600,
+        "minute" => 60,
+        "second" => 1,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(unit_secs)
+}

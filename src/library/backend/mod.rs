@@ -1,0 +1,265 @@
+//! The interface below the library's streams of events, with the service and HTTP as its two sides.
+//!
+//! Models, commands, read models and handlers reach their stream only through a [`Backend`], so their rules exist once.
+//! Calls that only an open store can serve, such as those for plain records, begin with [`Backend::leat`].
+
+mod failure;
+mod pages;
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
+
+pub(super) use failure::error_of;
+pub(super) use pages::PageReader;
+
+use crate::client::{Address, Connection, Redirects, RemoteReader, RemoteStream};
+use crate::library::event_error::EventResult;
+use crate::library::{Leat, invalid};
+use crate::runtime::priority::Priority;
+use crate::service::subscriptions::PublishedKey;
+use crate::service::{Error, Result, Service, ServiceError, s2::StreamRef};
+use crate::types::config::BasinConfig;
+use crate::types::erasure::{Erase, Erased};
+use crate::types::error::describe;
+use crate::types::event::{Appended, Condition, EventPage, EventRead, IndexStatus, NewEvent};
+use crate::types::state::{Fold, SavedState};
+
+/// Where the calls of a stream go.
+#[derive(Clone, Debug)]
+pub(super) enum Backend {
+    /// The service in this process, which has the store.
+    Embedded(Leat),
+    /// A server or function. It is bound to the stream that each call names as its `target`.
+    Remote(Arc<RemoteStream>),
+}
+
+/// Checks the URL and the token that a program has given. No error repeats them.
+pub(super) fn connection_to(url: &str, token: Option<&str>) -> Result<Connection> {
+    let address = Address::parse(url)
+        .ok_or_else(|| Error::Invalid(format!("the URL of Leat must be {}", Address::FORM)))?;
+    let token = token.map(str::trim).filter(|token| !token.is_empty());
+    if token.is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
+        let why = "the token must consist of visible ASCII characters, without spaces";
+        return Err(Error::Invalid(why.to_owned()));
+    }
+    Connection::new(address, token.map(str::to_owned), Redirects::Safe).map_err(|error| {
+        Error::Invalid(format!(
+            "cannot set up the HTTP client: {}",
+            describe(&error)
+        ))
+    })
+}
+
+impl Backend {
+    /// The open store, for a `call` that cannot work without one.
+    pub(super) fn leat(&self, call: &str) -> Result<&Leat> {
+        match self {
+            Self::Embedded(leat) => Ok(leat),
+            Self::Remote(_) => Err(needs_store(call)),
+        }
+    }
+
+    /// Like [`Self::leat`], but also fails if the store is closed.
+    pub(super) fn service(&self, call: &str) -> Result<&Service> {
+        self.leat(call)?.open_service()
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        match self {
+            Self::Embedded(leat) => leat.now_ms(),
+            Self::Remote(remote) => remote.now_ms(),
+        }
+    }
+
+    /// Whether the program has closed its store. A remote stream is never closed.
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self, Self::Embedded(leat) if *leat.draining().borrow())
+    }
+
+    /// Completes when [`Self::is_closed`] becomes true.
+    pub(super) fn closed(&self) -> BoxFuture<'static, ()> {
+        let Self::Embedded(leat) = self else {
+            return pending().boxed();
+        };
+        let mut draining = leat.draining().subscribe();
+        Box::pin(async move {
+            let _ = draining.wait_for(|is_draining| *is_draining).await;
+        })
+    }
+
+    /// Wakes the delivery function for the appends of this process. A server does that itself.
+    pub(super) async fn announce_appends(&self) {
+        if let Self::Embedded(leat) = self {
+            leat.announce_appends().await;
+        }
+    }
+
+    /// Creates the basin and the stream with infinite retention, and leaves existing ones as they are. Returns the age in
+    /// seconds at which the stream deletes events.
+    pub(super) async fn set_up(&self, target: &StreamRef) -> EventResult<Option<u64>> {
+        match self {
+            Self::Embedded(leat) => Ok(set_up_in(leat.open_service()?, target).await?),
+            Self::Remote(remote) => remote.set_up().boxed().await.map_err(error_of(remote)),
+        }
+    }
+
+    pub(super) async fn append(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+        condition: Option<Condition>,
+    ) -> EventResult<Appended> {
+        match self {
+            Self::Embedded(leat) => {
+                let service = leat.open_service()?;
+                let append = service
+                    .events()
+                    .append_events(target, events, condition)
+                    .boxed();
+                Ok(Priority::inherit(append).await.map_err(Error::from)??)
+            }
+            Self::Remote(remote) => {
+                let appended = remote.append(events, condition).boxed().await;
+                appended.map_err(error_of(remote))
+            }
+        }
+    }
+
+    pub(super) async fn open_reader(
+        &self,
+        target: &StreamRef,
+        read: EventRead,
+    ) -> EventResult<PageReader> {
+        match self {
+            Self::Embedded(leat) => {
+                PageReader::of_service(leat.open_service()?, target, read).await
+            }
+            Self::Remote(remote) => {
+                let reader = RemoteReader::new(remote.clone(), read).map_err(invalid)?;
+                Ok(PageReader::Remote(Box::new(reader)))
+            }
+        }
+    }
+
+    /// Fetches the first pages of several forward reads together, if that saves round trips. The caller runs each read
+    /// that gets `None` itself.
+    pub(super) async fn first_pages(
+        &self,
+        reads: &[EventRead],
+    ) -> EventResult<Vec<Option<EventPage>>> {
+        match self {
+            Self::Embedded(_) => Ok(vec![None; reads.len()]),
+            Self::Remote(remote) => {
+                let pages = remote.first_pages(reads).boxed().await;
+                pages.map_err(error_of(remote))
+            }
+        }
+    }
+
+    /// Saves a state. A declined save is no error: it means that the events have changed, which the next read notices.
+    pub(super) async fn save_state(
+        &self,
+        target: &StreamRef,
+        fold: Fold<'_>,
+        state: SavedState,
+    ) -> EventResult<()> {
+        match self {
+            Self::Embedded(leat) => {
+                let states = leat.open_service()?.events().states();
+                let _declined = states.save(target, fold, state).boxed().await?;
+                Ok(())
+            }
+            Self::Remote(remote) => {
+                let saved = remote.save_state(fold, &state).boxed().await;
+                saved.map_err(error_of(remote))
+            }
+        }
+    }
+
+    pub(super) async fn drop_states(&self, target: &StreamRef) -> EventResult<()> {
+        match self {
+            Self::Embedded(leat) => {
+                let states = leat.open_service()?.events().states();
+                Ok(states.drop_all(target).boxed().await?)
+            }
+            Self::Remote(remote) => remote.drop_states().boxed().await.map_err(error_of(remote)),
+        }
+    }
+
+    /// Begins or continues an erasure.
+    pub(super) async fn erase(&self, target: &StreamRef, request: &Erase) -> EventResult<Erased> {
+        match self {
+            Self::Embedded(leat) => {
+                let basin = (&target.basin).into();
+                let erasures = leat.open_service()?.erasures();
+                let erase = erasures
+                    .erase_records(&basin, &target.name, request)
+                    .boxed();
+                Ok(Priority::inherit(erase).await?)
+            }
+            Self::Remote(remote) => remote
+                .erase(request)
+                .boxed()
+                .await
+                .map_err(error_of(remote)),
+        }
+    }
+
+    pub(super) async fn build_index(&self, target: &StreamRef) -> EventResult<IndexStatus> {
+        match self {
+            Self::Embedded(leat) => {
+                let events = leat.open_service()?.events();
+                Ok(events.build_index(target).boxed().await?)
+            }
+            Self::Remote(remote) => remote.build_index().boxed().await.map_err(error_of(remote)),
+        }
+    }
+
+    /// Loads the public keys with which Leat signs webhooks. The error is a text for the log.
+    pub(super) async fn webhook_keys(&self) -> std::result::Result<Vec<PublishedKey>, String> {
+        match self {
+            Self::Embedded(leat) => {
+                let listed = leat.service().subscriptions().listed_keys().await;
+                listed.map_err(|error| describe(&error))
+            }
+            Self::Remote(remote) => match remote.webhook_keys().boxed().await {
+                Ok(keys) => Ok(keys.into_iter().map(PublishedKey::from).collect()),
+                Err(failure) => Err(failure.to_string()),
+            },
+        }
+    }
+}
+
+/// The error of a remote stream for a call that it cannot serve.
+pub(super) fn needs_store(call: &str) -> Error {
+    Error::Invalid(format!(
+        "`{call}` needs the store itself, but this stream is connected over HTTP, which serves only events and webhooks: \
+         open the store with `Leat::open` for this call"
+    ))
+}
+
+async fn set_up_in(service: &Service, target: &StreamRef) -> Result<Option<u64>> {
+    let StreamRef { basin, name, .. } = target;
+    let unless_existing = |error| match error {
+        ServiceError::AlreadyExists { .. } => Ok(()),
+        error => Err(error),
+    };
+    let config = BasinConfig::event_store();
+    let forever = config.default_stream_config;
+    let created = service
+        .basins()
+        .create_basin(basin, config, None)
+        .boxed()
+        .await;
+    created.map(drop).or_else(unless_existing)?;
+    let created = service
+        .streams()
+        .create_stream(basin, name, forever, None)
+        .boxed()
+        .await;
+    created.map(drop).or_else(unless_existing)?;
+    let config = service.streams().stream_config(basin, name).boxed().await?;
+    Ok(config.retention_policy.age_secs())
+}
