@@ -27,6 +27,7 @@ mod metrics;
 mod node_clients;
 mod root_token;
 mod routes;
+mod rust_client;
 mod store_requests;
 mod stream_names;
 mod subscriptions;

@@ -10,7 +10,8 @@ use leat::{Erase, Leat, NewEvent, Query, QueryItem};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, new_shop, paid, shop_in};
+use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, paid, shop_in};
+use crate::helpers::sides::{Side, on_both_sides};
 
 /// The message with which the type `Events` is refused.
 macro_rules! refusal {
@@ -112,9 +113,9 @@ async fn a_wrong_declaration_names_its_mistake() {
     }
 }
 
-#[tokio::test]
-async fn a_misspelt_type_fails_reads_models_and_erasures() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn a_misspelt_type_fails_reads_models_and_erasures(side: Side) {
+    let shop = side.new_shop().await;
     let typo = || QueryItem::of_type("Paid");
     let narrowed = payments().conflicting_with(typo());
     for error in [
@@ -157,9 +158,9 @@ async fn pay(shop: &Shop, order: u64) -> Result<(), CommandError<&'static str>> 
     shop.decide(&payments(), decide).await.map(drop)
 }
 
-#[tokio::test]
-async fn an_event_that_nobody_could_use_is_not_stored() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn an_event_that_nobody_could_use_is_not_stored(side: Side) {
+    let shop = side.new_shop().await;
     let appended = shop
         .append([paid(1), ShopEvent::Rated { stars: f64::NAN }])
         .await;
@@ -172,9 +173,9 @@ async fn an_event_that_nobody_could_use_is_not_stored() {
     assert_eq!(events_of(&shop, Query::all()).await, []);
 }
 
-#[tokio::test]
-async fn a_bad_event_is_named_by_its_position_and_field_but_not_by_its_value() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn a_bad_event_is_named_by_its_position_and_field_but_not_by_its_value(side: Side) {
+    let shop = side.new_shop().await;
     let table = [
         (
             r#"{"order":"a@example.com"}"#,
@@ -196,9 +197,9 @@ async fn a_bad_event_is_named_by_its_position_and_field_but_not_by_its_value() {
     }
 }
 
-#[tokio::test]
-async fn a_variant_without_content_stores_no_data_and_ignores_later_fields() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn a_variant_without_content_stores_no_data_and_ignores_later_fields(side: Side) {
+    let shop = side.new_shop().await;
     shop.append([ShopEvent::Closed]).await.unwrap();
     let stored = shop.untyped().last_event(Query::all()).await.unwrap();
     assert_eq!(stored.unwrap().data, "");
@@ -210,9 +211,11 @@ async fn a_variant_without_content_stores_no_data_and_ignores_later_fields() {
     );
 }
 
-#[tokio::test]
-async fn an_erased_event_keeps_its_tags_and_its_command_and_fails_a_model_that_needs_it() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn an_erased_event_keeps_its_tags_and_its_command_and_fails_a_model_that_needs_it(
+    side: Side,
+) {
+    let shop = side.new_shop().await;
     let decide = |_: &u64| Ok::<_, Infallible>(vec![paid(1)]);
     shop.decide_once("c1", &payments(), decide).await.unwrap();
     shop.append([EventDraft::new(paid(2)).with_tag("command:own")])
@@ -309,9 +312,9 @@ async fn a_retry_with_an_input_is_a_duplicate_in_a_release_that_tags_a_further_e
     ));
 }
 
-#[tokio::test]
-async fn typed_calls_can_run_in_a_task_of_their_own() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn typed_calls_can_run_in_a_task_of_their_own(side: Side) {
+    let shop = side.new_shop().await;
     let task = tokio::spawn(async move {
         pay(&shop, 1).await.unwrap();
         let orders = [2, 3];

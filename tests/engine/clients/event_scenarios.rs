@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::helpers::cluster::Cluster;
 use crate::helpers::shop::{BASIN, shop_in};
+use crate::helpers::sides::{SIDES, Side};
 
 const SCENARIOS: &str = include_str!("../../../integrations/scenarios/events.json");
 const EXPECTATIONS: [&str; 4] = ["is", "outcome", "saw", "count"];
@@ -175,8 +176,8 @@ fn draft_of<E: Release>(event: &Value) -> Option<EventDraft<E>> {
     Some(draft)
 }
 
-async fn perform_untyped(leat: &Leat, step: &Value) -> Result<Value, EventError> {
-    let stream = leat.basin(BASIN)?.stream("shop")?;
+async fn perform_untyped(side: Side, leat: &Leat, step: &Value) -> Result<Value, EventError> {
+    let stream = side.untyped(leat, BASIN, "shop");
     if step["do"] == "read" {
         let reader = stream.read_events(Query::all()).await?.into_stream();
         let events: Vec<_> = reader
@@ -198,11 +199,12 @@ async fn perform_untyped(leat: &Leat, step: &Value) -> Result<Value, EventError>
 }
 
 async fn perform<E: Release>(
+    side: Side,
     cluster: &Cluster,
     leat: &Leat,
     step: &Value,
 ) -> Result<Value, EventError> {
-    let bank = EventStream::<E>::new(leat, BASIN, "shop")?;
+    let bank: EventStream<E> = side.typed(leat, BASIN, "shop");
     let query: Query = field(&step["query"]);
     let as_of = step["asOf"].as_u64();
     let own = QueryItem::of_type(E::TYPE).with_tag("wallet:a");
@@ -243,7 +245,7 @@ async fn perform<E: Release>(
                 if saw.is_empty() {
                     let runtime = tokio::runtime::Handle::current();
                     tokio::task::block_in_place(|| {
-                        runtime.block_on(run(cluster, &step["meanwhile"]));
+                        runtime.block_on(run(side, cluster, &step["meanwhile"]));
                     });
                 }
                 saw.push(*cents);
@@ -263,16 +265,16 @@ async fn perform<E: Release>(
     }
 }
 
-async fn run(cluster: &Cluster, steps: &Value) {
+async fn run(side: Side, cluster: &Cluster, steps: &Value) {
     let leat = &Leat::over(cluster.process().service);
     shop_in(leat).await;
     for step in &field::<Vec<Value>>(steps) {
         let outcome = match step["client"].as_str().expect("a client") {
-            "none" => perform_untyped(leat, step).await,
-            "v1" => perform::<V1>(cluster, leat, step).await,
-            "v1-reads-2" => perform::<V1Reads2>(cluster, leat, step).await,
-            "v2" => perform::<V2>(cluster, leat, step).await,
-            "v3" => perform::<V3>(cluster, leat, step).await,
+            "none" => perform_untyped(side, leat, step).await,
+            "v1" => perform::<V1>(side, cluster, leat, step).await,
+            "v1-reads-2" => perform::<V1Reads2>(side, cluster, leat, step).await,
+            "v2" => perform::<V2>(side, cluster, leat, step).await,
+            "v3" => perform::<V3>(side, cluster, leat, step).await,
             client => panic!("unknown client {client}"),
         };
         let seen = outcome.unwrap_or_else(|error| json!({"error": code_of(&error)}));
@@ -301,7 +303,9 @@ async fn all_scenarios_for_declared_events_pass() {
     let scenarios: Vec<Value> = serde_json::from_str(SCENARIOS).unwrap();
     assert!(!scenarios.is_empty());
     for scenario in scenarios {
-        println!("{}", scenario["name"]);
-        run(&Cluster::new(), &scenario["steps"]).await;
+        for side in SIDES {
+            println!("{side:?}: {}", scenario["name"]);
+            run(side, &Cluster::new(), &scenario["steps"]).await;
+        }
     }
 }

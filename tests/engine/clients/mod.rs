@@ -1,5 +1,7 @@
 //! The client in Rust: typed events, models, views (read models) and handlers.
 
+mod connection_sample;
+mod connections;
 mod declarations;
 mod delivery_queue;
 mod deployments;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::helpers::cluster::Cluster;
 use crate::helpers::faulty_store::{Fault, Faulty};
 use crate::helpers::seeds::seeds_or;
+use crate::helpers::sides::Side;
 use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 const PROCESSES: usize = 3;
@@ -345,15 +346,14 @@ async fn stall(stream: Stream) {
     }
 }
 
-fn start_process(cluster: &Cluster, random: &mut Rng) -> Process {
+fn start_process(side: Side, cluster: &Cluster, random: &mut Rng) -> Process {
     let process = cluster.process();
     let code = Code {
         initial: f64::from(10 * random.u8(0..2)),
         fee: f64::from(random.u8(0..2)),
         is_generous: random.f64() < 0.3,
     };
-    let basin = Leat::over(process.service).basin("random-commands");
-    let stream = basin.expect("valid").stream("events").expect("valid");
+    let stream = side.untyped(&Leat::over(process.service), "random-commands", "events");
     Process {
         stream: stream.with_code_version(code.fee.to_string()),
         faults: process.faults,
@@ -448,7 +448,7 @@ impl History {
 }
 
 /// Returns the findings of one run.
-async fn run(seed: u64) -> Vec<String> {
+async fn run(side: Side, seed: u64) -> Vec<String> {
     let mut random = Rng::with_seed(seed);
     let cluster = Cluster {
         store: Simulated::over(memory(), STANDARD, Duration::ZERO),
@@ -466,7 +466,7 @@ async fn run(seed: u64) -> Vec<String> {
         random.fork(),
     ));
     let mut processes: Vec<_> = (0..PROCESSES)
-        .map(|_| start_process(&cluster, &mut random))
+        .map(|_| start_process(side, &cluster, &mut random))
         .collect();
     let mut plans = Vec::new();
     let mut calls = JoinSet::new();
@@ -475,7 +475,7 @@ async fn run(seed: u64) -> Vec<String> {
         sleep(Duration::from_millis(random.u64(0..pause_ms))).await;
         let process = &mut processes[random.usize(0..PROCESSES)];
         if random.f64() < 0.1 {
-            *process = start_process(&cluster, &mut random);
+            *process = start_process(side, &cluster, &mut random);
         }
         if random.f64() < 0.1 {
             let faults = &process.faults;
@@ -518,7 +518,17 @@ async fn run(seed: u64) -> Vec<String> {
 
 #[test]
 fn random_commands_give_only_results_of_plain_folds() {
-    let findings = seeds_or("1-8").flat_map(|seed| crate::simulated_time::run(Box::pin(run(seed))));
+    check_seeds(Side::Embedded, "1-8");
+}
+
+#[test]
+fn random_commands_over_http_give_only_results_of_plain_folds() {
+    check_seeds(Side::Connected, "1-3");
+}
+
+fn check_seeds(side: Side, seeds: &'static str) {
+    let findings =
+        seeds_or(seeds).flat_map(|seed| crate::simulated_time::run(Box::pin(run(side, seed))));
     let findings: Vec<_> = findings.collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }

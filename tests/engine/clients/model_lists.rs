@@ -8,6 +8,7 @@ use leat::typed::{CommandError, EventDraft, EventError, EventModel};
 use leat::{Declined, Leat, Query, QueryItem, Record};
 
 use crate::helpers::shop::{Shop, ShopEvent, events_of, new_shop, paid, shop_in};
+use crate::helpers::sides::{Side, on_both_sides};
 
 type Stocks = EventModel<Vec<u64>, ShopEvent>;
 
@@ -20,9 +21,9 @@ fn stocks_of(orders: &[u64]) -> Stocks {
     orders.iter().copied().map(stock_of).collect()
 }
 
-#[tokio::test]
-async fn a_list_has_the_states_of_its_models_in_their_order() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn a_list_has_the_states_of_its_models_in_their_order(side: Side) {
+    let shop = side.new_shop().await;
     shop.append([paid(5), paid(9), paid(9)]).await.unwrap();
     let lists = EventModel::from_iter([stocks_of(&[9, 5]), stocks_of(&[]), stocks_of(&[5])]);
     let model = stocks_of(&[]).and(lists).and(stock_of(3));

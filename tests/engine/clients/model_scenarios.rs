@@ -1,6 +1,6 @@
 //! Runs the scenarios for models that all clients share. Their README explains the fields.
 //!
-//! The library sends no requests to a server. So `requests` is not checked, and the calls of `apply` stand for the received events.
+//! Each scenario runs on both sides of the library. `requests` is not checked, and the calls of `apply` stand for the received events.
 
 #![allow(clippy::cast_sign_loss, reason = "a negative stock has no units left")]
 
@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::helpers::cluster::Cluster;
+use crate::helpers::sides::{SIDES, Side};
 
 const MODELS: &str = include_str!("../../../integrations/scenarios/models.json");
 const RETRIES: &str = include_str!("../../../integrations/scenarios/retries.json");
@@ -27,6 +28,7 @@ const EXPECTATIONS: [&str; 7] = ["is", "outcome", "saw", "error", "received", "d
 const PAGE_EVENTS: u64 = 1_000;
 
 struct World {
+    side: Side,
     scenario: Value,
     cluster: Cluster,
     clients: Mutex<HashMap<String, Stream>>,
@@ -67,7 +69,7 @@ impl World {
         let basin = leat.basin("scenarios").expect("valid");
         let created = basin.ensure(BasinConfig::event_store()).await;
         created.expect("created");
-        let mut stream = basin.stream("events").expect("valid");
+        let mut stream = self.side.untyped(&leat, "scenarios", "events");
         if let Some(version) = self.scenario["clients"][name]["codeVersion"].as_str() {
             stream = stream.with_code_version(version);
         }
@@ -100,7 +102,11 @@ impl World {
             seen["received"] = observer.received.load(Ordering::Relaxed).into();
             for field in EXPECTATIONS {
                 if field == "error" || step.get(field).is_some() {
-                    assert_eq!(seen[field], step[field], "{step} has given {seen}");
+                    assert_eq!(
+                        seen[field], step[field],
+                        "{:?}: {step} has given {seen}",
+                        self.side
+                    );
                 }
             }
         }
@@ -132,7 +138,11 @@ impl World {
             "trim" => {
                 let before = parse::<u64>(&step["before"]).to_be_bytes().to_vec();
                 let trim = Record::new(before).with_header("", "trim");
-                stream.append([trim]).await?;
+                let leat = Leat::over(self.cluster.process().service);
+                Side::Embedded
+                    .untyped(&leat, "scenarios", "events")
+                    .append([trim])
+                    .await?;
                 // A trim takes effect after ten seconds.
                 tokio::time::sleep(Duration::from_secs(11)).await;
             }
@@ -292,10 +302,11 @@ fn list(value: &Value) -> &[Value] {
 }
 
 /// Steps within a decision or a fold block its thread, which simulated time does not allow.
-fn play(scenario: &Value) {
+fn play(side: Side, scenario: &Value) {
     let steps = list(&scenario["steps"]);
     let playing = async {
         let world = Arc::new(World {
+            side,
             scenario: scenario.clone(),
             cluster: Cluster::new(),
             clients: Mutex::default(),
@@ -332,7 +343,11 @@ fn play_all(json: &str) {
         for scenario in scenarios.iter().filter(is_for_rust) {
             // A panic names its thread.
             let thread = std::thread::Builder::new().name(text(&scenario["name"]).to_owned());
-            let started = thread.spawn_scoped(scope, move || play(scenario));
+            let started = thread.spawn_scoped(scope, move || {
+                for side in SIDES {
+                    play(side, scenario);
+                }
+            });
             started.expect("a thread");
         }
     });

@@ -12,14 +12,16 @@ use leat::{
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
-async fn open(url: &str) -> (Leat, Stream) {
+use crate::helpers::sides::{SIDES, Side, on_both_sides};
+
+async fn open(side: Side, url: &str) -> (Leat, Stream) {
     let leat = Leat::open(url).await.expect("opened");
     let basin = leat.basin("my-tickets").expect("valid");
     basin
         .ensure(BasinConfig::event_store())
         .await
         .expect("created");
-    let stream = basin.stream("shop").expect("valid");
+    let stream = side.untyped(&leat, "my-tickets", "shop");
     (leat, stream)
 }
 
@@ -49,104 +51,110 @@ async fn sell(stream: &Stream, count: usize) {
 
 #[tokio::test]
 async fn a_state_is_folded_once_and_again_after_an_erasure() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let url = folder.path().to_str().expect("text");
-    let calls = Arc::default();
-    let model = sold(&calls);
-    let state_and_calls = async |stream: &Stream| {
-        let state = stream.state(&model).await.expect("folded");
-        (state, calls.swap(0, Ordering::Relaxed))
-    };
-    let (_first_process, first) = open(url).await;
-    assert_eq!(state_and_calls(&first).await, (0, 0));
-    sell(&first, 30).await;
-    assert_eq!(state_and_calls(&first).await, (30, 30));
-    sell(&first, 2).await;
-    assert_eq!(state_and_calls(&first).await, (32, 2));
-    assert_eq!(state_and_calls(&first).await, (32, 0));
+    for side in SIDES {
+        let folder = tempfile::tempdir().expect("a folder");
+        let url = folder.path().to_str().expect("text");
+        let calls = Arc::default();
+        let model = sold(&calls);
+        let state_and_calls = async |stream: &Stream| {
+            let state = stream.state(&model).await.expect("folded");
+            (state, calls.swap(0, Ordering::Relaxed))
+        };
+        let (_first_process, first) = open(side, url).await;
+        assert_eq!(state_and_calls(&first).await, (0, 0));
+        sell(&first, 30).await;
+        assert_eq!(state_and_calls(&first).await, (30, 30));
+        sell(&first, 2).await;
+        assert_eq!(state_and_calls(&first).await, (32, 2));
+        assert_eq!(state_and_calls(&first).await, (32, 0));
 
-    let (_second_process, second) = open(url).await;
-    assert_eq!(state_and_calls(&second).await, (32, 2));
-    second.erase(Erase::positions([3])).await.expect("erased");
-    assert_eq!(state_and_calls(&first).await, (31, 32));
-    assert_eq!(state_and_calls(&second).await, (31, 0));
+        let (_second_process, second) = open(side, url).await;
+        assert_eq!(state_and_calls(&second).await, (32, 2));
+        second.erase(Erase::positions([3])).await.expect("erased");
+        assert_eq!(state_and_calls(&first).await, (31, 32));
+        assert_eq!(state_and_calls(&second).await, (31, 0));
 
-    let with_other_shape = Model::new("sold-1", sales(), Vec::new(), |all, event| {
-        all.push(event.position);
-    });
-    assert_eq!(
-        second.state(&with_other_shape).await.expect("folded").len(),
-        32
-    );
-    let last = first.last_event(sales()).await.expect("read");
-    assert_eq!(last.map(|event| event.position), Some(31));
-    assert_eq!(
-        first.last_event(Query::tag("none")).await.expect("read"),
-        None
-    );
+        let with_other_shape = Model::new("sold-1", sales(), Vec::new(), |all, event| {
+            all.push(event.position);
+        });
+        assert_eq!(
+            second.state(&with_other_shape).await.expect("folded").len(),
+            32
+        );
+        let last = first.last_event(sales()).await.expect("read");
+        assert_eq!(last.map(|event| event.position), Some(31));
+        assert_eq!(
+            first.last_event(Query::tag("none")).await.expect("read"),
+            None
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fold_mixes_no_editions_and_ends_although_other_events_keep_being_erased() {
-    let (_leat, stream) = open("memory:").await;
-    sell(&stream, 1_000).await;
-    sell(&stream, 4).await;
-    let visits = vec![NewEvent::new("visited", "1"); 10];
-    stream.append_events(visits, None).await.expect("stored");
-    // Each attempt meets one erasure. The first four take a sale from each page, so a mixed state is odd.
-    let of_sales = (0..4_u64).map(|position| vec![position, 1_000 + position]);
-    let of_visits = (1_004..1_014_u64).map(|position| vec![position]);
-    let erasures: VecDeque<_> = of_sales.chain(of_visits).collect();
-    let erasures = Arc::new(parking_lot::Mutex::new(erasures));
-    let (operator, pending) = (stream.clone(), erasures.clone());
-    let model = Model::new("sold-1", sales(), 0_u64, move |sold, event| {
-        *sold += u64::from(!event.is_erased);
-        if event.position == 0 {
-            let positions = pending.lock().pop_front().expect("the fold ends earlier");
-            let erasure = Box::pin(operator.erase(Erase::positions(positions)));
-            let runtime = tokio::runtime::Handle::current();
-            tokio::task::block_in_place(|| runtime.block_on(erasure)).expect("erased");
-        }
-    });
-    assert_eq!(stream.state(&model).await.expect("folded"), 996);
-
-    let left = erasures.lock().len();
-    assert_eq!(stream.state(&model).await.expect("folded"), 996);
-    assert!(erasures.lock().len() < left, "the state was kept");
-}
-
-#[tokio::test]
-async fn buyers_in_two_processes_get_exactly_the_seats_that_there_are() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let url = folder.path().to_str().expect("text");
-    let processes = [open(url).await, open(url).await];
-    for (seats, expected_sales) in [(1_000, 40), (55, 15)] {
-        let model = sold(&Arc::default()).counting(sales(), move |sold| seats - sold);
-        let decisions = AtomicUsize::new(0);
-        let buyers = processes.iter().cycle().take(40).map(|(_, stream)| {
-            stream.decide(&model, |sold| {
-                decisions.fetch_add(1, Ordering::Relaxed);
-                Ok::<_, AppendError>(if *sold < seats {
-                    vec![sale()]
-                } else {
-                    Vec::new()
-                })
-            })
+    for side in SIDES {
+        let (_leat, stream) = open(side, "memory:").await;
+        sell(&stream, 1_000).await;
+        sell(&stream, 4).await;
+        let visits = vec![NewEvent::new("visited", "1"); 10];
+        stream.append_events(visits, None).await.expect("stored");
+        // Each attempt meets one erasure. The first four take a sale from each page, so a mixed state is odd.
+        let of_sales = (0..4_u64).map(|position| vec![position, 1_000 + position]);
+        let of_visits = (1_004..1_014_u64).map(|position| vec![position]);
+        let erasures: VecDeque<_> = of_sales.chain(of_visits).collect();
+        let erasures = Arc::new(parking_lot::Mutex::new(erasures));
+        let (operator, pending) = (stream.clone(), erasures.clone());
+        let model = Model::new("sold-1", sales(), 0_u64, move |sold, event| {
+            *sold += u64::from(!event.is_erased);
+            if event.position == 0 {
+                let positions = pending.lock().pop_front().expect("the fold ends earlier");
+                let erasure = Box::pin(operator.erase(Erase::positions(positions)));
+                let runtime = tokio::runtime::Handle::current();
+                tokio::task::block_in_place(|| runtime.block_on(erasure)).expect("erased");
+            }
         });
-        let outcomes = join_all(buyers).await;
-        let sales = outcomes
-            .into_iter()
-            .filter_map(|outcome| outcome.expect("decided"));
-        assert_eq!(sales.count(), expected_sales);
-        if expected_sales == 40 {
-            assert_eq!(decisions.into_inner(), 40, "buyers have failed each other");
-        }
+        assert_eq!(stream.state(&model).await.expect("folded"), 996);
+
+        let left = erasures.lock().len();
+        assert_eq!(stream.state(&model).await.expect("folded"), 996);
+        assert!(erasures.lock().len() < left, "the state was kept");
     }
 }
 
 #[tokio::test]
-async fn conflicting_commands_of_one_process_decide_once_each() {
-    let (_leat, stream) = open("memory:").await;
+async fn buyers_in_two_processes_get_exactly_the_seats_that_there_are() {
+    for side in SIDES {
+        let folder = tempfile::tempdir().expect("a folder");
+        let url = folder.path().to_str().expect("text");
+        let processes = [open(side, url).await, open(side, url).await];
+        for (seats, expected_sales) in [(1_000, 40), (55, 15)] {
+            let model = sold(&Arc::default()).counting(sales(), move |sold| seats - sold);
+            let decisions = AtomicUsize::new(0);
+            let buyers = processes.iter().cycle().take(40).map(|(_, stream)| {
+                stream.decide(&model, |sold| {
+                    decisions.fetch_add(1, Ordering::Relaxed);
+                    Ok::<_, AppendError>(if *sold < seats {
+                        vec![sale()]
+                    } else {
+                        Vec::new()
+                    })
+                })
+            });
+            let outcomes = join_all(buyers).await;
+            let sales = outcomes
+                .into_iter()
+                .filter_map(|outcome| outcome.expect("decided"));
+            assert_eq!(sales.count(), expected_sales);
+            if expected_sales == 40 {
+                assert_eq!(decisions.into_inner(), 40, "buyers have failed each other");
+            }
+        }
+    }
+}
+
+#[apply(on_both_sides!)]
+async fn conflicting_commands_of_one_process_decide_once_each(side: Side) {
+    let (_leat, stream) = open(side, "memory:").await;
     let model = sold(&Arc::default());
     let seen = parking_lot::Mutex::new(Vec::new());
     let commands = (0..30).map(|_| {
@@ -161,36 +169,40 @@ async fn conflicting_commands_of_one_process_decide_once_each() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_decision_on_two_models_is_repeated_only_for_the_events_that_conflict() {
-    let (_leat, stream) = open("memory:").await;
-    sell(&stream, 1).await;
-    let guest = Model::new("visits-1", Query::tag("guest:ann"), 0_u64, |visits, _| {
-        *visits += 1;
-    });
-    let guest = guest.conflicting_with(QueryItem::of_type("banned").with_tag("guest:ann"));
-    let model = sold(&Arc::default()).and(guest);
-    for (meanwhile, expected) in [
-        (
-            NewEvent::new("visited", "").with_tag("guest:ann"),
-            vec![(1, 0)],
-        ),
-        (
-            NewEvent::new("banned", "").with_tag("guest:ann"),
-            vec![(1, 1), (1, 2)],
-        ),
-        (sale(), vec![(1, 2), (2, 2)]),
-    ] {
-        let mut meanwhile = Some(meanwhile);
-        let mut seen = Vec::new();
-        let decided = stream.decide(&model, |state| {
-            seen.push(*state);
-            if let Some(event) = meanwhile.take() {
-                let append = stream.append_events([event], None);
-                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(append))?;
-            }
-            Ok::<_, AppendError>(vec![NewEvent::new("noted", "")])
+    for side in SIDES {
+        let (_leat, stream) = open(side, "memory:").await;
+        sell(&stream, 1).await;
+        let guest = Model::new("visits-1", Query::tag("guest:ann"), 0_u64, |visits, _| {
+            *visits += 1;
         });
-        decided.await.expect("decided");
-        assert_eq!(seen, expected);
+        let guest = guest.conflicting_with(QueryItem::of_type("banned").with_tag("guest:ann"));
+        let model = sold(&Arc::default()).and(guest);
+        for (meanwhile, expected) in [
+            (
+                NewEvent::new("visited", "").with_tag("guest:ann"),
+                vec![(1, 0)],
+            ),
+            (
+                NewEvent::new("banned", "").with_tag("guest:ann"),
+                vec![(1, 1), (1, 2)],
+            ),
+            (sale(), vec![(1, 2), (2, 2)]),
+        ] {
+            let mut meanwhile = Some(meanwhile);
+            let mut seen = Vec::new();
+            let decided = stream.decide(&model, |state| {
+                seen.push(*state);
+                if let Some(event) = meanwhile.take() {
+                    let append = stream.append_events([event], None);
+                    tokio::task::block_in_place(|| {
+                        tokio::runtime::Handle::current().block_on(append)
+                    })?;
+                }
+                Ok::<_, AppendError>(vec![NewEvent::new("noted", "")])
+            });
+            decided.await.expect("decided");
+            assert_eq!(seen, expected);
+        }
     }
 }
 
@@ -203,9 +215,11 @@ async fn sell_once(stream: &Stream, command_id: &str) -> Vec<String> {
     last.expect("stored").tags
 }
 
-#[tokio::test]
-async fn a_reaction_that_copies_the_tags_of_a_command_finds_its_own_event_and_those_of_others() {
-    let (_leat, stream) = open("memory:").await;
+#[apply(on_both_sides!)]
+async fn a_reaction_that_copies_the_tags_of_a_command_finds_its_own_event_and_those_of_others(
+    side: Side,
+) {
+    let (_leat, stream) = open(side, "memory:").await;
     let tags = sell_once(&stream, "copied-into-condition").await;
     let copying = |event_type: &str| {
         let mut item = QueryItem::of_type(event_type);
@@ -237,9 +251,9 @@ async fn a_reaction_that_copies_the_tags_of_a_command_finds_its_own_event_and_th
     }
 }
 
-#[tokio::test]
-async fn an_event_keeps_the_tag_of_a_command_for_which_its_model_asks() {
-    let (_leat, stream) = open("memory:").await;
+#[apply(on_both_sides!)]
+async fn an_event_keeps_the_tag_of_a_command_for_which_its_model_asks(side: Side) {
+    let (_leat, stream) = open(side, "memory:").await;
     let mut mail = NewEvent::new("mailed", "");
     mail.tags = sell_once(&stream, "asked-for").await;
     let mails = QueryItem::of_type("mailed").with_tag("command:asked-for");
@@ -254,7 +268,7 @@ async fn an_event_keeps_the_tag_of_a_command_for_which_its_model_asks() {
 
 #[tokio::test]
 async fn a_state_that_may_be_wrong_is_refused() {
-    let (_leat, stream) = open("memory:").await;
+    let (_leat, stream) = open(Side::Embedded, "memory:").await;
     sell(&stream, 1).await;
     let lossy = Model::new("lossy-1", sales(), None, |state, _| {
         *state = Some(None::<u8>);
@@ -274,9 +288,9 @@ async fn a_state_that_may_be_wrong_is_refused() {
     );
 }
 
-#[tokio::test]
-async fn a_command_can_run_in_a_task_of_its_own() {
-    let (_leat, stream) = open("memory:").await;
+#[apply(on_both_sides!)]
+async fn a_command_can_run_in_a_task_of_its_own(side: Side) {
+    let (_leat, stream) = open(side, "memory:").await;
     let task = tokio::spawn(async move {
         let model = sold(&Arc::default());
         stream
@@ -288,7 +302,7 @@ async fn a_command_can_run_in_a_task_of_its_own() {
 
 #[apply(simulated_test!)]
 async fn a_model_refuses_a_stream_that_has_forgotten_events() {
-    let (_leat, stream) = open("memory:").await;
+    let (_leat, stream) = open(Side::Embedded, "memory:").await;
     sell(&stream, 2).await;
     let trim = Record::new(1_u64.to_be_bytes().to_vec()).with_header("", "trim");
     stream.append([trim]).await.expect("trimmed");
@@ -301,8 +315,8 @@ async fn a_model_refuses_a_stream_that_has_forgotten_events() {
     );
 }
 
-#[tokio::test]
-async fn the_scarcest_resource_limits_a_model_whatever_else_it_declares() {
+#[apply(on_both_sides!)]
+async fn the_scarcest_resource_limits_a_model_whatever_else_it_declares(side: Side) {
     let seats = |model: Model<u64>| model.counting(sales(), |sold| 100 - sold);
     let quota = |model: Model<u64>| model.counting(sales(), |sold| 3 - sold);
     let narrow = |model: Model<u64>| model.conflicting_with(Query::tag("cancelled"));
@@ -313,7 +327,7 @@ async fn the_scarcest_resource_limits_a_model_whatever_else_it_declares() {
         narrow(quota(model())),
         quota(narrow(model())),
     ] {
-        let (_leat, stream) = open("memory:").await;
+        let (_leat, stream) = open(side, "memory:").await;
         let buyers = (0..20).map(|_| {
             stream.decide(&model, |sold| {
                 Ok::<_, AppendError>(if *sold < 3 { vec![sale()] } else { Vec::new() })
@@ -324,9 +338,9 @@ async fn the_scarcest_resource_limits_a_model_whatever_else_it_declares() {
     }
 }
 
-#[tokio::test]
-async fn any_finite_number_survives_in_a_state() {
-    let (_leat, stream) = open("memory:").await;
+#[apply(on_both_sides!)]
+async fn any_finite_number_survives_in_a_state(side: Side) {
+    let (_leat, stream) = open(side, "memory:").await;
     sell(&stream, 500).await;
     let model = Model::new("roots-1", sales(), Vec::new(), |roots, event| {
         roots.push((event.position as f64).sqrt() / 7.0);
@@ -334,9 +348,9 @@ async fn any_finite_number_survives_in_a_state() {
     assert_eq!(stream.state(&model).await.expect("folded").len(), 500);
 }
 
-#[tokio::test]
-async fn a_repeat_with_the_same_input_needs_no_fold_and_any_other_is_compared() {
-    let (_leat, stream) = open("memory:").await;
+#[apply(on_both_sides!)]
+async fn a_repeat_with_the_same_input_needs_no_fold_and_any_other_is_compared(side: Side) {
+    let (_leat, stream) = open(side, "memory:").await;
     sell(&stream, 30).await;
     let calls = Arc::default();
     let model = sold(&calls);
@@ -376,7 +390,7 @@ async fn an_input_has_the_same_hash_as_in_the_other_clients() {
         if let Some(key) = vector["key"].as_str() {
             input = input.with_key(key).unwrap();
         }
-        let (_leat, stream) = open("memory:").await;
+        let (_leat, stream) = open(Side::Embedded, "memory:").await;
         let model = sold(&Arc::default());
         let buy = |_: &u64| Ok::<_, AppendError>(vec![sale()]);
         let command = stream.decide_with_input(text("id"), &input, &model, buy);
@@ -392,7 +406,7 @@ async fn an_input_has_the_same_hash_as_in_the_other_clients() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_fold_continues_from_the_state_that_a_faster_one_has_saved() {
-    let (_leat, stream) = open("memory:").await;
+    let (_leat, stream) = open(Side::Embedded, "memory:").await;
     for _ in 0..7 {
         sell(&stream, 1_000).await;
     }

@@ -5,10 +5,14 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leat::store::Operation;
 use leat::typed::{EventError, EventModel};
-use leat::{Declined, EventRead, Leat, NewEvent, Query, QueryItem, Record};
+use leat::{
+    Declined, EventRead, Leat, NewEvent, Query, QueryItem, Record, RetentionPolicy,
+    StreamConfigLayer,
+};
 
 use crate::helpers::cluster::Cluster;
-use crate::helpers::shop::{ShopEvent, events_of, new_shop, paid, shop_in};
+use crate::helpers::shop::{BASIN, ShopEvent, events_of, paid, shop_in};
+use crate::helpers::sides::{Side, on_both_sides};
 
 #[apply(simulated_test!)]
 async fn a_reader_that_is_left_in_the_middle_of_a_load_blocks_no_other_call() {
@@ -59,9 +63,9 @@ async fn followers_get_new_events_and_end_when_the_store_is_closed() {
     assert_eq!(records.count().await, 1);
 }
 
-#[tokio::test]
-async fn the_condition_of_a_reader_does_not_pass_an_event_that_it_could_not_decode() {
-    let shop = new_shop().await;
+#[apply(on_both_sides!)]
+async fn the_condition_of_a_reader_does_not_pass_an_event_that_it_could_not_decode(side: Side) {
+    let shop = side.new_shop().await;
     shop.append([paid(1)]).await.unwrap();
     let unknown = NewEvent::new("refunded", "").with_tag("order:1");
     shop.untyped().append_events([unknown], None).await.unwrap();
@@ -80,12 +84,14 @@ async fn the_condition_of_a_reader_does_not_pass_an_event_that_it_could_not_deco
     ));
 }
 
-#[apply(simulated_test!)]
-async fn trimmed_and_lost_events_are_errors_with_their_own_variants() {
-    let shop = shop_in(&Leat::over(Cluster::new().process().service)).await;
+#[apply(on_both_sides!)]
+async fn trimmed_and_lost_events_are_errors_with_their_own_variants(side: Side) {
+    let leat = Leat::over(Cluster::new().process().service);
+    let shop = side.shop_in(&leat).await;
+    let operator = Side::Embedded.untyped(&leat, BASIN, "shop");
     shop.append([paid(1), paid(2)]).await.unwrap();
     let trim = Record::new(1_u64.to_be_bytes().to_vec()).with_header("", "trim");
-    shop.untyped().append([trim]).await.unwrap();
+    operator.append([trim]).await.unwrap();
     tokio::time::sleep(Duration::from_secs(11)).await;
 
     for error in [
@@ -110,7 +116,7 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants() {
     ));
 
     let placeholder = Record::new("").with_header("leat-lost", "true");
-    shop.untyped().append([placeholder]).await.unwrap();
+    operator.append([placeholder]).await.unwrap();
     let state = shop.state(&seats.beginning_at_oldest()).await;
     for error in [
         state.unwrap_err(),
@@ -140,4 +146,89 @@ async fn a_model_without_a_saved_state_needs_only_the_manifest() {
     // With this setting, the model does not find the first one in the cache.
     let without = requests_for(seats().beginning_at_oldest().without_saved_state()).await;
     assert_eq!(without, with_state[..1]);
+}
+
+#[apply(on_both_sides!)]
+async fn a_long_read_ends_where_the_stream_ended_when_it_began(side: Side) {
+    let shop = side.new_shop().await;
+    for _ in 0..2 {
+        shop.append(vec![paid(1); 550]).await.unwrap();
+    }
+    let forwards = shop.read(Query::all()).await.unwrap();
+    let backwards = shop
+        .read(EventRead::default().after(999).backwards())
+        .await
+        .unwrap();
+    shop.append([paid(2)]).await.unwrap();
+    for (reader, expected) in [
+        (forwards, Vec::from_iter(0..1_100)),
+        (backwards, (1_000..1_100).rev().collect()),
+    ] {
+        let positions: Vec<u64> = reader
+            .map_ok(|event| event.position)
+            .try_collect()
+            .await
+            .unwrap();
+        assert_eq!(positions, expected);
+    }
+    let error = shop
+        .read(EventRead::default().after(2_000))
+        .await
+        .unwrap_err();
+    assert!(matches!(
+        error,
+        EventError::Declined(Declined::BeyondEnd { events: 1_101, .. })
+    ));
+
+    let long_query: Query = (2..90)
+        .map(|order| QueryItem::tag(format!("order:{order:0>100}")))
+        .collect();
+    assert_eq!(
+        events_of(&shop, long_query.or(QueryItem::tag("order:2"))).await,
+        [paid(2)]
+    );
+}
+
+#[apply(on_both_sides!)]
+async fn data_and_the_results_of_appends_are_exact(side: Side) {
+    let leat = Leat::open("memory:").await.unwrap();
+    let shop = shop_in(&leat).await;
+    let stream = side.untyped(&leat, BASIN, "shop");
+    let all: [&'static [u8]; 6] = [
+        b"",
+        b"null",
+        b" 1",
+        b"\xff",
+        b"100000000000000000001",
+        "{\"ü\":\n1.10}".as_bytes(),
+    ];
+    for data in all {
+        stream
+            .append_events([NewEvent::new("raw", data).with_tag("a+b &ü%")], None)
+            .await
+            .unwrap();
+        let read = stream.last_event(Query::tag("a+b &ü%")).await.unwrap();
+        assert_eq!(read, shop.untyped().last_event(Query::all()).await.unwrap());
+        assert_eq!(read.unwrap().data, data);
+    }
+
+    let timer = |due_at| {
+        [NewEvent::new("due", "")
+            .with_id("timer")
+            .with_due_at(due_at)]
+    };
+    stream.append_events(timer(0), None).await.unwrap();
+    for secs in [90, 120, 3_600, 172_800] {
+        let config = StreamConfigLayer {
+            retention_policy: Some(RetentionPolicy::Age(secs)),
+            ..StreamConfigLayer::default()
+        };
+        shop.untyped().ensure(config).await.unwrap();
+        let again = stream
+            .append_events(timer(shop.now_ms()), None)
+            .await
+            .unwrap();
+        assert!(again.is_repeat && again.has_other_due_time && again.history.is_some());
+        assert_eq!(again.retention_secs, Some(secs));
+    }
 }

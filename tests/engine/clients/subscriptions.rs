@@ -11,6 +11,7 @@ use leat::{Erase, Leat, Query, QueryItem};
 use parking_lot::Mutex;
 
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, new_shop, paid, shop_in};
+use crate::helpers::sides::{Side, on_both_sides};
 
 /// A time in 2020, so that the real clock would make each timer overdue.
 const START_MS: u64 = 1_600_000_000_000;
@@ -25,13 +26,20 @@ fn to_webhook(event_type: &str) -> Subscription {
 
 /// A shop with the subscription `work`.
 async fn subscribed(subscription: Subscription) -> (TestClock, Shop) {
+    let (clock, shop, _) = subscribed_on(Side::Embedded, subscription).await;
+    (clock, shop)
+}
+
+/// The same on one side, and an embedded handle, which a handler under a test clock needs.
+async fn subscribed_on(side: Side, subscription: Subscription) -> (TestClock, Shop, Shop) {
     let clock = TestClock::at(START_MS);
     let leat = Leat::builder("memory:").test_clock(&clock).open().await;
-    let shop = shop_in(&leat.expect("opened")).await;
+    let leat = leat.expect("opened");
+    let shop = side.shop_in(&leat).await;
     shop.subscribe("work", subscription)
         .await
         .expect("subscribed");
-    (clock, shop)
+    (clock, shop, shop_in(&leat).await)
 }
 
 /// A handler that records each event, and then returns the outcome for its position and attempt.
@@ -87,10 +95,10 @@ async fn each_timer_of_a_series_fires_at_its_own_time() {
     }
 }
 
-#[tokio::test]
-async fn a_bad_event_is_parked_and_an_outage_is_retried_after_its_pause() {
-    let (clock, shop) = subscribed(to_webhook("paid").park_after(1)).await;
-    let (handler, received) = recorder(&shop, |position, attempt| match (position, attempt) {
+#[apply(on_both_sides!)]
+async fn a_bad_event_is_parked_and_an_outage_is_retried_after_its_pause(side: Side) {
+    let (clock, shop, embedded) = subscribed_on(side, to_webhook("paid").park_after(1)).await;
+    let (handler, received) = recorder(&embedded, |position, attempt| match (position, attempt) {
         (1, _) => Err(ReactionError::bad_event("refused address")),
         (3, 1) => Err(ReactionError::unavailable("busy").retry_after(Duration::from_secs(40))),
         _ => Ok(()),
@@ -193,10 +201,10 @@ async fn an_erased_timer_is_skipped() {
     assert_eq!(take_positions(&received), [1]);
 }
 
-#[tokio::test]
-async fn a_change_that_could_lose_events_or_send_them_early_must_be_explicit() {
-    let (clock, shop) = subscribed(to_webhook("paid").delay(DAY)).await;
-    let (handler, received) = recorder(&shop, |_, _| Ok(()));
+#[apply(on_both_sides!)]
+async fn a_change_that_could_lose_events_or_send_them_early_must_be_explicit(side: Side) {
+    let (clock, shop, embedded) = subscribed_on(side, to_webhook("paid").delay(DAY)).await;
+    let (handler, received) = recorder(&embedded, |_, _| Ok(()));
     for (changed, expected) in [
         (to_webhook("paid"), "has a delay"),
         (to_webhook("mailed").delay(DAY), "`change_query`"),
@@ -233,22 +241,26 @@ async fn a_change_that_could_lose_events_or_send_them_early_must_be_explicit() {
     assert_eq!(take_positions(&received), [0]);
 }
 
-#[tokio::test]
-async fn a_subscription_belongs_to_one_stream_and_ends_with_it() {
+#[apply(on_both_sides!)]
+async fn a_subscription_belongs_to_one_stream_and_ends_with_it(side: Side) {
     let leat = Leat::builder("memory:")
         .test_clock(&TestClock::new())
         .open()
         .await
         .unwrap();
-    let shop = shop_in(&leat).await;
+    let shop = side.shop_in(&leat).await;
     shop.subscribe("work", to_webhook("paid")).await.unwrap();
-    let other = Shop::new(&leat, BASIN, "other").unwrap();
+    let other = side.typed::<ShopEvent>(&leat, BASIN, "other");
     other.set_up().await.unwrap();
     assert!(matches!(
         other.unsubscribe("work").await,
         Err(EventError::OtherSubscription { .. })
     ));
-    shop.untyped().delete().await.unwrap();
+    Side::Embedded
+        .untyped(&leat, BASIN, "shop")
+        .delete()
+        .await
+        .unwrap();
     other.subscribe("work", to_webhook("mailed")).await.unwrap();
 }
 
@@ -311,4 +323,54 @@ async fn receivers_and_clocks_that_the_builder_must_allow_are_refused_with_its_o
         let error = builder.open().await.unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_connected_handler_gets_large_events_and_timers_through_its_webhook() {
+    let leat = Leat::open("memory:").await.unwrap();
+    let shop = Side::Connected.shop_in(&leat).await;
+    let (handler, received) = recorder(&shop, |position, _| match position {
+        0 => Err(ReactionError::bad_event("refused address")),
+        _ => Ok(()),
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let webhook = Subscription::to_url(format!("http://{}/", listener.local_addr().unwrap()));
+    let app = axum::Router::new().route("/", handler.route());
+    tokio::spawn(axum::serve(listener, app).into_future());
+    let embedded = shop_in(&leat).await;
+    embedded
+        .subscribe("work", Subscription::to_handler().when_due())
+        .await
+        .unwrap();
+    shop.subscribe("work", webhook.when_due().batch_bytes(4_096))
+        .await
+        .unwrap();
+
+    let events = [
+        paid(1),
+        ShopEvent::Noted("x".repeat(9_000)),
+        ShopEvent::RenewalDue { at: shop.now_ms() },
+    ];
+    shop.append(events.clone()).await.unwrap();
+    let delivered = async {
+        while !received.lock().iter().any(|event| event.position == 2) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(50), delivered)
+        .await
+        .expect("delivered");
+    let data: Vec<_> = received
+        .lock()
+        .drain(..)
+        .map(|event| event.data.unwrap())
+        .collect();
+    assert_eq!(data, events);
+    assert_eq!(
+        shop.subscription_status("work")
+            .await
+            .unwrap()
+            .parked_events,
+        1
+    );
 }

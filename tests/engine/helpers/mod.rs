@@ -21,6 +21,7 @@ pub(crate) mod requests;
 pub(crate) mod restored_feeds;
 pub(crate) mod seeds;
 pub(crate) mod shop;
+pub(crate) mod sides;
 pub(crate) mod simulated_loads;
 pub(crate) mod simulated_s3;
 pub(crate) mod sweeps;

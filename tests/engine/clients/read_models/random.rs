@@ -19,16 +19,17 @@ use crate::helpers::cluster::{Cluster, Process, SMALL, name};
 use crate::helpers::faulty_store::Fault;
 use crate::helpers::read_models::Payments;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
+use crate::helpers::sides::{SIDES, Side};
 
 const ACTIONS: usize = 120;
 const ORDERS: u64 = 12;
 
-fn shop_of(process: &Process) -> Shop {
-    Shop::new(&Leat::over(process.service.clone()), BASIN, "shop").expect("valid")
+fn shop_of(side: Side, process: &Process) -> Shop {
+    side.typed(&Leat::over(process.service.clone()), BASIN, "shop")
 }
 
 /// Follows the stream with one process after another. Each has a slow or failing store, and crashes at a random time.
-async fn run_instance(cluster: Arc<Cluster>, payments: Payments, mut random: Rng) {
+async fn run_instance(side: Side, cluster: Arc<Cluster>, payments: Payments, mut random: Rng) {
     loop {
         let process = cluster.process();
         process.faults.interleave(random.u64(..));
@@ -41,7 +42,8 @@ async fn run_instance(cluster: Arc<Cluster>, payments: Payments, mut random: Rng
         }
         let payments = payments.with_latency(Duration::from_millis(random.u64(..120)));
         let lifetime = Duration::from_millis(random.u64(..2_000));
-        if let Ok(ended) = timeout(lifetime, shop_of(&process).keep_current(&payments)).await {
+        if let Ok(ended) = timeout(lifetime, shop_of(side, &process).keep_current(&payments)).await
+        {
             let error = ended.expect_err("the store is open");
             // A stream can be deleted in the middle of a read.
             let is_deleted = matches!(error, EventError::Store(Error::StreamNotFound(_)));
@@ -65,7 +67,7 @@ async fn restore(backup: &Backup, process: &Process) {
     restored.expect("restored");
 }
 
-async fn run(seed: u64) {
+async fn run(side: Side, seed: u64) {
     let mut random = Rng::with_seed(seed);
     let mut cluster = Cluster::new();
     // These limits also shorten the list of erasures, so that its ranges become too wide.
@@ -74,15 +76,21 @@ async fn run(seed: u64) {
     let writer = cluster.process();
     writer.faults.interleave(seed);
     let shop = shop_in(&Leat::over(writer.service.clone())).await;
-    let reader = shop_of(&cluster.process());
+    let reader = shop_of(side, &cluster.process());
     let backup = Backup::new(store::memory());
     shop.append((0..ORDERS).map(paid)).await.expect("appended");
     save(&backup, &writer).await;
 
     let mut payments = Payments::new();
     payments.rebuilds_after_erasures = seed.is_multiple_of(4);
-    let instances = [random.fork(), random.fork()]
-        .map(|random| tokio::spawn(run_instance(cluster.clone(), payments.clone(), random)));
+    let instances = [random.fork(), random.fork()].map(|random| {
+        tokio::spawn(run_instance(
+            side,
+            cluster.clone(),
+            payments.clone(),
+            random,
+        ))
+    });
     for action in 0..ACTIONS {
         sleep(Duration::from_millis(random.u64(1..100))).await;
         match random.u8(..40) {
@@ -128,6 +136,9 @@ async fn run(seed: u64) {
 #[test]
 fn shared_tables_equal_a_fresh_fold() {
     for seed in crate::helpers::seeds::seeds_or("1-4") {
-        crate::simulated_time::run(run(seed).boxed_local());
+        for side in SIDES {
+            println!("{side:?}");
+            crate::simulated_time::run(run(side, seed).boxed_local());
+        }
     }
 }

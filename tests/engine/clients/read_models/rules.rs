@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leat::store::Operation;
 use leat::typed::{EventError, ReadModel, Step};
-use leat::{Declined, Erase, Error, FeedConfig, Leat, NewEvent, Query, QueryItem, Record};
+use leat::{Declined, Erase, Error, FeedConfig, Leat, NewEvent, Query, QueryItem, Record, Stream};
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::captured_log::Log;
@@ -12,16 +12,17 @@ use crate::helpers::cluster::Cluster;
 use crate::helpers::faulty_store::Fault;
 use crate::helpers::read_models::{Payments, Rows};
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
+use crate::helpers::sides::{Side, on_both_sides};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn shop_of(cluster: &Cluster) -> Shop {
-    shop_in(&Leat::over(cluster.process().service)).await
+async fn shop_of(side: Side, cluster: &Cluster) -> Shop {
+    side.shop_in(&Leat::over(cluster.process().service)).await
 }
 
 /// A stream with the payments of three orders, and tables that have them.
-async fn three_payments(cluster: &Cluster) -> (Shop, Payments) {
-    let shop = shop_of(cluster).await;
+async fn three_payments(side: Side, cluster: &Cluster) -> (Shop, Payments) {
+    let shop = shop_of(side, cluster).await;
     let payments = Payments::new();
     shop.append([0, 1, 2].map(paid)).await.expect("appended");
     assert_eq!(steps(&shop, &payments).await, ["rebuild", "events 3"]);
@@ -40,15 +41,20 @@ async fn erase_order(shop: &Shop, order: u64) {
     shop.erase(erase).await.expect("erased");
 }
 
-async fn trim(shop: &Shop, position: u64) {
+/// A handle for the calls that need the store.
+fn operator_of(cluster: &Cluster) -> Stream {
+    Side::Embedded.untyped(&Leat::over(cluster.process().service), BASIN, "shop")
+}
+
+async fn trim(cluster: &Cluster, position: u64) {
     let trim = Record::new(position.to_be_bytes().to_vec()).with_header("", "trim");
-    shop.untyped().append([trim]).await.expect("appended");
+    operator_of(cluster).append([trim]).await.expect("appended");
     sleep(11 * SECOND).await;
 }
 
-#[apply(simulated_test!)]
-async fn erasures_of_applied_events_come_before_the_next_events() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn erasures_of_applied_events_come_before_the_next_events(side: Side) {
+    let (shop, payments) = three_payments(side, &Cluster::new()).await;
     let mailed = ShopEvent::Mailed { order: 9 };
     shop.append([paid(1), paid(3), mailed]).await.unwrap();
     erase_order(&shop, 1).await;
@@ -58,9 +64,9 @@ async fn erasures_of_applied_events_come_before_the_next_events() {
     assert!(steps(&shop, &payments).await.is_empty());
 }
 
-#[apply(simulated_test!)]
-async fn a_large_erasure_continues_after_a_crash_and_misses_no_later_one() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_large_erasure_continues_after_a_crash_and_misses_no_later_one(side: Side) {
+    let (shop, payments) = three_payments(side, &Cluster::new()).await;
     for _ in 0..3 {
         shop.append(vec![paid(7); 700]).await.unwrap();
     }
@@ -81,7 +87,7 @@ async fn a_large_erasure_continues_after_a_crash_and_misses_no_later_one() {
 #[apply(simulated_test!)]
 async fn a_select_needs_one_request_and_an_outage_keeps_the_tables() {
     let cluster = Cluster::new();
-    let (writer, payments) = three_payments(&cluster).await;
+    let (writer, payments) = three_payments(Side::Embedded, &cluster).await;
     let process = cluster.process();
     let shop = shop_in(&Leat::over(process.service.clone())).await;
     writer.append([paid(3)]).await.unwrap();
@@ -97,9 +103,9 @@ async fn a_select_needs_one_request_and_an_outage_keeps_the_tables() {
     assert_eq!(payments.rows().len(), 4);
 }
 
-#[apply(simulated_test!)]
-async fn a_catch_up_ends_beside_faster_appends_and_erasures() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_catch_up_ends_beside_faster_appends_and_erasures(side: Side) {
+    let (shop, payments) = three_payments(side, &Cluster::new()).await;
     for _ in 0..3 {
         shop.append((0..1_000).map(paid)).await.unwrap();
     }
@@ -119,9 +125,9 @@ async fn a_catch_up_ends_beside_faster_appends_and_erasures() {
     assert!(payments.rows().len() >= 3_003);
 }
 
-#[apply(simulated_test!)]
-async fn a_select_returns_nothing_from_tables_that_were_emptied_meanwhile() {
-    let (shop, payments) = &three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_select_returns_nothing_from_tables_that_were_emptied_meanwhile(side: Side) {
+    let (shop, payments) = &three_payments(side, &Cluster::new()).await;
     for (rebuilds, expected) in [(3, Some(3)), (4, None)] {
         let mut rebuilds = 0..rebuilds;
         let selected = shop.select(payments, || {
@@ -139,16 +145,17 @@ async fn a_select_returns_nothing_from_tables_that_were_emptied_meanwhile() {
     }
 }
 
-#[apply(simulated_test!)]
-async fn a_select_returns_nothing_that_a_slow_instance_has_from_a_deleted_stream() {
-    let shop = shop_of(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_select_returns_nothing_that_a_slow_instance_has_from_a_deleted_stream(side: Side) {
+    let cluster = Cluster::new();
+    let shop = shop_of(side, &cluster).await;
     let payments = Payments::new();
     assert_eq!(steps(&shop, &payments).await, ["rebuild"]);
     shop.append([paid(1)]).await.unwrap();
     let slow = payments.with_latency(10 * SECOND);
     let select = async {
         sleep(SECOND).await;
-        shop.untyped().delete().await.unwrap();
+        operator_of(&cluster).delete().await.unwrap();
         let read = || async {
             sleep(15 * SECOND).await;
             Ok(payments.rows())
@@ -160,12 +167,12 @@ async fn a_select_returns_nothing_that_a_slow_instance_has_from_a_deleted_stream
     assert_eq!(payments.take_steps(), ["events 1", "rebuild"]);
 }
 
-#[apply(simulated_test!)]
-async fn a_follower_gets_all_three_steps_and_ends_when_the_store_is_closed() {
+#[apply(on_both_sides!)]
+async fn a_follower_gets_all_three_steps_and_ends_when_the_store_is_closed(side: Side) {
     let cluster = Cluster::new();
-    let (writer, payments) = three_payments(&cluster).await;
+    let (writer, payments) = three_payments(side, &cluster).await;
     let leat = Leat::over(cluster.process().service);
-    let shop = shop_in(&leat).await;
+    let shop = side.shop_in(&leat).await;
     let followed = payments.clone();
     let follower = tokio::spawn(async move { shop.keep_current(&followed).await });
     let next_steps = async || {
@@ -175,19 +182,22 @@ async fn a_follower_gets_all_three_steps_and_ends_when_the_store_is_closed() {
     assert!(next_steps().await.is_empty());
     erase_order(&writer, 1).await;
     assert_eq!(next_steps().await.last().unwrap(), "erased 1");
-    writer.untyped().delete().await.unwrap();
+    operator_of(&cluster).delete().await.unwrap();
     assert_eq!(next_steps().await, ["rebuild"]);
     for order in [4, 5] {
         writer.append([paid(order)]).await.unwrap();
         assert_eq!(next_steps().await, ["events 1"]);
     }
-    leat.close().await;
-    timeout(SECOND, follower).await.unwrap().unwrap().unwrap();
+    if side == Side::Embedded {
+        leat.close().await;
+        timeout(SECOND, follower).await.unwrap().unwrap().unwrap();
+    }
 }
 
-#[apply(simulated_test!)]
-async fn a_bad_event_stops_later_events_but_no_erasure() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_bad_event_stops_later_events_but_no_erasure(side: Side) {
+    let cluster = Cluster::new();
+    let (shop, payments) = three_payments(side, &cluster).await;
     shop.append([paid(3)]).await.unwrap();
     let bad = NewEvent::new("paid", "{}").with_tag("order:4");
     shop.untyped().append_events([bad], None).await.unwrap();
@@ -202,17 +212,18 @@ async fn a_bad_event_stops_later_events_but_no_erasure() {
     assert_eq!(steps(&shop, &payments).await, ["events 2"]);
 
     let placeholder = Record::new("").with_header("leat-lost", "true");
-    shop.untyped().append([placeholder]).await.unwrap();
+    operator_of(&cluster).append([placeholder]).await.unwrap();
     let error = shop.catch_up(&payments).await.unwrap_err();
     assert!(matches!(error, EventError::Lost { position: 6, .. }));
 }
 
-#[apply(simulated_test!)]
-async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event(side: Side) {
+    let cluster = Cluster::new();
+    let (shop, payments) = three_payments(side, &cluster).await;
     let lenient = shop.clone().reading_from_oldest();
     shop.erase(Erase::positions([1, 2])).await.unwrap();
-    trim(&shop, 2).await;
+    trim(&cluster, 2).await;
     let kept = Rows::from([(0, Some(paid(0))), (1, Some(paid(1))), (2, None)]);
     let log = Log::capture();
     assert_eq!(payments.select(&lenient).await.unwrap(), kept);
@@ -231,13 +242,13 @@ async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event
 
     steps(&lenient, &payments).await;
     let missed = shop.append([paid(4), paid(5)]).await.unwrap();
-    trim(&shop, missed.last).await;
+    trim(&cluster, missed.last).await;
     assert_eq!(steps(&lenient, &payments).await, ["rebuild", "events 1"]);
 }
 
-#[apply(simulated_test!)]
-async fn a_long_search_for_erased_events_commits_its_progress() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_long_search_for_erased_events_commits_its_progress(side: Side) {
+    let (shop, payments) = three_payments(side, &Cluster::new()).await;
     shop.append((3..300).map(paid)).await.unwrap();
     steps(&shop, &payments).await;
     let scattered: Vec<_> = (0..300).step_by(3).collect();
@@ -245,10 +256,10 @@ async fn a_long_search_for_erased_events_commits_its_progress() {
     assert_eq!(steps(&shop, &payments).await, ["erased 64", "erased 36"]);
 }
 
-#[apply(simulated_test!)]
-async fn a_deleted_basin_empties_the_tables() {
+#[apply(on_both_sides!)]
+async fn a_deleted_basin_empties_the_tables(side: Side) {
     let cluster = Cluster::new();
-    let (shop, payments) = three_payments(&cluster).await;
+    let (shop, payments) = three_payments(side, &cluster).await;
     let service = cluster.process().service;
     let basin = BASIN.try_into().unwrap();
     service.delete_basin(&basin).await.unwrap();
@@ -258,14 +269,14 @@ async fn a_deleted_basin_empties_the_tables() {
     assert_eq!(payments.rows(), Rows::new());
 }
 
-#[apply(simulated_test!)]
-async fn a_feed_reports_erasures_once_it_has_an_index() {
+#[apply(on_both_sides!)]
+async fn a_feed_reports_erasures_once_it_has_an_index(side: Side) {
     let leat = Leat::over(Cluster::new().process().service);
-    let shop = shop_in(&leat).await;
+    let shop = side.shop_in(&leat).await;
     let basin = leat.basin(BASIN).unwrap();
     basin.enable_feed(&FeedConfig::default()).await.unwrap();
     shop.append([paid(1), paid(2)]).await.unwrap();
-    let feed = Shop::new(&leat, BASIN, "$all").unwrap();
+    let feed = side.typed::<ShopEvent>(&leat, BASIN, "$all");
     let payments = Payments::new();
     let error = feed.catch_up(&payments).await.unwrap_err();
     assert!(error.to_string().contains("build_index"), "{error}");
@@ -290,7 +301,7 @@ async fn assert_refused(
 #[apply(simulated_test!)]
 async fn a_foreign_or_malformed_checkpoint_is_refused_and_the_empty_one_rebuilds() {
     let cluster = Cluster::new();
-    let (shop, mut payments) = three_payments(&cluster).await;
+    let (shop, mut payments) = three_payments(Side::Embedded, &cluster).await;
     let other = Shop::new(&Leat::over(cluster.process().service), BASIN, "other").unwrap();
     assert_refused(&other, &payments, "another stream or query").await;
     payments.query = Query::tag("order:1").or(QueryItem::tag("order:2"));
@@ -309,7 +320,7 @@ const FROZEN: &str = "1:65a850a711a6ed45:00000000000000b1";
 
 #[apply(simulated_test!)]
 async fn stored_checkpoints_stay_readable() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+    let (shop, payments) = three_payments(Side::Embedded, &Cluster::new()).await;
     let current = payments.checkpoint().await.unwrap();
     let (_, mark) = current.rsplit_once(':').unwrap();
     for (progress, step) in [
@@ -345,15 +356,15 @@ async fn a_commit_that_stores_no_checkpoint_is_an_error() {
         }
     }
 
-    let (shop, _) = three_payments(&Cluster::new()).await;
+    let (shop, _) = three_payments(Side::Embedded, &Cluster::new()).await;
     for stored in ["", FROZEN] {
         assert_refused(&shop, &NeverCommits(stored), "unchanged after a commit").await;
     }
 }
 
-#[apply(simulated_test!)]
-async fn a_catch_up_fails_if_its_tables_are_emptied_again_and_again() {
-    let (shop, payments) = three_payments(&Cluster::new()).await;
+#[apply(on_both_sides!)]
+async fn a_catch_up_fails_if_its_tables_are_emptied_again_and_again(side: Side) {
+    let (shop, payments) = three_payments(side, &Cluster::new()).await;
     shop.append([paid(3)]).await.unwrap();
     let empty_full_tables = async {
         for _ in 0..1_000 {

@@ -1,0 +1,366 @@
+//! What only a connected stream meets: round trips, lost responses, gateways, and several servers.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Router, body::to_bytes};
+use futures::TryStreamExt;
+use leat::reactions::{FailureKind, Handler, ReactionError, Subscription};
+use leat::typed::{CommandError, EventDraft, EventError, EventModel};
+use leat::{
+    CommandInput, Condition, Declined, Error, Leat, Query, QueryItem, Record, StreamConfigLayer,
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+use tower::ServiceExt;
+
+use crate::helpers::cluster::Cluster;
+use crate::helpers::read_models::Payments;
+use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, paid, shop_in};
+
+const SECOND: Duration = Duration::from_secs(1);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// What the gateway does with one request.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    None,
+    /// Leat does not get the request. A redirect leads to the same URL.
+    Refuse(u16),
+    /// Leat runs the request, and the response has this status and no body.
+    Lose(u16),
+    /// Leat runs the request, and the response lacks its last byte.
+    Truncate,
+    /// Leat runs the request, and no response comes.
+    Swallow,
+    /// The request reaches Leat after this time.
+    Delay(Duration),
+}
+
+/// Passes requests to two servers in turn.
+struct Gateway {
+    servers: [Router; 2],
+    faults: Mutex<VecDeque<Fault>>,
+    requests: Mutex<Vec<String>>,
+}
+
+impl Gateway {
+    fn plan(&self, faults: impl IntoIterator<Item = Fault>) {
+        *self.faults.lock() = faults.into_iter().collect();
+    }
+
+    fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut *self.requests.lock())
+    }
+}
+
+async fn pass(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    let url = request.uri().to_string();
+    let server = gateway.servers[gateway.requests.lock().len() % 2].clone();
+    gateway
+        .requests
+        .lock()
+        .push(format!("{} {url}", request.method()));
+    let fault = gateway.faults.lock().pop_front().unwrap_or(Fault::None);
+    let status_of = |status: u16| StatusCode::from_u16(status).expect("a status");
+    match fault {
+        Fault::Refuse(status) => return (status_of(status), [("location", url)]).into_response(),
+        Fault::Delay(time) => sleep(time).await,
+        _ => {}
+    }
+    let Ok(Ok(response)) = timeout(GATEWAY_TIMEOUT, server.oneshot(request)).await else {
+        return StatusCode::GATEWAY_TIMEOUT.into_response();
+    };
+    match fault {
+        Fault::Lose(status) => status_of(status).into_response(),
+        Fault::Swallow => std::future::pending().await,
+        Fault::Truncate => {
+            let body = to_bytes(response.into_body(), usize::MAX)
+                .await
+                .expect("a body");
+            body.slice(..body.len() - 1).into_response()
+        }
+        _ => response,
+    }
+}
+
+/// A connected stream with one event, its gateway, and an embedded handle of the same stream.
+async fn connect() -> (Shop, Arc<Gateway>, Shop) {
+    let cluster = Cluster::new();
+    let process = || Leat::over(cluster.process().service);
+    let embedded = shop_in(&process()).await;
+    embedded.append([ShopEvent::Closed]).await.expect("stored");
+    let gateway = Arc::new(Gateway {
+        servers: [process().local_router(), process().local_router()],
+        faults: Mutex::default(),
+        requests: Mutex::default(),
+    });
+    let router = Router::new().fallback(pass).with_state(gateway.clone());
+    let shop = Shop::over_router(router, BASIN, "shop").expect("valid");
+    (shop, gateway, embedded)
+}
+
+fn stock_of(order: u64, units: u64) -> EventModel<u64, ShopEvent> {
+    EventModel::capacity(QueryItem::tag(format!("order:{order}")), units)
+}
+
+fn pay<S>(_: &S) -> Result<Vec<ShopEvent>, Infallible> {
+    Ok(vec![paid(1)])
+}
+
+#[apply(simulated_test!)]
+async fn a_command_needs_two_requests_also_with_several_models_and_an_id() {
+    let (shop, gateway, _) = connect().await;
+    let input = CommandInput::new("pay", 1).unwrap();
+    for models in [1, 7] {
+        let model: EventModel<Vec<u64>, _> = (1..=models).map(|order| stock_of(order, 9)).collect();
+        shop.decide(&model, pay).await.unwrap();
+        assert_eq!(gateway.take_requests().len(), 2);
+        shop.decide_once(&format!("once-{models}"), &model, pay)
+            .await
+            .unwrap();
+        assert_eq!(gateway.take_requests().len(), 2);
+        for requests in [2, 1] {
+            shop.decide_with_input(&format!("input-{models}"), &input, &model, pay)
+                .await
+                .unwrap();
+            assert_eq!(gateway.take_requests().len(), requests);
+        }
+    }
+    let long_list: EventModel<Vec<u64>, _> = (1..=17).map(|order| stock_of(order, 9)).collect();
+    assert_eq!(shop.state(&long_list).await.unwrap()[..2], [3, 9]);
+    assert_eq!(gateway.take_requests().len(), 3);
+}
+
+#[apply(simulated_test!)]
+async fn a_command_searches_its_id_again_if_a_fold_has_read_further() {
+    let (shop, gateway, embedded) = connect().await;
+    for _ in 0..2 {
+        embedded.append(vec![paid(1); 600]).await.unwrap();
+    }
+    let stock = stock_of(1, 9_000);
+    gateway.plan([Fault::None, Fault::Delay(2 * SECOND)]);
+    let rival = async {
+        sleep(SECOND).await;
+        embedded.decide_once("twice", &stock, pay).await.unwrap()
+    };
+    let (slow, _) = tokio::join!(shop.decide_once("twice", &stock, pay), rival);
+    assert!(slow.unwrap().unwrap().is_repeat);
+}
+
+#[apply(simulated_test!)]
+async fn appends_and_commands_are_stored_once_whatever_happens_to_a_response() {
+    let (shop, gateway, embedded) = connect().await;
+    let lost = [200, 204, 499, 502].map(Fault::Lose);
+    let refused = [307, 308, 408, 409, 429, 503].map(Fault::Refuse);
+    let faults = [
+        &lost[..],
+        &refused[..],
+        &[Fault::Truncate, Fault::Swallow][..],
+    ]
+    .concat();
+    let stock = stock_of(1, 99).without_saved_state();
+    for (index, fault) in faults.into_iter().enumerate() {
+        gateway.plan([fault]);
+        assert!(
+            !shop.append([paid(1)]).await.unwrap().is_repeat,
+            "{fault:?}"
+        );
+        gateway.plan([fault, Fault::None, fault]);
+        assert!(
+            !shop.decide(&stock, pay).await.unwrap().unwrap().is_repeat,
+            "{fault:?}"
+        );
+        assert_eq!(
+            events_of(&embedded, Query::tag("order:1")).await.len(),
+            2 * (index + 1)
+        );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_append_stays_indefinite_unless_its_condition_settles_it() {
+    let (shop, gateway, embedded) = connect().await;
+    for (faults, is_indefinite) in [
+        (vec![Fault::Lose(502), Fault::Refuse(403)], true),
+        (vec![Fault::Lose(200); 999], true),
+        (vec![Fault::Refuse(501)], true),
+        (vec![Fault::Refuse(429); 999], false),
+        (vec![Fault::Refuse(301)], false),
+        (vec![Fault::Refuse(303)], false),
+        (vec![Fault::Refuse(307); 9], false),
+    ] {
+        gateway.plan(faults);
+        let error = shop.append([paid(1)]).await.unwrap_err();
+        assert_eq!(error.is_indefinite(), is_indefinite, "{error}");
+    }
+    assert_eq!(events_of(&embedded, Query::tag("order:1")).await.len(), 2);
+
+    gateway.plan([Fault::Refuse(502)]);
+    let declined = shop
+        .append_if(Condition::no_match(Query::all()), [paid(1)])
+        .await;
+    assert!(matches!(
+        declined,
+        Err(EventError::Declined(Declined::ConditionFailed {
+            position: 0
+        }))
+    ));
+
+    // The command must not decide again in a new history, which may be a backup with its first attempt.
+    gateway.plan([Fault::None, Fault::Swallow]);
+    let stock = stock_of(1, 9);
+    let delete = async {
+        sleep(SECOND).await;
+        embedded.untyped().delete().await.unwrap();
+    };
+    let (decided, ()) = tokio::join!(shop.decide(&stock, pay), delete);
+    assert!(matches!(decided, Err(CommandError::Failed(error)) if error.is_indefinite()));
+}
+
+#[apply(simulated_test!)]
+async fn a_failed_read_is_an_outage_that_parks_nothing_and_quotes_no_event() {
+    let (shop, gateway, embedded) = connect().await;
+    embedded
+        .append([ShopEvent::Noted("private".to_owned())])
+        .await
+        .unwrap();
+    for (fault, secs) in [
+        (Fault::Truncate, 30),
+        (Fault::Refuse(401), 0),
+        (Fault::Refuse(404), 0),
+    ] {
+        gateway.plan(vec![fault; 999]);
+        let began = Instant::now();
+        let error = shop.last(Query::all()).await.unwrap_err();
+        assert_eq!(began.elapsed().as_secs(), secs);
+        assert!(
+            !error.is_indefinite() && !format!("{error:?}").contains("private"),
+            "{error}"
+        );
+        assert_eq!(ReactionError::from(error).kind(), FailureKind::Unavailable);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn reads_follow_redirects_and_go_alone_if_a_gateway_refuses_their_combination() {
+    let (shop, gateway, _) = connect().await;
+    gateway.plan([403, 301, 302].map(Fault::Refuse));
+    assert_eq!(
+        shop.state(&stock_of(1, 5).and(stock_of(2, 6)))
+            .await
+            .unwrap(),
+        (5, 6)
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_follower_fits_its_wait_to_a_gateway_and_outlasts_a_restart() {
+    let (shop, gateway, embedded) = connect().await;
+    let mut events = shop.follow(Query::tag("order:1")).await.unwrap();
+    timeout(60 * SECOND, events.try_next()).await.unwrap_err();
+    let requests = gateway.take_requests();
+    assert!(
+        requests.len() < 15 && requests.last().unwrap().contains("wait=6"),
+        "{requests:?}"
+    );
+
+    gateway.plan([Fault::Refuse(502); 20]);
+    sleep(GATEWAY_TIMEOUT).await;
+    embedded.append([paid(2), paid(1)]).await.unwrap();
+    assert_eq!(events.try_next().await.unwrap().unwrap().position, 2);
+}
+
+#[apply(simulated_test!)]
+async fn a_follower_of_an_empty_stream_notices_that_its_first_events_are_gone() {
+    let (shop, _, embedded) = connect().await;
+    embedded.untyped().delete().await.unwrap();
+    let mut events = shop.follow(Query::all()).await.unwrap();
+    embedded.append([paid(1), paid(2)]).await.unwrap();
+    let trim = Record::new(1_u64.to_be_bytes().to_vec()).with_header("", "trim");
+    embedded.untyped().append([trim]).await.unwrap();
+    sleep(11 * SECOND).await;
+    let error = events.try_next().await.unwrap_err();
+    assert!(matches!(
+        error,
+        EventError::Declined(Declined::EventsGone { oldest: 1 })
+    ));
+}
+
+#[apply(simulated_test!)]
+async fn a_catch_up_asks_for_the_end_once_and_a_select_needs_one_request() {
+    let (shop, gateway, embedded) = connect().await;
+    for _ in 0..3 {
+        embedded.append(vec![paid(1); 700]).await.unwrap();
+    }
+    let payments = Payments::new();
+    for requests in [4, 1] {
+        assert_eq!(payments.select(&shop).await.unwrap().len(), 2_100);
+        assert_eq!(gateway.take_requests().len(), requests);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn calls_that_http_cannot_serve_fail_without_a_request() {
+    let (shop, gateway, _) = connect().await;
+    let stream = shop.untyped();
+    let untyped = [
+        stream.ensure(StreamConfigLayer::default()).await,
+        stream.delete().await,
+        stream.delete_and_erase().await.map(drop),
+        stream.append([Record::new("")]).await.map(drop),
+        stream.append_at(1, [Record::new("")]).await.map(drop),
+        stream.tail().await.map(drop),
+        stream.read(0).await.map(drop),
+        stream.follow(0).await.map(drop),
+    ];
+    let typed = [
+        shop.subscribe("work", Subscription::to_handler()).await,
+        Handler::new(&shop).start().await,
+    ];
+    for outcome in untyped
+        .map(|outcome| outcome.map_err(EventError::Store))
+        .into_iter()
+        .chain(typed)
+    {
+        assert!(
+            matches!(outcome, Err(EventError::Store(Error::Invalid(why))) if why.contains("`Leat::open`"))
+        );
+    }
+    let draft = || EventDraft::new(paid(1));
+    for (draft, expected) in [
+        (draft().with_metadata("binary", vec![255]), "UTF-8"),
+        (
+            draft().with_metadata("a", "1").with_metadata("a", "2"),
+            "only once",
+        ),
+        (draft().with_metadata("large", "x".repeat(2 << 20)), "1 MiB"),
+    ] {
+        let error = shop.append([draft]).await.unwrap_err();
+        assert!(
+            !error.is_unavailable() && error.to_string().contains(expected),
+            "{error}"
+        );
+    }
+    assert!(gateway.take_requests().is_empty());
+}
+
+#[test]
+fn no_message_shows_a_token_or_a_password() {
+    for (url, token, is_valid) in [
+        ("http://ann:secret@127.0.0.1", None, false),
+        ("http://127.0.0.1?link=secret", None, false),
+        ("s3://secret", None, false),
+        ("http://127.0.0.1", Some("Bearer secret"), false),
+        ("http://127.0.0.1/v1/", Some("secret\n"), true),
+    ] {
+        let stream = Shop::connect(url, token, BASIN, "shop").map(|shop| shop.untyped().clone());
+        assert_eq!(stream.is_ok(), is_valid, "{url}");
+        assert!(!format!("{stream:?}").contains("secret"), "{stream:?}");
+    }
+}
