@@ -25,6 +25,7 @@ pub(crate) mod records;
 use std::sync::Arc;
 
 use quick_cache::sync::Cache;
+use tokio::sync::Semaphore;
 
 use crate::engine::{self, Attempt, ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
@@ -41,6 +42,10 @@ use crate::store;
 use crate::store::SharedWork;
 use crate::types::config::StreamConfigLayer;
 use crate::types::id::{Incarnation, StreamHash};
+
+/// Streams that all deletions of basins in a process end at the same time. Each holds a manifest in memory, and needs
+/// one of the 1,024 file descriptors of a function.
+const BULK_DELETIONS_MAX: usize = 256;
 
 /// What a catalog entry stands for.
 pub(crate) enum EntryState {
@@ -73,6 +78,8 @@ pub(crate) struct Lifecycle {
     pub(super) creations: StreamWork<StreamConfigLayer>,
     /// Preparations of streams for their first events.
     pub(super) preparations: StreamWork<()>,
+    /// One permit for each stream that the deletion of a basin is ending.
+    pub(super) bulk_deletions: Semaphore,
 }
 
 impl Lifecycle {
@@ -85,6 +92,7 @@ impl Lifecycle {
             looks: SharedWork::default(),
             creations: SharedWork::taking_earlier_success(),
             preparations: SharedWork::default(),
+            bulk_deletions: Semaphore::new(BULK_DELETIONS_MAX),
         }
     }
 

@@ -32,8 +32,8 @@ use crate::store::Purpose;
 use crate::types::error::describe;
 use crate::types::{id::Incarnation, name::BasinName, stream::ListRequest, time::Deadline};
 
-/// Streams that are deleted at the same time.
-const STREAMS_AT_ONCE: usize = 16;
+/// Streams of one basin that are deleted at the same time.
+const STREAMS_AT_ONCE: usize = 128;
 
 /// How far the deletion of a basin is after [`Service::continue_basin_deletion`](crate::service::Service::continue_basin_deletion).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,13 +209,9 @@ impl BasinDeletion {
                 return Err(Error::TransactionConflict(name.to_string()));
             }
             first = entries.first().cloned();
-            let ends: Vec<_> = entries
-                .into_iter()
-                .map(|entry| self.end_entry(incarnation, entry))
-                .collect();
-            futures::stream::iter(ends)
-                .buffer_unordered(STREAMS_AT_ONCE)
-                .try_collect::<()>()
+            futures::stream::iter(entries)
+                .map(Ok)
+                .try_for_each_concurrent(STREAMS_AT_ONCE, |entry| self.end_entry(incarnation, entry))
                 .await?;
         }
         self.move_basin(name, incarnation, State::Deleting, State::Tombstone)
@@ -231,6 +227,7 @@ impl BasinDeletion {
 
     /// Ends the stream of a catalog entry, or the creation that wrote the entry.
     async fn end_entry(&self, basin: Incarnation, entry: CatalogEntry) -> Result<()> {
+        let _permit = self.lifecycle.bulk_deletions.acquire().await;
         let stream = self.containers.stream_in::<BasinRecord>(basin, &entry.name);
         let deadline = self.context.deadline();
         loop {
