@@ -12,31 +12,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
+use futures::TryStreamExt;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
+use crate::runtime::concurrent::each;
 use crate::runtime::freeze::Stopwatch;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::storage::{self, key};
 use crate::store::{self, ETag, Fetched, ListQuery, Object, Pages};
 use crate::types::access::StoredToken;
+use crate::types::error::describe;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{TokenId, TokenIdPart};
 use crate::types::query::Query;
 use crate::types::secret::{SigningKey, new_token};
 use crate::types::stream::{ListRequest, Page};
+use crate::types::time::Deadline;
 
-/// Tokens that are loaded at the same time for a listing.
-const LOADS_AT_ONCE: usize = 32;
 /// Attempts to write a token while the store reports conflicts, and while it gives no clear response.
 const ISSUE_ATTEMPTS_MAX: usize = 5;
-/// How long after its expiry a listing removes a token. An ordinary renewal comes sooner, and so never waits for a removal.
+/// How long after its expiry a listing or sweep removes a token. An ordinary renewal comes sooner, and so never waits for a removal.
 const EXPIRED_KEPT_MS: u64 = 60 * 60 * 1_000;
-/// Age of a claim at which its process counts as crashed. It is far longer than the timeout of the DELETE.
+/// Age of a claim at which its process counts as crashed. It is far longer than both steps of a removal.
 const CLAIM_MS: u64 = 5 * 60 * 1_000;
+/// Longest time for the claim of a removal, and for its DELETE. The store of a sweep has no timeouts of its own.
+const REMOVAL_STEP_MAX: Duration = Duration::from_secs(30);
 /// Interval at which a new token checks whether a claimed object is gone.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of tokens for which the cache sizes its tables. Its limit is in bytes.
@@ -231,7 +234,7 @@ impl AccessTokens {
     }
 
     /// Claims and deletes this version of an expired token, unless it is claimed or replaced already. After a failure, the
-    /// object stays for a later listing.
+    /// object stays for a later listing or sweep.
     async fn remove_expired(&self, expired: StoredToken, etag: ETag) {
         let now_ms = self.context.now_ms();
         if is_claimed(&expired, now_ms) {
@@ -240,13 +243,15 @@ impl AccessTokens {
         let key = key::token(&expired.token.id);
         let claimed = claim(expired, now_ms).encode();
         let context = self.context.clone();
-        let deadline = context.deadline();
+        let deadline = Deadline::after(REMOVAL_STEP_MAX);
         // In a task, because a client that left between the two requests would block the id until the claim lapses.
         let removal = self.context.tasks.spawn(async move {
             match context.store().replace(&key, claimed, &etag).await {
                 // After a freeze, the claim may be too old to hold a new token back.
                 Ok(_) if deadline.has_passed() => {}
-                Ok(_) => context.remove_unused(&key).await,
+                Ok(_) => {
+                    let _ = tokio::time::timeout(REMOVAL_STEP_MAX, context.remove_unused(&key)).await;
+                }
                 Err(error) => tracing::debug!(%error, "an expired token was not claimed"),
             }
         });
@@ -267,34 +272,59 @@ impl AccessTokens {
         } = request;
         let start_after =
             (!start_after.as_str().is_empty()).then(|| key::tokens_after(&start_after));
-        // One more than requested shows whether more follow.
-        let page_keys = |found: usize| (limit + 1 - found).min(LIST_PAGE_NAMES_MAX);
         let mut pages = Pages::new(ListQuery {
             prefix: key::token_prefix(&prefix),
             start_after,
-            limit: page_keys(0),
+            // One more than requested shows whether more follow.
+            limit: (limit + 1).min(LIST_PAGE_NAMES_MAX),
         });
+        let is_wanted = |stored: &StoredToken| {
+            stored.token.id.as_str().starts_with(prefix.as_str())
+                && within.is_none_or(|query| stored.is_limited_within(query))
+        };
         let mut items = Vec::new();
-        while let Some(listed) = pages.next(self.context.store()).await? {
-            let loads: Vec<_> = listed
-                .into_iter()
-                .map(|listed| self.load_or_remove(listed.key))
-                .collect();
-            let found: Vec<_> = futures::stream::iter(loads)
-                .buffered(LOADS_AT_ONCE)
-                .try_collect()
-                .await?;
-            let is_wanted = |stored: &StoredToken| {
-                stored.token.id.as_str().starts_with(prefix.as_str())
-                    && within.is_none_or(|query| stored.is_limited_within(query))
-            };
-            items.extend(found.into_iter().flatten().filter(is_wanted));
-            if items.len() > limit {
-                break;
+        while items.len() <= limit
+            && let Some(listed) = pages.next(self.context.store()).await?
+        {
+            let mut loads = each(listed, |listed| self.load_or_remove(listed.key));
+            while items.len() <= limit
+                && let Some(found) = loads.try_next().await?
+            {
+                items.extend(found.filter(is_wanted));
             }
-            pages.set_limit(page_keys(items.len()));
+            // Later pages are larger, because many more tokens may be expired or unwanted.
+            pages.set_limit(LIST_PAGE_NAMES_MAX);
         }
         Ok(Page::of_first(items, limit))
+    }
+
+    /// Removes the tokens that expired long ago, which costs a GET for each token. It loads none after the deadline.
+    pub(crate) async fn sweep(&self, deadline: Option<Deadline>) -> Result<()> {
+        let has_time = || deadline.is_none_or(|deadline| !deadline.has_passed());
+        let mut pages = Pages::new(ListQuery {
+            prefix: key::TOKENS.to_owned(),
+            start_after: None,
+            limit: LIST_PAGE_NAMES_MAX,
+        });
+        while has_time()
+            && let Some(listed) = pages.next(self.context.store()).await?
+        {
+            let visits = each(listed, |listed| async move {
+                if !has_time() {
+                    return Ok(());
+                }
+                match self.load_or_remove(listed.key).await {
+                    // A damaged token must not keep all later ones in the store.
+                    Err(error @ Error::Storage { .. }) => {
+                        tracing::warn!(error = describe(&error), "cannot check whether an access token has expired");
+                        Ok(())
+                    }
+                    loaded => loaded.map(drop),
+                }
+            });
+            visits.try_collect::<()>().await?;
+        }
+        Ok(())
     }
 
     /// Loads a token; `None` if it was revoked meanwhile, or has expired.

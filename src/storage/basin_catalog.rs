@@ -21,6 +21,13 @@ use crate::types::{id::Incarnation, name::BasinName};
 
 const BASINS_AT_ONCE: usize = 32;
 
+/// Whether [`BasinCatalog::complete`] has compared the entries with the basin records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Comparison {
+    Made,
+    NotDue,
+}
+
 /// Caches when the entries were last compared with the basin records, so that most listings need no extra request.
 #[derive(Debug, Default)]
 pub(crate) struct BasinCatalog {
@@ -36,9 +43,9 @@ impl BasinCatalog {
         store: &dyn Store,
         since_ms: u64,
         now_ms: u64,
-    ) -> Result<(), Error> {
+    ) -> Result<Comparison, Error> {
         if *self.compared_ms.lock() >= Some(since_ms) {
-            return Ok(());
+            return Ok(Comparison::NotDue);
         }
         let stored = store
             .get(key::BASINS_COMPARED)
@@ -63,7 +70,7 @@ impl BasinCatalog {
             }
         }
         *self.compared_ms.lock() = Some(stored_ms.unwrap_or(now_ms));
-        Ok(())
+        Ok(stored_ms.map_or(Comparison::Made, |_| Comparison::NotDue))
     }
 }
 

@@ -55,6 +55,7 @@ use crate::runtime::telemetry::{
 use crate::runtime::timeout::{until, within};
 use crate::service::{Service, s2::DeletionProgress};
 use crate::storage;
+use crate::storage::basin_catalog::Comparison;
 use crate::storage::format::{
     catalog_marker::CatalogMarker, due_marker::DueMarker, identity::Identity, usage::UsageStream,
 };
@@ -93,8 +94,8 @@ const OVERTIME_PART: u32 = 20;
 const OVERTIME_MIN: Duration = Duration::from_secs(1);
 /// Largest difference between local and store clock with which the sweeper removes data by its age.
 const OFFSET_MS_MAX: u64 = 60_000;
-/// Time between two searches for basins that are not listed.
-const COMPARE_BASINS_EVERY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Time between two searches for basins that are not listed, and for expired access tokens.
+const DAILY_WORK_EVERY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Error of a sweep or a visit. No data is lost, and the next sweep tries again.
 #[derive(Debug, thiserror::Error)]
@@ -278,19 +279,33 @@ impl Sweeper {
         let is_interrupted = finished.transpose()?.is_none();
         report.more_is_due |= is_interrupted || work.has_next() || work.has_more;
         report.markers = work.found() as u64;
-        let since_ms = now_ms.saturating_sub(COMPARE_BASINS_EVERY_MS);
-        if !self.options.dry_run
-            && !report.more_is_due
-            && let Err(error) = self.service.basins().complete_basin_catalog(since_ms).await
-        {
-            report.failures += 1;
-            tracing::error!(error = %describe(&error), "the search for basins that are not listed failed");
+        if !self.options.dry_run && !report.more_is_due {
+            self.do_daily_work(now_ms, deadline, &mut report).boxed().await;
         }
         report.elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         metrics::gauge!(SWEEP_LAG).set(report.lag_seconds as f64);
         metrics::counter!(SWEEP_OBJECTS_REMOVED).increment(report.objects_removed);
         metrics::counter!(SWEEP_FAILURES).increment(report.failures);
         Ok(report)
+    }
+
+    /// Completes the list of basins and removes expired access tokens, unless some process has done so within a day. The
+    /// stored time of the first task stands for both.
+    async fn do_daily_work(&self, now_ms: u64, deadline: Option<Deadline>, report: &mut Report) {
+        let since_ms = now_ms.saturating_sub(DAILY_WORK_EVERY_MS);
+        match self.service.basins().complete_basin_catalog(since_ms).await {
+            Ok(Comparison::NotDue) => {}
+            Ok(Comparison::Made) => {
+                if let Err(error) = self.service.tokens().sweep(deadline).await {
+                    report.failures += 1;
+                    tracing::error!(error = %describe(&error), "the removal of expired access tokens failed");
+                }
+            }
+            Err(error) => {
+                report.failures += 1;
+                tracing::error!(error = %describe(&error), "the search for basins that are not listed failed");
+            }
+        }
     }
 
     /// Makes one sweep in a process that does nothing else, and writes the usage of the process.

@@ -4,13 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leat::api::{ApiOptions, Auth, RootToken};
-use leat::store::{Operation, list_all, memory};
+use leat::service::{Options, Service};
+use leat::store::{Operation, Store, list_all};
+use leat::sweeper::{self, Sweeper};
 use leat::types::time::{Clock, rfc3339};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::faulty::{Fault, Faulty};
 use crate::support::client::{Answer, Client};
+use crate::timed::Timed;
 
 const ROOT: &str = "0123456789abcdef";
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,7 +21,7 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// A server with the token `worker`, which expired this long ago.
 async fn with_expired_token(age: Duration) -> (Faulty, Client) {
-    let store = Faulty::over(memory());
+    let store = Faulty::over(Timed::by(&Clock::system()));
     let options = ApiOptions {
         auth: Auth::Token(RootToken::new(ROOT).unwrap()),
         ..ApiOptions::default()
@@ -117,4 +120,34 @@ async fn a_client_that_leaves_its_listing_blocks_no_id() {
     let left = timeout(SECOND, root.get("/access-tokens").send()).await;
     assert!(left.is_err());
     assert_works(&root, issue(&root).await).await;
+}
+
+async fn sweep(store: &Faulty) {
+    let service = Service::new(Arc::new(store.clone()), Clock::system(), Options::default());
+    let sweeper = Sweeper::new(service, sweeper::Options::default());
+    assert_eq!(sweeper.sweep(None).await.unwrap().failures, 0);
+}
+
+#[apply(simulated_test!)]
+async fn one_sweep_a_day_removes_the_tokens_that_expired_long_ago_also_behind_a_damaged_one() {
+    let (store, _root) = with_expired_token(SECOND).await;
+    store.create("tokens/0", "damaged".into()).await.unwrap();
+    for (pause, left) in [(SECOND, 2), (DAY / 2, 2), (DAY, 1)] {
+        sleep(pause).await;
+        sweep(&store).await;
+        let tokens = list_all(&store, "tokens/".to_owned()).await.unwrap();
+        assert_eq!(tokens.len(), left, "{pause:?}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_sweep_sends_no_delete_after_its_claim_has_lapsed() {
+    let (store, root) = with_expired_token(DAY).await;
+    store.inject(Operation::Delete, "tokens/", 1, Fault::Delay(320 * SECOND));
+    let renew = async {
+        sleep(310 * SECOND).await;
+        issue(&root).await
+    };
+    let ((), issued) = tokio::join!(sweep(&store), renew);
+    assert_works(&root, issued).await;
 }

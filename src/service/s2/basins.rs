@@ -13,7 +13,7 @@ use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::protection::check_basin_config;
-use crate::storage::basin_catalog::BasinCatalog;
+use crate::storage::basin_catalog::{BasinCatalog, Comparison};
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::key::{self, creation_digest};
@@ -90,7 +90,7 @@ impl Basins {
     }
 
     /// Adds missing entries to the list of basins, unless a process has done so since this time.
-    pub(crate) async fn complete_basin_catalog(&self, since_ms: u64) -> Result<()> {
+    pub(crate) async fn complete_basin_catalog(&self, since_ms: u64) -> Result<Comparison> {
         Ok(self
             .basin_catalog
             .complete(self.context.store(), since_ms, self.context.now_ms())
