@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use futures::TryStreamExt;
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
@@ -250,7 +250,8 @@ impl AccessTokens {
                 // After a freeze, the claim may be too old to hold a new token back.
                 Ok(_) if deadline.has_passed() => {}
                 Ok(_) => {
-                    let _ = tokio::time::timeout(REMOVAL_STEP_MAX, context.remove_unused(&key)).await;
+                    let _ =
+                        tokio::time::timeout(REMOVAL_STEP_MAX, context.remove_unused(&key)).await;
                 }
                 Err(error) => tracing::debug!(%error, "an expired token was not claimed"),
             }
@@ -316,7 +317,10 @@ impl AccessTokens {
                 match self.load_or_remove(listed.key).await {
                     // A damaged token must not keep all later ones in the store.
                     Err(error @ Error::Storage { .. }) => {
-                        tracing::warn!(error = describe(&error), "cannot check whether an access token has expired");
+                        tracing::warn!(
+                            error = describe(&error),
+                            "cannot check whether an access token has expired"
+                        );
                         Ok(())
                     }
                     loaded => loaded.map(drop),

@@ -96,6 +96,8 @@ const OVERTIME_MIN: Duration = Duration::from_secs(1);
 const OFFSET_MS_MAX: u64 = 60_000;
 /// Time between two searches for basins that are not listed, and for expired access tokens.
 const DAILY_WORK_EVERY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The time that two further sweeps are assumed to need if something outside this process schedules them.
+const LOOKAHEAD_DEFAULT: Duration = Duration::from_hours(48);
 
 /// Error of a sweep or a visit. No data is lost, and the next sweep tries again.
 #[derive(Debug, thiserror::Error)]
@@ -228,7 +230,12 @@ impl Sweeper {
     ///
     /// If a visit fails, the error is logged, the sweep continues, and the next sweep repeats the visit.
     pub async fn sweep(&self, deadline: Option<Deadline>) -> Result<Report> {
-        let sweep = Purpose::Reclaim.scope(self.visit_all_due(deadline));
+        self.sweep_with(deadline, LOOKAHEAD_DEFAULT).await
+    }
+
+    /// Makes one sweep, which two more follow within `lookahead`. It leaves later work of subscriptions to those.
+    async fn sweep_with(&self, deadline: Option<Deadline>, lookahead: Duration) -> Result<Report> {
+        let sweep = Purpose::Reclaim.scope(self.visit_all_due(deadline, lookahead));
         let swept = Priority::Background.scope(sweep).await;
         if !self.options.dry_run {
             self.count_sweep(&swept);
@@ -248,7 +255,11 @@ impl Sweeper {
         metrics::counter!(SWEEPS, "outcome" => outcome).increment(1);
     }
 
-    async fn visit_all_due(&self, deadline: Option<Deadline>) -> Result<Report> {
+    async fn visit_all_due(
+        &self,
+        deadline: Option<Deadline>,
+        lookahead: Duration,
+    ) -> Result<Report> {
         let started = monotonic();
         let cutoff = deadline.map(|deadline| {
             let time = deadline.remaining();
@@ -264,7 +275,10 @@ impl Sweeper {
         report.lag_seconds = now_ms.saturating_sub(work.oldest_ms.unwrap_or(now_ms)) / 1_000;
         let mut running = RunningVisits::new();
         if work.may_have_feeds && !self.options.dry_run {
-            running.push(self.sweep_feeds_and_subscriptions(deadline).boxed());
+            running.push(
+                self.sweep_feeds_and_subscriptions(deadline, lookahead)
+                    .boxed(),
+            );
             if let Some(feeds) = within(FEEDS_WAIT_MAX, running.next()).await.flatten() {
                 report.add(&feeds.report);
             }
@@ -280,7 +294,9 @@ impl Sweeper {
         report.more_is_due |= is_interrupted || work.has_next() || work.has_more;
         report.markers = work.found() as u64;
         if !self.options.dry_run && !report.more_is_due {
-            self.do_daily_work(now_ms, deadline, &mut report).boxed().await;
+            self.do_daily_work(now_ms, deadline, &mut report)
+                .boxed()
+                .await;
         }
         report.elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         metrics::gauge!(SWEEP_LAG).set(report.lag_seconds as f64);
@@ -318,13 +334,22 @@ impl Sweeper {
     }
 
     /// Collects the feeds, and then checks the subscriptions, which read them.
-    async fn sweep_feeds_and_subscriptions(&self, deadline: Option<Deadline>) -> FinishedVisit {
+    async fn sweep_feeds_and_subscriptions(
+        &self,
+        deadline: Option<Deadline>,
+        lookahead: Duration,
+    ) -> FinishedVisit {
         let swept = Box::pin(self.service.feeds().sweep().sweep_feeds(deadline)).await;
         let mut failures = swept.unwrap_or_else(|error| {
             tracing::error!(error = %describe(&error), "listing the feeds failed");
             1
         });
-        failures += self.service.subscriptions().sweep(deadline).boxed().await;
+        failures += self
+            .service
+            .subscriptions()
+            .sweep(deadline, lookahead)
+            .boxed()
+            .await;
         FinishedVisit {
             marker: key::ANY_FEED.to_owned(),
             done_by: DoneBy::ThisSweep,
@@ -431,10 +456,12 @@ impl Sweeper {
     /// Sweeps regularly, forever. The pauses are random, so that several servers do not sweep at the same time.
     pub async fn run(&self, interval: Duration) {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
+        // Each of two pauses lasts up to one and a half intervals.
+        let lookahead = interval.saturating_mul(3);
         loop {
             let pause_ms = interval_ms / 2 + random_below(interval_ms);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            match self.sweep(None).await {
+            match self.sweep_with(None, lookahead).await {
                 Ok(report) => report.log(),
                 Err(error) => tracing::error!(error = %describe(&error), "the sweep failed"),
             }

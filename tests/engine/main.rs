@@ -32,6 +32,7 @@ mod events;
 mod express;
 mod failures;
 mod feeds;
+mod growth;
 mod journals;
 mod lifecycle;
 mod many_writers;

@@ -211,7 +211,9 @@ impl BasinDeletion {
             first = entries.first().cloned();
             futures::stream::iter(entries)
                 .map(Ok)
-                .try_for_each_concurrent(STREAMS_AT_ONCE, |entry| self.end_entry(incarnation, entry))
+                .try_for_each_concurrent(STREAMS_AT_ONCE, |entry| {
+                    self.end_entry(incarnation, entry)
+                })
                 .await?;
         }
         self.move_basin(name, incarnation, State::Deleting, State::Tombstone)

@@ -85,8 +85,6 @@ pub(super) struct EmptyScan<'a> {
 pub(super) enum IdleAction {
     /// Keep the scan in memory, so that the next run can continue it without loading the document.
     Keep(Next),
-    /// Drop the scan, and wait for a delayed event, which no new event can overtake.
-    Discard(Next),
     /// Commit the scan, and go on at once.
     Commit,
 }
@@ -103,7 +101,7 @@ impl EmptyScan<'_> {
             }
             Work::Delayed { due_ms } => {
                 let pause = time_between(self.now_ms, due_ms).max(BATCH_PAUSE);
-                IdleAction::Discard(Next::Retry(pause))
+                IdleAction::Keep(Next::Retry(pause))
             }
             Work::None | Work::Due { .. } => IdleAction::Commit,
         }
@@ -353,8 +351,8 @@ mod tests {
         let mut scan = scan_to_tail(&stored, &stored);
         for (due_ms, pause) in [(NOW_MS + 1_000, SECOND), (NOW_MS + 1, BATCH_PAUSE)] {
             scan.work = Work::Delayed { due_ms };
-            assert_eq!(scan.action(), IdleAction::Discard(Next::Retry(pause)));
-            assert_eq!(scan.wait_without_loading(), None);
+            assert_eq!(scan.action(), IdleAction::Keep(Next::Retry(pause)));
+            assert_eq!(scan.wait_without_loading(), Some(Next::Retry(pause)));
         }
     }
 

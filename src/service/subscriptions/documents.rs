@@ -12,14 +12,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 
 use crate::engine::Updated;
 use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::{Subscriptions, timers};
+use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
-use crate::storage::cas::document::{Versioned, load};
+use crate::storage::cas::document::Versioned;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::subscription::{
@@ -53,7 +55,29 @@ pub(super) struct Documents<'a>(pub(super) &'a Subscriptions);
 
 impl Documents<'_> {
     pub(super) async fn load(self, key: &SubscriptionKey) -> Result<Option<SubscriptionVersion>> {
-        Ok(load(self.0.context.store(), key).await?)
+        Ok(self.load_with_time(key).await?.map(|(found, _)| found))
+    }
+
+    /// Loads a document in any state, with the store's time of its last commit.
+    pub(super) async fn load_with_time(
+        self,
+        id: &SubscriptionKey,
+    ) -> Result<Option<(SubscriptionVersion, u64)>> {
+        let key = Subscription::key(id);
+        let Some(object) = self
+            .0
+            .context
+            .store()
+            .get(&key)
+            .await
+            .map_err(storage::Error::Store)?
+        else {
+            return Ok(None);
+        };
+        let doc = Subscription::decode(&object.bytes, id)
+            .map_err(|why| storage::Error::damaged(key, why))?;
+        let etag = object.etag;
+        Ok(Some((Versioned { doc, etag }, object.last_modified_ms)))
     }
 
     /// Loads the incarnation that `entry` lists. Fails with [`Error::NotFound`] if that has ended or does not exist
@@ -211,27 +235,68 @@ impl Documents<'_> {
 
     /// The entries of a container as of its last announcement. One GET, unless there was another announcement.
     pub(super) async fn listing(self, container: &ContainerName) -> Result<Arc<Listing>> {
-        let store = self.0.context.store();
+        Ok(self
+            .listing_since(container, None)
+            .await?
+            .unwrap_or_default())
+    }
+
+    /// Like [`Self::listing`], but `None` if [`Listing::changed`] is still `known`. So a scheduler needs no LIST after
+    /// the cache has dropped its container.
+    pub(super) async fn listing_since(
+        self,
+        container: &ContainerName,
+        known: Option<&ETag>,
+    ) -> Result<Option<Arc<Listing>>> {
         let key = changed_key(container);
-        let changed = store.get(&key).await?.map(|object| object.etag);
-        if changed.is_none() {
-            return Ok(Arc::default());
+        let changed = self
+            .0
+            .context
+            .store()
+            .get(&key)
+            .await?
+            .map(|object| object.etag);
+        if changed.as_ref() == known {
+            return Ok(None);
         }
-        if let Some(known) = self.0.shared.listings.get(&key)
-            && known.changed == changed
-        {
-            return Ok(known);
-        }
+        let Some(changed) = changed else {
+            return Ok(Some(Arc::default()));
+        };
+        let shared = &self.0.shared;
+        let cached = || {
+            let listing = shared.listings.get(&key)?;
+            (listing.changed.as_ref() == Some(&changed)).then_some(listing)
+        };
+        let list = || {
+            let subscriptions = self.0.clone();
+            let container = container.clone();
+            let changed = changed.clone();
+            async move { Documents(&subscriptions).list(&container, changed).await }.boxed()
+        };
+        let announcement = (key.clone(), changed.clone());
+        shared
+            .listing_loads
+            .run(announcement, cached, list)
+            .await
+            .map(Some)
+    }
+
+    /// Lists and caches the entries of a container, after the announcement `changed` was read.
+    async fn list(self, container: &ContainerName, changed: ETag) -> Result<Arc<Listing>> {
+        let store = self.0.context.store();
         let revised = store
             .get(&revised_key(container))
             .await?
             .map(|object| object.etag);
         let listing = Arc::new(Listing {
-            changed,
+            changed: Some(changed),
             revised,
             entries: entries(store, container).await?,
         });
-        self.0.shared.listings.insert(key, listing.clone());
+        self.0
+            .shared
+            .listings
+            .insert(changed_key(container), listing.clone());
         Ok(listing)
     }
 
@@ -268,14 +333,19 @@ impl Documents<'_> {
         Ok(())
     }
 
-    /// Makes all processes list the subscriptions of a container again, and asks for a delivery.
-    pub(super) async fn announce(self, topic: &Topic) {
+    /// Like [`Self::mark_stream`], but only logs a failure.
+    pub(super) async fn try_mark_stream(self, topic: &Topic) {
         if let Err(error) = self.mark_stream(topic).await {
             tracing::warn!(
                 error = describe(&error),
                 "cannot mark a followed stream; the next sweep tries again"
             );
         }
+    }
+
+    /// Makes all processes list the subscriptions of a container again, and asks for a delivery.
+    pub(super) async fn announce(self, topic: &Topic) {
+        self.try_mark_stream(topic).await;
         self.touch(&changed_key(&topic.container)).await;
         self.0.request_delivery(topic).await;
     }
@@ -284,6 +354,22 @@ impl Documents<'_> {
     pub(super) async fn announce_revision(self, topic: &Topic) {
         self.touch(&revised_key(&topic.container)).await;
         self.announce(topic).await;
+    }
+
+    /// Makes all processes list and load the subscriptions of a container again, in their next rounds.
+    pub(super) async fn invalidate_caches(self, container: &ContainerName) {
+        self.touch(&revised_key(container)).await;
+        self.touch(&changed_key(container)).await;
+    }
+
+    /// The store's time of the last revision that was announced completely, or 0 if that is unknown.
+    pub(super) async fn last_revision_ms(self, container: &ContainerName) -> Result<u64> {
+        let mut earliest_ms = u64::MAX;
+        for key in [revised_key(container), changed_key(container)] {
+            let found = self.0.context.store().get(&key).await?;
+            earliest_ms = earliest_ms.min(found.map_or(0, |object| object.last_modified_ms));
+        }
+        Ok(earliest_ms)
     }
 
     /// Overwrites an announcement object with random bytes, so that its ETag changes.

@@ -386,11 +386,14 @@ impl Management<'_> {
         let tail = source.tail()?;
         let changed = Documents(self.subscriptions)
             .change(&doc.entry(), |doc| change.apply(&source, doc))
-            .await?;
-        Documents(self.subscriptions)
-            .announce_revision(&source.topic)
             .await;
-        Ok(Status::committed(&source, changed, tail).await)
+        // A change with an unknown outcome may be stored, and idle senders would not notice it.
+        if changed.as_ref().err().is_none_or(Error::is_indefinite) {
+            Documents(self.subscriptions)
+                .announce_revision(&source.topic)
+                .await;
+        }
+        Ok(Status::committed(&source, changed?, tail).await)
     }
 
     /// Deletes a subscription if it exists.

@@ -29,9 +29,10 @@
 //! | `webhooks`, `queues`, `local_handler` | the three kinds of receivers |
 //! | `handler_checks` | expired leases of local handlers, and events that their process has not subscribed to |
 //! | `scheduler` | runs the senders of one feed or stream |
+//! | `idle_scans` | keeps the scans of idle senders between the invocations of a function |
 //! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
-//! | `sweep` | finds work that is left, and subscriptions without a feed |
+//! | `sweep`, `swept_container` | finds work that is left, and subscriptions without a feed |
 //! | `worst` | names the subscriptions with the highest lag and the most parked events |
 //! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
 
@@ -44,6 +45,7 @@ mod documents;
 mod error;
 mod handler_checks;
 mod history;
+mod idle_scans;
 mod lease;
 mod local_handler;
 mod manage;
@@ -62,6 +64,7 @@ mod signing;
 mod source;
 mod status;
 mod sweep;
+mod swept_container;
 mod timers;
 mod wake_streams;
 mod webhooks;
@@ -97,9 +100,10 @@ use crate::service::durable::{DurableRef, DurableStreams, MissingBucket};
 use crate::service::error::Result as ServiceResult;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
-use crate::service::lifecycle::container::Containers;
+use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
 use crate::service::subscriptions::announcements::Announcements;
 use crate::service::subscriptions::documents::Listing;
+use crate::service::subscriptions::idle_scans::IdleScans;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
 use crate::service::subscriptions::secrets::Secrets;
@@ -111,6 +115,7 @@ pub(crate) use crate::storage::format::subscription::{
     Delivery, HANDLER_URL, Settings, Subscription, Topic,
 };
 use crate::storage::{feed_role::parked_name, format::basin::BasinRecord};
+use crate::store::{ETag, SharedWork};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
 use crate::types::time::Deadline;
@@ -125,9 +130,6 @@ const SCANS_AT_ONCE: usize = 16;
 /// Senders that load their documents and commit attempts at the same time, so that clients still reach the store.
 const LOADS_AT_ONCE: usize = 32;
 
-/// Containers whose entries and names a process remembers.
-const CONTAINERS_MAX: usize = 1_024;
-
 /// Asks for deliveries: a server asks its own background task, and a function sends a message to the delivery function.
 #[async_trait]
 pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
@@ -138,6 +140,9 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
     async fn request_after_append(&self, topic: &Topic) {
         self.request(topic).await;
     }
+
+    /// Reports a topic whose next work is far away. A server begins to watch it, and a function has its reminders.
+    fn watch(&self, _topic: &Topic) {}
 }
 
 /// The configuration, caches and concurrency limits that all subscriptions of a process share.
@@ -154,6 +159,9 @@ struct ProcessState {
     /// URLs of the queues to which subscriptions may send.
     allowed_queues: OnceLock<Vec<String>>,
     listings: Cache<String, Arc<Listing>>,
+    /// Running listings, by the key and ETag of their announcement. All schedulers of a container need the same one.
+    listing_loads: SharedWork<(String, ETag), Arc<Listing>, Error>,
+    idle_scans: IdleScans,
     names: Cache<Incarnation, ContainerName>,
     announcements: Announcements,
     /// The rankings of the last sweep.
@@ -181,8 +189,10 @@ impl ProcessState {
             signing_seed: SigningSeed::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),
-            listings: Cache::new(CONTAINERS_MAX),
-            names: Cache::new(CONTAINERS_MAX),
+            listings: Cache::new(CONTAINERS_CACHED_MAX),
+            listing_loads: SharedWork::taking_earlier_success(),
+            idle_scans: IdleScans::new(&context.engine.options().memory),
+            names: Cache::new(CONTAINERS_CACHED_MAX),
             announcements: Announcements::new(context.engine.followed_appends()),
             worst: parking_lot::Mutex::default(),
             scans: Semaphore::new(SCANS_AT_ONCE),
@@ -235,9 +245,9 @@ impl Subscriptions {
         }
     }
 
-    /// Does the part of a sweep that concerns subscriptions. Returns the number of failures.
-    pub(crate) async fn sweep(&self, deadline: Option<Deadline>) -> u64 {
-        sweep::sweep_subscriptions(self, deadline).await
+    /// Does the part of a sweep that concerns subscriptions, for the work that is due within `lookahead`. Returns the number of failures.
+    pub(crate) async fn sweep(&self, deadline: Option<Deadline>, lookahead: Duration) -> u64 {
+        sweep::sweep_subscriptions(self, deadline, lookahead).await
     }
 
     pub(crate) fn manage(&self) -> Management<'_> {

@@ -21,6 +21,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::decisions::Next;
 use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::idle_scans;
 use crate::service::subscriptions::sender::Sender;
 use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::{Entry, Topic, retry_pause_ms};
@@ -48,6 +49,12 @@ struct Slot {
     /// What the sender has asked to wait for after its last run.
     next: Next,
     due: Option<Instant>,
+}
+
+impl Slot {
+    fn waits_for_events(&self) -> bool {
+        matches!(self.next, Next::After(_) | Next::OnEvent)
+    }
 }
 
 struct SenderRun {
@@ -137,7 +144,9 @@ pub(crate) async fn deliver_topic(
 ) -> durable::Result<Remaining> {
     let mut scheduler = Scheduler::new(subscriptions.clone(), topic.clone());
     scheduler.process_end = process_end;
-    Box::pin(scheduler.finish(deadline)).await?;
+    let finished = Box::pin(scheduler.finish(deadline)).await;
+    scheduler.keep_idle_scans();
+    finished?;
     let due = scheduler
         .next_sender()
         .map(|due| due.saturating_duration_since(monotonic()));
@@ -250,6 +259,21 @@ impl Scheduler {
         outcome
     }
 
+    /// Ends the senders, and leaves their idle scans to the scheduler of the next invocation.
+    fn keep_idle_scans(&mut self) {
+        if self.slots.len() < idle_scans::SUBSCRIPTIONS_MIN {
+            return;
+        }
+        let kept = &self.subscriptions.shared.idle_scans;
+        let senders = self
+            .slots
+            .values_mut()
+            .filter_map(|slot| slot.sender.take());
+        for scan in senders.filter_map(|sender| sender.into_idle_scan()) {
+            kept.keep(scan, self.revised.clone());
+        }
+    }
+
     async fn wait_for_senders(&mut self) {
         self.ending.cancel();
         while !self.running.is_empty() {
@@ -260,9 +284,9 @@ impl Scheduler {
     /// Finds the subscriptions, collects, and makes their senders due.
     async fn round(&mut self) -> Result<()> {
         let listing = Documents(&self.subscriptions)
-            .listing(&self.topic.container)
+            .listing_since(&self.topic.container, self.listed.as_ref())
             .await?;
-        if listing.changed != self.listed {
+        if let Some(listing) = listing {
             self.list(&listing).await?;
         }
         let Some(source) = self.active_source() else {
@@ -273,7 +297,7 @@ impl Scheduler {
         let now = monotonic();
         // A collection that has failed may still have added events, so the senders run in any case.
         for slot in self.slots.values_mut() {
-            if matches!(slot.next, Next::After(_) | Next::OnEvent) {
+            if slot.waits_for_events() {
                 slot.due = Some(now);
             }
         }
@@ -352,7 +376,8 @@ impl Scheduler {
         if let Some(handler) = &self.subscriptions.handler {
             return Some(monotonic() + handler.poll_interval);
         }
-        let senders = self.slots.values().filter_map(|slot| slot.sender.as_ref());
+        let waiting = self.slots.values().filter(|slot| slot.waits_for_events());
+        let senders = waiting.filter_map(|slot| slot.sender.as_ref());
         let delay = senders.filter_map(|sender| sender.idle_delay()).min()?;
         Some(monotonic() + delay.max(WATCH_INTERVAL_MIN))
     }
@@ -379,9 +404,13 @@ impl Scheduler {
                 slot.is_running = true;
                 slot.next = Next::OnEvent;
                 let new = || {
+                    let kept = &self.subscriptions.shared.idle_scans;
+                    let idle = kept.take(subscription, source.id, self.revised.as_ref());
                     Box::new(Sender::new(
                         source.clone(),
                         slot.entry.clone(),
+                        // The sender that has kept the scan had no handler, so it has not looked for work of one.
+                        idle.filter(|_| self.subscriptions.handler.is_none()),
                         process_end,
                         self.ending.clone(),
                     ))

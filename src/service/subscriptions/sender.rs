@@ -23,6 +23,7 @@ use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::handler_checks::HandlerChecks;
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::idle_scans::IdleScan;
 use crate::service::subscriptions::lease::AttemptLease;
 use crate::service::subscriptions::outcome::{AttemptOutcome, Refusal, Span};
 use crate::service::subscriptions::parking::report_parked;
@@ -43,14 +44,6 @@ const RUN_MAX: Duration = Duration::from_secs(1);
 const CRASH_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before the retry of an outcome. It does not grow, so that the outcome is stored before another sender takes over.
 const OUTCOME_PAUSE: Duration = Duration::from_secs(1);
-
-/// A scan without work that a sender keeps in memory. Only a matching event, a due time or a client can give the
-/// subscription work, so other events need no request for its document.
-struct IdleScan {
-    base: SubscriptionVersion,
-    /// The copy of `base` that scans have advanced since it was loaded.
-    scanned: Subscription,
-}
 
 /// Delivers one incarnation of a subscription. It holds only caches, so a new sender can take its place between runs.
 pub(super) struct Sender {
@@ -74,13 +67,14 @@ impl Sender {
     pub(super) fn new(
         source: Source,
         entry: Entry,
+        idle: Option<IdleScan>,
         process_end: Option<Deadline>,
         ending: CancellationToken,
     ) -> Self {
         Self {
             source,
             entry,
-            idle: None,
+            idle,
             backlog: Backlog::Unknown,
             errors: 0,
             allowed_receiver: None,
@@ -118,6 +112,10 @@ impl Sender {
         settings.wait_ms_min().map(Duration::from_millis)
     }
 
+    pub(super) fn into_idle_scan(self) -> Option<IdleScan> {
+        self.idle
+    }
+
     fn log(&self, error: &str) {
         let Entry {
             container, name, ..
@@ -143,11 +141,17 @@ impl Sender {
     async fn step(&mut self) -> Result<Next> {
         let backlog = std::mem::take(&mut self.backlog);
         let mut idle = self.idle.take();
-        if let Some(kept) = &mut idle
-            && let Some(wait) = self.continue_scan(kept).await?
-        {
-            self.idle = idle;
-            return Ok(wait);
+        if let Some(kept) = &mut idle {
+            match self.continue_scan(kept).await {
+                Ok(Some(wait)) => {
+                    self.idle = idle;
+                    return Ok(wait);
+                }
+                Ok(None) => {}
+                // The position in memory may be lost or of another history. Only the stored position can decide that.
+                Err(error) if error.is_invalid() => idle = None,
+                Err(error) => return Err(error),
+            }
         }
 
         let subscriptions = self.source.subscriptions.clone();
@@ -157,14 +161,15 @@ impl Sender {
             return Ok(Next::OnChange);
         }
         let handler = subscriptions.handler.as_ref();
-        if base.doc.settings.is_for_handler() != handler.is_some() {
-            if handler.is_some() {
+        if self.must_wait_for_change(&base.doc) {
+            if handler.is_some() && !base.doc.settings.is_for_handler() {
                 tracing::warn!(
                     container = %self.entry.container,
                     subscription = %self.entry.name,
                     "the started handler gets no events, because the subscription was changed to a URL or queue: subscribe with `to_handler` again"
                 );
             }
+            self.idle = Some(IdleScan::new(&base, base.doc.clone()));
             return Ok(Next::OnChange);
         }
         let now_ms = subscriptions.context.now_ms();
@@ -173,13 +178,13 @@ impl Sender {
         }
 
         let mut doc = match idle {
-            Some(idle) if idle.base.etag == base.etag => idle.scanned,
+            Some(idle) if idle.etag == base.etag => idle.scanned,
             _ => base.doc.clone(),
         };
         doc.progress.expire_lease(now_ms);
         let work = scan(&self.source, &mut doc).await?;
         if !decisions::has_work(&doc.progress, work) {
-            return self.rest(IdleScan { base, scanned: doc }, work).await;
+            return self.rest(&base, doc, work).await;
         }
 
         if self.allowed_receiver.as_ref() != receiver(&doc.settings) {
@@ -244,8 +249,19 @@ impl Sender {
         Ok(Next::AT_ONCE)
     }
 
+    /// Whether the subscription is paused, or has a kind of receiver that this sender does not serve.
+    fn must_wait_for_change(&self, doc: &Subscription) -> bool {
+        let has_handler = self.source.subscriptions.handler.is_some();
+        doc.progress.is_paused || doc.settings.is_for_handler() != has_handler
+    }
+
     /// Scans the events that have arrived since the last run. Returns how long to wait, if the sender can stay idle.
     async fn continue_scan(&self, idle: &mut IdleScan) -> Result<Option<Next>> {
+        if self.must_wait_for_change(&idle.scanned) {
+            // A position beyond the tail is a loss, which the load records.
+            let is_within_source = idle.stored.position <= self.source.tail()?;
+            return Ok(is_within_source.then_some(Next::OnChange));
+        }
         let work = scan(&self.source, &mut idle.scanned).await?;
         if let Work::Due { .. } = work {
             return Ok(None);
@@ -255,7 +271,7 @@ impl Sender {
 
     fn empty_scan<'a>(&self, idle: &'a IdleScan, work: Work) -> Result<EmptyScan<'a>> {
         Ok(EmptyScan {
-            stored: &idle.base.doc.progress,
+            stored: &idle.stored,
             scanned: &idle.scanned.progress,
             work,
             tail: self.source.tail()?,
@@ -331,19 +347,24 @@ impl Sender {
     }
 
     /// Ends a step that has nothing to send, and stores the scan if that is worth a commit.
-    async fn rest(&mut self, mut idle: IdleScan, work: Work) -> Result<Next> {
+    async fn rest(
+        &mut self,
+        base: &SubscriptionVersion,
+        scanned: Subscription,
+        work: Work,
+    ) -> Result<Next> {
+        let mut idle = IdleScan::new(base, scanned);
         match self.empty_scan(&idle, work)?.action() {
             IdleAction::Keep(wait) => {
                 self.idle = Some(idle);
                 Ok(wait)
             }
-            IdleAction::Discard(wait) => Ok(wait),
             IdleAction::Commit => {
                 idle.scanned.progress.end_wake();
                 idle.scanned.progress.batches.end_search();
                 let documents = Documents(&self.source.subscriptions);
                 // After a conflict, the next step loads the newer version.
-                documents.replace(&idle.base, &mut idle.scanned).await?;
+                documents.replace(base, &mut idle.scanned).await?;
                 Ok(Next::AT_ONCE)
             }
         }

@@ -32,6 +32,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 struct Requests {
     topics: Mutex<BTreeMap<String, Topic>>,
+    /// Topics that need a scheduler, but no further round if they have one.
+    watched: Mutex<BTreeMap<String, Topic>>,
     arrived: Notify,
 }
 
@@ -39,6 +41,11 @@ struct Requests {
 impl DeliveryQueue for Requests {
     async fn request(&self, topic: &Topic) {
         self.topics.lock().insert(topic.prefix(), topic.clone());
+        self.arrived.notify_one();
+    }
+
+    fn watch(&self, topic: &Topic) {
+        self.watched.lock().insert(topic.prefix(), topic.clone());
         self.arrived.notify_one();
     }
 }
@@ -109,7 +116,9 @@ pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watc
             () = &mut search => {}
             () = requests.arrived.notified() => {
                 let topics = std::mem::take(&mut *requests.topics.lock());
-                for topic in topics.into_values() {
+                let mut watched = std::mem::take(&mut *requests.watched.lock());
+                watched.retain(|key, _| !schedulers.signals.contains_key(key));
+                for topic in topics.into_values().chain(watched.into_values()) {
                     schedulers.signal(topic);
                 }
             }

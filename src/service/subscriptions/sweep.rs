@@ -1,14 +1,15 @@
 //! The part of a sweep that concerns subscriptions.
 //!
 //! Deliveries are triggered by notifications and reminders, which a crash can lose. The sweep is their safety net: it
-//! scans every subscription, and asks for a delivery wherever work is left. It never sends anything itself, because the
-//! sweeper may lack the root token. It also ends the subscriptions whose feed or stream is gone, removes the entries of
-//! abandoned creations, and reports the lag.
+//! scans every subscription, and asks for a delivery wherever work is due soon. Later work is left to later sweeps, so
+//! that an idle subscription costs only reads. A sweep never sends anything itself, because the sweeper may lack the
+//! root token. It also ends the subscriptions whose feed or stream is gone, removes the entries of abandoned creations,
+//! and reports the lag.
 //!
 //! If a commit of the sweep loses to a sender, it is dropped. A subscription that fails is counted, and does not stop
 //! the visits to the others.
 
-use std::time::Duration;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -18,10 +19,12 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::idle_scans;
 use crate::service::subscriptions::overlooked_answers;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::lag_ms;
+use crate::service::subscriptions::swept_container::SweptContainer;
 use crate::service::subscriptions::timers;
 use crate::service::subscriptions::work::Work;
 use crate::service::subscriptions::worst::WorstSubscriptions;
@@ -34,7 +37,7 @@ use crate::types::{error::describe, name::ContainerName, time::Deadline};
 const TIME_MIN: Duration = Duration::from_secs(5);
 /// Age of an entry at which its creation counts as abandoned.
 const ABANDONED_MS: u64 = 60_000;
-/// Containers, and subscriptions of each, that are visited at the same time.
+/// Topics, and subscriptions of each, that are visited at the same time.
 const VISITS_AT_ONCE: usize = 16;
 /// Time after which a slow collection of a feed counts as a failure. A store that throttles can delay it for long.
 const COLLECT_TIME_MAX: Duration = Duration::from_secs(120);
@@ -44,7 +47,10 @@ const COLLECT_TIME_MAX: Duration = Duration::from_secs(120);
 struct SweepSummary {
     lag_ms: u64,
     parked_events: usize,
-    needs_delivery: bool,
+    /// The earliest time at which a sender has work.
+    next_work_ms: Option<u64>,
+    /// The store's time of the latest commit to a document before this sweep.
+    committed_ms: u64,
     failures: u64,
 }
 
@@ -69,17 +75,23 @@ impl SweepSummary {
         Self {
             lag_ms: found.iter().map(|found| found.lag_ms).max().unwrap_or(0),
             parked_events: found.iter().map(|found| found.parked_events).sum(),
-            needs_delivery: found.iter().any(|found| found.needs_delivery),
+            next_work_ms: found.iter().filter_map(|found| found.next_work_ms).min(),
+            committed_ms: found
+                .iter()
+                .map(|found| found.committed_ms)
+                .max()
+                .unwrap_or(0),
             failures: found.iter().map(|found| found.failures).sum(),
         }
     }
 }
 
 /// Ends subscriptions without their feed or stream, stores positions, reports the lag and the parked events, and asks for the
-/// deliveries that are left. Returns the number of failures.
+/// deliveries that are due within `lookahead`. Returns the number of failures.
 pub(crate) async fn sweep_subscriptions(
     subscriptions: &Subscriptions,
     deadline: Option<Deadline>,
+    lookahead: Duration,
 ) -> u64 {
     // The rest of the sweep needs time, too.
     let time = deadline.map_or(Duration::MAX, |deadline| {
@@ -88,12 +100,12 @@ pub(crate) async fn sweep_subscriptions(
     let late = |_| {
         SweepSummary::failure(&Error::invalid("the time is over"), "all subscriptions").failures
     };
-    tokio::time::timeout(time, visit_subscriptions(subscriptions))
+    tokio::time::timeout(time, visit_subscriptions(subscriptions, lookahead))
         .await
         .unwrap_or_else(late)
 }
 
-async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
+async fn visit_subscriptions(subscriptions: &Subscriptions, lookahead: Duration) -> u64 {
     let listed = match list_all(subscriptions.context.store(), ENTRIES.to_owned()).await {
         Ok(listed) => listed,
         Err(error) => return SweepSummary::failure(&error.into(), "the subscriptions").failures,
@@ -104,13 +116,27 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
         .collect();
     entries.sort_by_cached_key(|(entry, _)| entry.topic().prefix());
     let worst = &Mutex::new(WorstSubscriptions::default());
+    let mut containers = HashMap::new();
     let mut visits = Vec::new();
     for entries in entries.chunk_by(|(entry, _), (next, _)| entry.topic() == next.topic()) {
         let Some((first @ Entry { container, .. }, _)) = entries.first() else {
             continue;
         };
+        let new = || Arc::new(SweptContainer::new(subscriptions, container));
+        let swept = containers
+            .entry(Entry::prefix(container))
+            .or_insert_with(new)
+            .clone();
         visits.push(Box::pin(async move {
-            let found = visit_topic(subscriptions, &first.topic(), entries, worst).await;
+            let found = visit_topic(
+                subscriptions,
+                &swept,
+                &first.topic(),
+                entries,
+                lookahead,
+                worst,
+            )
+            .await;
             found.unwrap_or_else(|error| {
                 SweepSummary::failure(&error, &format!("the subscriptions of {container}"))
             })
@@ -136,8 +162,10 @@ async fn visit_subscriptions(subscriptions: &Subscriptions) -> u64 {
 
 async fn visit_topic(
     subscriptions: &Subscriptions,
+    swept: &SweptContainer<'_>,
     topic: &Topic,
     entries: &[(Entry, u64)],
+    lookahead: Duration,
     worst: &Mutex<WorstSubscriptions>,
 ) -> Result<SweepSummary> {
     // An entry is written while its feed is active. So a feed that is missing after the listing has ended.
@@ -152,7 +180,7 @@ async fn visit_topic(
             source.refresh().await?;
         }
         // Subscriptions of a lost basin get no events, so they show no lag. Only this failure alerts the operator.
-        if let Err(error) = source.check_basin().await {
+        if let Err(error) = swept.check_basin(source).await {
             let what = format!("the subscriptions of {container}");
             failures += SweepSummary::failure(&error, &what).failures;
         }
@@ -191,8 +219,22 @@ async fn visit_topic(
                 .version()
                 .is_ok_and(|known| !known.doc.header.is_followed())
         });
-    if found.needs_delivery || lacks_mark {
-        Documents(subscriptions).announce_revision(topic).await;
+    if lacks_mark {
+        Documents(subscriptions).try_mark_stream(topic).await;
+    }
+    // Work that is not due yet counts, too: the process or queue message that waited for it may be gone.
+    let now_ms = subscriptions.context.now_ms();
+    let is_near = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(now_ms)) <= lookahead;
+    if lacks_mark || found.next_work_ms.is_some_and(is_near) {
+        swept.announce().await;
+        subscriptions.request_delivery(topic).await;
+    } else if found.next_work_ms.is_some() {
+        swept.announce_write(found.committed_ms).await;
+        if let Some(queue) = subscriptions.shared.queue.get() {
+            queue.watch(topic);
+        }
+    } else if source.is_some() && entries.len() >= idle_scans::SUBSCRIPTIONS_MIN {
+        swept.announce_write(found.committed_ms).await;
     }
     Ok(SweepSummary {
         failures: found.failures + failures,
@@ -211,7 +253,8 @@ async fn visit(
         documents.end(entry).await?;
         return Ok(SweepSummary::default());
     };
-    let base = match documents.load(&entry.document()).await? {
+    let (found, committed_ms) = documents.load_with_time(&entry.document()).await?.unzip();
+    let base = match found {
         Some(base) if base.doc.is_live_as(entry) && base.doc.feed == source.id => base,
         found => {
             if written_ms + ABANDONED_MS < subscriptions.context.now_ms() {
@@ -259,10 +302,17 @@ async fn visit(
         // A conflict can be ignored: a sender or client has committed a newer version.
         documents.replace(&base, &mut next).await?;
     }
-    // Work that is not due yet counts, too: the process or queue message that waited for it may be gone.
-    let has_work = work != Work::None
-        || next.progress.batches.to_resend().is_some()
-        || scanned.progress.position < source.tail()?;
+    let is_unfinished = match work {
+        Work::Search { .. } => true,
+        // A scan stops at a delayed event, which no later event can overtake.
+        Work::Delayed { .. } => false,
+        _ => scanned.progress.position < source.tail()?,
+    };
+    let next_work_ms = match next.progress.phase() {
+        Some(Phase::Announced) => None,
+        None if !is_unfinished && next.progress.batches.to_resend().is_none() => work.start_ms(),
+        _ => Some(0),
+    };
     // A wrong clock or a finite retention delays or loses timers without causing lag, so it is reported as a failure.
     if let Err(error) = timers::check_health(source, &scanned) {
         report(error);
@@ -270,10 +320,8 @@ async fn visit(
     Ok(SweepSummary {
         lag_ms: lag_ms(source, &scanned, work.since_ms()).await,
         parked_events,
-        needs_delivery: next
-            .progress
-            .phase()
-            .map_or(has_work, |phase| phase != Phase::Announced),
+        next_work_ms,
+        committed_ms: committed_ms.unwrap_or(0),
         failures,
     })
 }

@@ -5,31 +5,19 @@ use std::time::Duration;
 use leat::FeedConfig;
 use leat::backup::{Copies, Expired, Mode, Restored, Selection};
 use leat::service::s2::StreamRef;
-use leat::store::Operation::{Create, Delete, Get, GetRange, List, Put, Replace};
+use leat::store::Operation::{Get, GetRange};
 use leat::types::name::BasinName;
 use leat::types::time::monotonic;
 
 use crate::helpers::backups::{for_good, keeping, small};
-use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
+use crate::helpers::cluster::{Cluster, Process, ROUND_TRIP, basin, batch, distant, name, record};
 use crate::helpers::erasure::{note, odd};
 use crate::helpers::faulty_store::Fault;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::objects::inspector;
 use crate::helpers::requests::call;
 
-const ROUND_TRIP: Duration = Duration::from_millis(100);
 const MANY: u64 = 128;
-
-/// A process whose requests each take one round trip.
-fn distant(cluster: &Cluster) -> Process {
-    let process = cluster.process();
-    for operation in [Get, GetRange, List, Put, Create, Replace, Delete] {
-        process
-            .faults
-            .inject(operation, "", usize::MAX, Fault::Delay(ROUND_TRIP));
-    }
-    process
-}
 
 /// Runs a command, which may take this many round trips of simulated time.
 async fn within<T>(round_trips: u32, command: impl Future<Output = T>) -> T {

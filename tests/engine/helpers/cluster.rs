@@ -11,6 +11,7 @@ use leat::service::s2::{AppendSession, StreamRef};
 use leat::service::{Error, Options, Service};
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::storage::key;
+use leat::store::Operation::{Create, Delete, Get, GetRange, List, Put, Replace};
 use leat::store::memory;
 use leat::store::{Metered, Store, WithExpress};
 use leat::sweeper::{self, Report, Sweeper};
@@ -21,7 +22,7 @@ use leat::types::record::{
 };
 use leat::types::time::Clock;
 
-use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::{Fault, Faulty};
 use crate::helpers::timed_store::Timed;
 
 /// Small limits, so that few appends create chunks and index pages, and few producers create producer pages.
@@ -195,6 +196,19 @@ impl Process {
             .map(|r| String::from_utf8_lossy(&r.body).into_owned())
             .collect()
     }
+}
+
+pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+/// A process whose requests each take one round trip.
+pub(crate) fn distant(cluster: &Cluster) -> Process {
+    let process = cluster.process();
+    for operation in [Get, GetRange, List, Put, Create, Replace, Delete] {
+        process
+            .faults
+            .inject(operation, "", usize::MAX, Fault::Delay(ROUND_TRIP));
+    }
+    process
 }
 
 pub(crate) fn basin() -> BasinName {

@@ -56,6 +56,7 @@ pub(crate) struct Faulty {
     log: Arc<Mutex<Vec<(Operation, String)>>>,
     listed_keys: Arc<AtomicUsize>,
     range_bytes: Arc<AtomicU64>,
+    transferred_bytes: Arc<AtomicUsize>,
     dying: Arc<Mutex<Option<(usize, Fault)>>>,
     /// Random state for pauses; 0 for none.
     pauses: Arc<AtomicU64>,
@@ -71,6 +72,7 @@ impl Faulty {
             log: Arc::default(),
             listed_keys: Arc::default(),
             range_bytes: Arc::default(),
+            transferred_bytes: Arc::default(),
             dying: Arc::default(),
             pauses: Arc::default(),
             released: Arc::default(),
@@ -179,6 +181,15 @@ impl Faulty {
         self.range_bytes.load(Ordering::Relaxed)
     }
 
+    /// Bytes of all objects, parts and listed keys that were sent or received so far.
+    pub(crate) fn transferred_bytes(&self) -> u64 {
+        self.transferred_bytes.load(Ordering::Relaxed) as u64 + self.range_bytes()
+    }
+
+    fn count_bytes(&self, bytes: usize) {
+        self.transferred_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     fn meets(&self, operation: Operation, key: &str) -> Option<Fault> {
         self.log
             .lock()
@@ -281,18 +292,23 @@ impl Store for Faulty {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         let inner = self.inner.clone();
         let k = key.to_owned();
-        self.run(Operation::Get, key, async move { inner.get(&k).await })
-            .await
+        let found = self
+            .run(Operation::Get, key, async move { inner.get(&k).await })
+            .await?;
+        self.count_bytes(found.as_ref().map_or(0, |object| object.bytes.len()));
+        Ok(found)
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
         let inner = self.inner.clone();
         let k = key.to_owned();
         let etag = etag.clone();
-        self.run(Operation::Get, key, async move {
-            inner.get_if_changed(&k, &etag).await
-        })
-        .await
+        let request = async move { inner.get_if_changed(&k, &etag).await };
+        let fetched = self.run(Operation::Get, key, request).await?;
+        if let Fetched::Changed(object) = &fetched {
+            self.count_bytes(object.bytes.len());
+        }
+        Ok(fetched)
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
@@ -307,6 +323,7 @@ impl Store for Faulty {
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
+        self.count_bytes(bytes.len());
         crate::bucket_policy::assert_allows_put(key);
         let inner = self.inner.clone();
         let k = key.to_owned();
@@ -319,6 +336,7 @@ impl Store for Faulty {
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
+        self.count_bytes(bytes.len());
         let inner = self.inner.clone();
         let k = key.to_owned();
         self.run(Operation::Create, key, async move {
@@ -328,6 +346,7 @@ impl Store for Faulty {
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
+        self.count_bytes(bytes.len());
         let inner = self.inner.clone();
         let k = key.to_owned();
         let etag = etag.clone();
@@ -370,6 +389,7 @@ impl Store for Faulty {
             )
             .await?;
         self.listed_keys.fetch_add(listed.len(), Ordering::Relaxed);
+        self.count_bytes(listed.iter().map(|listed| listed.key.len()).sum());
         Ok(listed)
     }
 }

@@ -84,7 +84,7 @@ pub(crate) async fn call_path(
 
 /// Accepts every URL, and needs no network.
 #[derive(Debug)]
-struct NoCalls;
+pub(crate) struct NoCalls;
 
 #[async_trait::async_trait]
 impl Webhooks for NoCalls {

@@ -10,6 +10,7 @@ mod events;
 mod failures;
 mod format;
 mod histories;
+mod idle;
 mod lifecycle;
 mod lost_basins;
 mod progress;

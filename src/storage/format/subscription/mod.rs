@@ -58,6 +58,8 @@ const KIND: u8 = b'w';
 /// Kind of a subscription of timers in a backup. An earlier release cannot read it, and so cannot restore it without its clock.
 const SAVED_TIMERS_KIND: u8 = b'x';
 const WHAT: &str = "subscription";
+/// How many times larger than their stored form the decoded lists of a subscription can be, such as its query.
+const DECODED_FACTOR: usize = 12;
 
 /// The part of a key that names a basin or bucket, such as `basin-orders`.
 pub(crate) fn container_key(container: &ContainerName) -> String {
@@ -314,6 +316,13 @@ impl Subscription {
         } else {
             KIND
         })
+    }
+
+    /// Estimates the heap memory of this document together with an earlier copy of its progress.
+    pub(crate) fn estimated_heap_bytes(&self, earlier: &Progress) -> usize {
+        let lists =
+            self.settings.encoded_len() + self.progress.encoded_len() + earlier.encoded_len();
+        self.encode_as(KIND).len() + lists * DECODED_FACTOR
     }
 
     fn encode_as(&self, kind: u8) -> Bytes {
