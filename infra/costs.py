@@ -81,6 +81,10 @@ QUIET_ORDER_WITH_REACTION = (20.7, 49.7, 16, 14, 9)
 QUIET_ORDER_WITH_DEADLINE = (22.3, 77, 20, 15, 9)
 QUIET_ORDER_WITH_PAGE = (22.7, 135.7, 20, 75, 10)
 SWEEP_WITH_SUBSCRIPTION = (5, 5, 0, 1, 0)
+# For one idle tenant with a waiting timer, from `cargo test --test engine no_job_grows -- --nocapture`.
+TENANT_SWEEP_GETS, TENANT_BASIN_SWEEP_GETS, TENANT_CHECK_GETS = 2, 3, 2
+TENANT_REMINDER = (0, 5, 3, 1)
+TENANTS, TENANTS_SWEPT_AT_ONCE = 1_000, 16
 PAGE_INTERVAL_SECONDS = 5
 # A command every minute, and five for each order.
 QUIET_ORDERS_MONTH = HOURS * 60 // 5
@@ -315,6 +319,23 @@ def choices():
     )
 
 
+def idle_tenants() -> list[list[str]]:
+    """Dollars a month for the requests of idle tenants, and for the time of their functions."""
+    get_time = GET_MS / 1000 * FUNCTION_SECOND * MILLION
+    sweep_time = get_time / TENANTS_SWEPT_AT_ONCE
+    reminder_time = (TENANT_REMINDER[1] * GET_MS + OTHER_MS) / 1000 * FUNCTION_SECOND * MILLION
+    parts = {
+        "sweeps": (SWEEPS_MONTH * TENANT_SWEEP_GETS, STANDARD["get"], sweep_time),
+        "sweeps, in addition with a basin for each": (SWEEPS_MONTH * TENANT_BASIN_SWEEP_GETS, STANDARD["get"], sweep_time),
+        "reminders of the delivery function": (HOURS * 4, stack(TENANT_REMINDER) - reminder_time, reminder_time),
+        "checks of each server": (HOURS * 60 * TENANT_CHECK_GETS, STANDARD["get"], 0.0),
+    }
+    return [
+        [name, *(f"{count * TENANTS / MILLION * price:.2f}" for price in (requests, time, requests + time))]
+        for name, (count, requests, time) in parts.items()
+    ]
+
+
 def table(head, rows):
     lines = ["| " + " | ".join(row) + " |" for row in [head, *rows]]
     return "\n".join([lines[0], "|---" * len(head) + "|", *lines[1:]])
@@ -420,6 +441,8 @@ def tables():
             ]
         ],
     )
+
+    yield "tenants", table([f"$ a month for {TENANTS:,} tenants", "Requests", "Time of functions", "Together"], idle_tenants())
 
     yield "idle", sum_table(IDLE)
 
