@@ -197,6 +197,37 @@ Resources:
       AlarmActions: [!Ref AlarmTopicArn]
       OKActions: [!Ref AlarmTopicArn]
 
+  # A live read sends its error inside a response with the status 200, so only the log shows it.
+  LoggedFailures:
+    Type: AWS::Logs::MetricFilter
+    Properties:
+      LogGroupName: !Ref Logs
+      FilterPattern: '{ $.cause = "internal" || $.cause = "unavailable" || $.cause = "memory" }'
+      MetricTransformations:
+        - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
+          MetricName: LoggedFailures
+          MetricValue: '1'
+
+  LoggedFailuresAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: >-
+        Requests or followers fail, perhaps without a 5xx: data is damaged, the bucket fails, or the memory is full. Search
+        the log for the field "cause"
+      Metrics:
+        # AWS bills a query for the metrics that it finds. Without failures there is none, so an idle stack pays nothing.
+        - Id: failures
+          Label: Logged failures
+          Expression: !Sub 'SELECT SUM(LoggedFailures) FROM "Leat/${AWS::StackName}"'
+          Period: 60
+      EvaluationPeriods: 5
+      DatapointsToAlarm: 2
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
+
   ThrottlesAlarm:
     Type: AWS::CloudWatch::Alarm
     Properties:

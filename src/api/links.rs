@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::http::access::Access;
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::failure;
 use crate::api::http::link::{Claims, sign};
 use crate::api::http::{auth::bearer, body, respond::json};
 use crate::api::state::Api;
@@ -61,7 +62,12 @@ pub(crate) async fn create(
     }
     let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
     let bytes = body::read(&headers, body, limits).await;
-    let bytes = bytes.map_err(|error| HttpError::new(Code::Invalid, error.to_string()))?;
+    let bytes = bytes.map_err(|error| match error {
+        body::BodyError::OutOfMemory(_) => {
+            HttpError::new(Code::RateLimited, failure::report_out_of_memory())
+        }
+        error => HttpError::new(Code::Invalid, error.to_string()),
+    })?;
     let CreateLink {
         basin,
         stream,

@@ -28,6 +28,7 @@ use crate::api::http::compression::accepted_coding;
 use crate::api::http::cors::Cors;
 use crate::api::http::drain_body::SharedBody;
 use crate::api::http::error::HttpError;
+use crate::api::http::failure::RequestScope;
 use crate::api::http::gateway::{self, GatewayLimits, MalformedRequest};
 use crate::api::http::memory::hold_body;
 use crate::api::http::request_log::{Audience, RequestLog};
@@ -91,10 +92,16 @@ impl Middleware {
     async fn run_logged(&self, request: &mut Request, route: &Route) -> Response {
         let audience = self.audience(request);
         let entry = self.log.begin(request, audience);
+        let scope = RequestScope::new(request);
+        let has_gateway = GatewayLimits::of(request.extensions()).is_some();
         let body = SharedBody::of(request);
 
         let response = pin!(self.run_with_headers(request, audience, route));
-        let mut response = response.instrument(entry.span()).await;
+        let mut response = scope.run(response).instrument(entry.span()).await;
+        if has_gateway {
+            // A function can still fail the request, if its gateway cannot take the response.
+            response.extensions_mut().insert(scope);
+        }
 
         if let Some(unread) = body.and_then(|body| body.unread(response.status())) {
             Box::pin(unread.drain().instrument(entry.span())).await;

@@ -48,6 +48,8 @@ pub(crate) use crate::api::http::auth::{Renewal, is_read};
 pub use crate::api::http::browser::{Allowed, BrowserAccess};
 pub(crate) use crate::api::http::compression::{Coding, accepted_coding, compress};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
+pub(crate) use crate::api::http::failure::RequestScope;
+use crate::api::http::failure::{self, Cause};
 pub use crate::api::http::forward::Forwarder;
 use crate::api::http::forward::HINTS_PATH;
 pub(crate) use crate::api::http::forward::HintClient;
@@ -141,6 +143,7 @@ pub fn response_too_large(bytes: usize, bytes_max: usize) -> Response {
 pub(crate) fn write_response_too_large(bytes: usize, bytes_max: usize) -> Response {
     let cause = gateway::response_too_large(bytes, bytes_max).message;
     let message = format!("the change may have been stored, but {cause}");
+    failure::report(Cause::Internal, &message);
     HttpError::new(Code::Storage, message).into_response()
 }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::failure::{self, Cause, RequestScope};
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::streamed::{LiveRead, StreamedBody};
 use crate::api::state::Api;
@@ -31,7 +32,7 @@ pub(crate) const DURATION_MIN: Duration = Duration::from_millis(1_200);
 /// Pause between two attempts to read from the store.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time for the check at the end of a wait that is cut short. A function has half a second left then.
-const LAST_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
+pub(crate) const LAST_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Outcome of an attempt to open a stream.
 pub(crate) enum OpenOutcome<B> {
@@ -88,7 +89,7 @@ where
     };
     DelayedBody::Opening {
         // The client may stop reading after a comment, while an attempt has locked the stream for its load.
-        opened: keep_polling(opened).boxed(),
+        opened: keep_polling(RequestScope::current().run(opened)).boxed(),
         comment_after: Duration::ZERO,
         last,
     }
@@ -100,6 +101,10 @@ where
 pub(crate) async fn check_briefly<T>(check: impl Future<Output = T>) -> Result<T, HttpError> {
     let checked = tokio::time::timeout(LAST_CHECK_TIMEOUT, check).await;
     checked.map_err(|_elapsed| {
+        failure::report(
+            Cause::Unavailable,
+            "the object store did not answer before a wait had to end",
+        );
         HttpError::new(
             Code::Unavailable,
             "the object store does not answer; try again",

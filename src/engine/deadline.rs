@@ -12,6 +12,7 @@ use futures::FutureExt;
 
 use crate::engine::error::{Error, Result};
 use crate::runtime::timeout::until;
+use crate::types::overload;
 use crate::types::time::Deadline;
 
 /// Runs a step before the PUT of a commit. If it takes too long, nothing was committed, and nothing will be.
@@ -40,5 +41,5 @@ pub(super) async fn unless_late<T>(
 }
 
 fn too_slow() -> Error {
-    Error::Overloaded("the store was too slow to send the append in time")
+    Error::Overloaded(overload::SLOW_APPEND)
 }

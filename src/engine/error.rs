@@ -31,7 +31,8 @@ pub enum Error {
     /// The read starts at or after the tail and may not wait there.
     #[error("the read starts at or after the tail")]
     BeyondTail(StreamPosition),
-    /// Too much is queued, or other writers came first until the deadline.
+    /// Too much is queued, or other writers came first until the deadline. The texts for a lack of memory and for a slow
+    /// store come from `types::overload`.
     #[error("{0}")]
     Overloaded(&'static str),
     /// An object that a manifest names does not exist. The manifest may be old: load it again.

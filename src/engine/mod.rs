@@ -90,6 +90,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, key};
 use crate::store::{self, Store};
 use crate::types::id::{Incarnation, StreamHash};
+use crate::types::overload;
 use crate::types::owner_hint::OwnerHint;
 use crate::types::time::{Clock, Deadline};
 
@@ -331,9 +332,7 @@ impl Engine {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let longest = self.shared.options.write_timeout;
         let loan = self.shared.hold_load(bytes, longest).await;
-        loan.map_err(|_out_of_memory| {
-            Error::Overloaded("the server has no memory left for this read")
-        })
+        loan.map_err(|_out_of_memory| Error::Overloaded(overload::NO_MEMORY_FOR_READ))
     }
 
     /// Whether this process gets enough appends for a journal.

@@ -45,7 +45,8 @@ use tokio::sync::Notify;
 use tower::ServiceExt;
 
 use crate::api::{
-    self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, Streamed, sleep_until,
+    self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, RequestScope, Streamed,
+    sleep_until,
 };
 use crate::config::Responses;
 use crate::lambda::answer::{Answer, TooLong};
@@ -344,7 +345,8 @@ async fn fitting(gateway: Gateway, parts: &Parts, body: &[u8], too_large: TooLar
     match answer::whole(gateway, parts, body) {
         Ok(answer) => answer,
         Err(TooLong { bytes, bytes_max }) => {
-            let (mut error, body) = too_large(bytes, bytes_max).into_parts();
+            let scope: RequestScope = parts.extensions.get().cloned().unwrap_or_default();
+            let (mut error, body) = scope.call(|| too_large(bytes, bytes_max)).into_parts();
             answer::inherit_headers(&parts.headers, &mut error.headers);
             let body = body
                 .collect()

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use crate::runtime::cgroup;
 use crate::runtime::telemetry::frequent::HELD_MEMORY;
+use crate::runtime::telemetry::repeats::RecentWarnings;
 use crate::runtime::timeout::within;
 
 /// Budget of the process. Clones share it.
@@ -77,6 +78,19 @@ impl Budget {
     #[must_use]
     pub fn is_short(&self) -> bool {
         *self.0.held.lock() > self.0.bytes_max / 4 * 3
+    }
+
+    /// Explains why work waits, which an append session does without ever failing.
+    fn warn_if_short(&self) {
+        static RECENT: RecentWarnings = RecentWarnings::new();
+        if self.is_short() {
+            RECENT.limit("memory", || {
+                tracing::warn!(
+                    budget_bytes = self.0.bytes_max,
+                    "work waits, because the memory budget is full: set a higher --memory-mib"
+                );
+            });
+        }
     }
 
     /// Creates the share of a new consumer.
@@ -151,6 +165,7 @@ impl Share {
             if let Some(held) = self.try_take(bytes) {
                 return held;
             }
+            self.0.budget.warn_if_short();
             released.await;
         }
     }

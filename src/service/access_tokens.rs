@@ -374,6 +374,15 @@ impl AccessTokens {
         Ok(found.filter(|found| !found.token.has_expired(self.context.now_ms())))
     }
 
+    /// The token that the last lookup of this id has refused as expired. It only explains a refusal, and permits nothing.
+    pub(crate) fn expired_token(&self, id: &TokenId) -> Option<Arc<StoredToken>> {
+        let stored = self.cache.get(id)?.found?.token;
+        stored
+            .token
+            .has_expired(self.context.now_ms())
+            .then_some(stored)
+    }
+
     /// Looks a cached token up again if half of `age_max` has passed, so that the next request need not wait for that.
     pub(crate) async fn renew_early(&self, id: &TokenId, age_max: Duration) {
         if let Some(known) = self.cache.get(id)

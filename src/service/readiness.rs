@@ -17,6 +17,7 @@ use crate::service::context::Context;
 use crate::service::error::{Cause, Error, Result};
 use crate::storage::key;
 use crate::store::SharedWork;
+use crate::types::error::describe;
 use crate::types::time::Clock;
 
 /// Shortest time between two reads.
@@ -99,10 +100,7 @@ impl Readiness {
         match &outcome {
             Ok(()) if !was_ready => tracing::info!("the object store is ready again"),
             Err(error) if was_ready => {
-                tracing::error!(
-                    error = error as &dyn std::error::Error,
-                    "the object store is not ready"
-                );
+                tracing::error!(error = describe(error), "the object store is not ready");
             }
             _ => {}
         }

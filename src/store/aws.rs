@@ -25,7 +25,7 @@ use tokio::sync::OnceCell;
 use crate::runtime::proxy;
 use crate::store::credentials::NoCredentials;
 use crate::store::partition::Partition;
-use crate::store::profile_check::{read_profile, warn_of_mistakes};
+use crate::store::profile_check::{read_profile, unlogged, warn_of_mistakes};
 use crate::store::profile_keys::with_reloaded_keys;
 use crate::store::proxied_credentials::with_proxy_route;
 
@@ -71,7 +71,7 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
         .profile_name(name)
         .region(region)
         .credentials_provider(credentials);
-    let mut config = Box::pin(loader.load()).await.into_builder();
+    let mut config = unlogged(loader.load()).await.into_builder();
     config.set_endpoint_url(setting("endpoint_url"));
     if setting("services").is_none() {
         config.set_service_config(Some(NoServices));
@@ -124,11 +124,11 @@ async fn load() -> SdkConfig {
     }
     let region = match named_region().await {
         Some(region) => region,
-        None => unnamed_region()
+        None => unlogged(unnamed_region())
             .await
             .unwrap_or_else(|| Region::from_static(DEFAULT_REGION)),
     };
-    let config = loader().region(region).load().await;
+    let config = unlogged(loader().region(region).load()).await;
     // Keys in variables take precedence over the profile, and cannot change.
     let variables = EnvironmentVariableCredentialsProvider::new();
     if variables.provide_credentials().await.is_ok() {
@@ -154,8 +154,7 @@ async fn named_region() -> Option<Region> {
         .filter(is_named)
     {
         Some(region) => Some(region),
-        None => ProfileFileRegionProvider::new()
-            .region()
+        None => unlogged(ProfileFileRegionProvider::new().region())
             .await
             .filter(is_named),
     }

@@ -56,7 +56,13 @@ pub(crate) fn explain_refusal(
     let Some(code) = xml_element(&text, "Code") else {
         return unexplained(error);
     };
-    tracing::debug!(error = text, "the store refused a request");
+    // The rest of the response can quote the session token.
+    tracing::debug!(
+        code,
+        error = xml_element(&text, "Message"),
+        store_request_id = xml_element(&text, "RequestId"),
+        "the store refused a request"
+    );
     Box::new(Reason(match (code, xml_element(&text, "Region")) {
         ("NoSuchBucket", _) => {
             format!("{bucket} does not exist: create it with `leat setup`, or check --store")

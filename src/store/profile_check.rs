@@ -20,13 +20,23 @@ const OTHER_SETTINGS: [&str; 3] = ["region", "endpoint_url", "role_arn"];
 /// Bounds a chain of source profiles, which may be a loop.
 const CHAIN_MAX: usize = 16;
 
+/// Runs a call in which the SDK reads the profiles, without its log. The SDK quotes a malformed file with its secret
+/// keys, and a program that uses the library has a log that Leat cannot filter.
+pub(super) fn unlogged<F: Future>(call: F) -> impl Future<Output = F::Output> {
+    Box::pin(call).with_subscriber(Dispatch::none())
+}
+
 /// Reads the profiles without logging. Without a `name`, the environment selects one of them.
 pub(super) async fn read_profile(name: Option<&str>) -> Result<ProfileSet, ProfileFileLoadError> {
     let files = Default::default();
     let selected = name.map(|name| name.to_owned().into());
-    profile::load(&Default::default(), &Default::default(), &files, selected)
-        .with_subscriber(Dispatch::none())
-        .await
+    unlogged(profile::load(
+        &Default::default(),
+        &Default::default(),
+        &files,
+        selected,
+    ))
+    .await
 }
 
 /// Logs the mistakes in the two files and in the selected profile.

@@ -14,9 +14,8 @@ use aws_credential_types::provider::{
     self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future,
 };
 use parking_lot::Mutex;
-use tracing::{Dispatch, instrument::WithSubscriber as _};
 
-use crate::store::profile_check::{KEY_ID, key_mistake, read_profile, source_of};
+use crate::store::profile_check::{KEY_ID, key_mistake, read_profile, source_of, unlogged};
 use crate::types::{error::describe, time::Clock};
 
 /// How long keys from a file may be cached.
@@ -136,12 +135,9 @@ impl Rotation {
     ) -> provider::Result {
         let is_reload = self.0.lock().is_some();
         let loaded = if is_reload {
-            // The SDK would repeat its remarks about the files every second.
-            Box::pin(reload(name, &new))
-                .with_subscriber(Dispatch::none())
-                .await
+            unlogged(reload(name, &new)).await
         } else {
-            new.provide_credentials().await
+            unlogged(new.provide_credentials()).await
         };
         match loaded {
             Ok(credentials) => {
@@ -153,10 +149,7 @@ impl Rotation {
             }
             Err(error) => {
                 let former = self.former_or(error)?;
-                former
-                    .provide_credentials()
-                    .with_subscriber(Dispatch::none())
-                    .await
+                unlogged(former.provide_credentials()).await
             }
         }
     }

@@ -23,7 +23,7 @@ use futures::future::{Either, select};
 use parking_lot::Mutex;
 
 use crate::runtime::proxy;
-use crate::store::profile_check::read_profile;
+use crate::store::profile_check::{read_profile, unlogged};
 use crate::store::profile_keys::{Rotation, provider_settings};
 use crate::types::error::describe;
 
@@ -142,7 +142,7 @@ impl BothRoutes {
     }
 
     async fn load_through_proxy(&self) -> provider::Result {
-        let provider = self.new_proxied_provider().await;
+        let provider = unlogged(self.new_proxied_provider()).await;
         match &self.source {
             RemoteSource::Profile { name } => {
                 self.proxied_rotation.load(name.as_deref(), provider).await

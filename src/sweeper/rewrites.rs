@@ -192,7 +192,12 @@ impl<'a> Rewrites<'a> {
                 }
                 // Leave these chunks unmerged, so that damage does not stop the sweep of the rest of the stream.
                 Err(error) if error.is_damage() => {
-                    tracing::error!(error = %describe(&error), "chunks cannot be merged");
+                    let stream = self
+                        .version
+                        .identity
+                        .as_ref()
+                        .map(|identity| identity.name.as_str());
+                    tracing::error!(error = %describe(&error), stream, "chunks cannot be merged");
                 }
                 // A full disk is no failure of the visit. A later one merges these chunks.
                 Err(Error::Storage(storage::Error::Store(error))) if error.is_out_of_space() => {

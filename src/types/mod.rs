@@ -28,6 +28,7 @@
 //! | [`usage`] | what is counted for metrics |
 //! | [`limits`], `capped` | limits of names, requests, streams and stored objects; lists whose parsers enforce them |
 //! | [`error`] | errors that several layers use, formatting of errors |
+//! | `overload` | the reasons for a 429 that are incidents |
 //! | [`display`] | formatting of sizes and durations |
 //! | [`sample`] | an evenly spaced sample of a series, in bounded memory |
 //! | `same_json` | compares JSON texts without rounding their numbers |
@@ -53,6 +54,7 @@ pub mod limits;
 pub mod machine;
 pub(crate) mod mark;
 pub mod name;
+pub(crate) mod overload;
 pub(crate) mod owner_hint;
 pub mod query;
 pub mod record;

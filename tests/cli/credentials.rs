@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
+use aws_credential_types::provider::ProvideCredentials as _;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -181,4 +182,45 @@ async fn a_profile_that_is_ignored_or_misread_gets_one_warning_without_its_secre
     }
     let log = log_with(b"[profile shop]\r\naws_session_token =\r\ns3 =\r\n  a = b\r\n");
     assert!(!log.contains("WARN"), "{log}");
+}
+
+/// The test starts itself as that program, because the SDK takes the paths from the environment.
+#[tokio::test]
+async fn a_program_with_its_own_log_does_not_log_the_content_of_a_profile() {
+    const IS_PROGRAM: &str = "LOADS_AWS_PROFILE";
+    if std::env::var_os(IS_PROGRAM).is_some() {
+        tracing_subscriber::fmt()
+            .with_writer(std::io::stderr)
+            .init();
+        let config = Box::pin(leat::store::sdk_config()).await;
+        let _ = config
+            .credentials_provider()
+            .unwrap()
+            .provide_credentials()
+            .await;
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let not_utf_8 = folder.path().join("credentials");
+    std::fs::write(&not_utf_8, b"# \xfc\n[a]\naws_secret_access_key = hush\n").unwrap();
+    let mistyped = folder.path().join("config");
+    for keys in ["[default]\n".to_owned(), profile("default", "first")] {
+        replace(&mistyped, &format!("{keys}aws_session_token: hush==\n"));
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .arg("a_program_with_its_own_log")
+            .env_clear()
+            .env(IS_PROGRAM, "true")
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .env("AWS_ENDPOINT_URL", "http://127.0.0.1")
+            .env("AWS_SHARED_CREDENTIALS_FILE", &not_utf_8)
+            .env("AWS_CONFIG_FILE", &mistyped)
+            .output()
+            .unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && log.contains("UTF-8"), "{log}");
+        assert!(
+            !log.contains("hush") && !log.contains("104, 117, 115, 104"),
+            "{log}"
+        );
+    }
 }

@@ -1,8 +1,9 @@
 //! Health checks, metrics, request ids and the log.
 
+use leat::types::time::{Clock, rfc3339};
 use serde_json::json;
 
-use crate::support::client::{Client, records, unique};
+use crate::support::client::{Client, eventually, records, unique};
 use crate::support::server::ServerOptions;
 
 #[tokio::test]
@@ -211,4 +212,47 @@ async fn metrics_count_the_segments_of_an_index() {
         metrics.contains("leat_index_segments_total{outcome=\"written\"} 1")
     })
     .await;
+}
+
+#[tokio::test]
+async fn each_use_of_an_expired_token_is_counted_and_the_first_one_is_logged() {
+    let secret = "0123456789abcdef";
+    let server = ServerOptions::on("memory:")
+        .flag("--log", "warn")
+        .variables(&[("LEAT_ROOT_TOKEN".to_owned(), secret.to_owned())])
+        .start();
+    let root = Client::on(&server, "test-basin").with_token(secret);
+    let issue = async |expires_at: Option<String>| {
+        let scope = json!({"ops": ["list-basins"]});
+        let token = json!({"id": "app", "scope": scope, "expires_at": expires_at});
+        let issued = root.post("/access-tokens").json(&token).send().await.json();
+        issued["access_token"].as_str().map(str::to_owned)
+    };
+    let other_secret = issue(None).await.unwrap();
+    root.delete("/access-tokens/app").send().await.is(204);
+    let mut token = None;
+    eventually("a token is issued before its expiry", async || {
+        token = issue(Some(rfc3339(Clock::system().local_ms() + 1_000))).await;
+        token.is_some()
+    })
+    .await;
+    let token = token.unwrap();
+    let list = async |token: &str| root.with_token(token).get("/basins").send().await;
+    eventually("the token expires", async || {
+        list(&token).await.status == 401
+    })
+    .await;
+    list(&token).await.is(401);
+    list(&other_secret).await.is(401);
+
+    let metrics = root.root("GET", "/metrics").send().await.text();
+    let count = r#"leat_request_failures_total{cause="token_expired"} 2"#;
+    assert!(metrics.contains(count), "{metrics}");
+    eventually("the warning", async || {
+        server.log().contains(r#"token="app""#)
+    })
+    .await;
+    let log = server.log();
+    assert_eq!(log.matches("token_expired").count(), 1, "{log}");
+    assert!(!log.contains(&token), "{log}");
 }

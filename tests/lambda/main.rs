@@ -23,6 +23,7 @@ mod events;
 mod feeds;
 mod large_responses;
 mod live_reads;
+mod log;
 mod metrics;
 mod node_clients;
 mod root_token;

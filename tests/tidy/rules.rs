@@ -77,8 +77,12 @@ const APIS: [&str; 6] = [
 ];
 
 /// Imports of impure modules that a pure file may have.
-const PURE_EXCEPTIONS: [(&str, &str); 6] = [
+const PURE_EXCEPTIONS: [(&str, &str); 9] = [
     ("src/lambda/event.rs", "api::MalformedRequest"),
+    // These files report the failures whose details they keep from clients.
+    ("src/api/durable/error.rs", "api::http::failure"),
+    ("src/api/http/error.rs", "api::http::failure"),
+    ("src/api/v1/error.rs", "api::http::failure"),
     // These files map the errors of other layers to responses.
     ("src/api/v1/error.rs", "service"),
     ("src/api/v1/error.rs", "api::http::body::BodyError"),

@@ -28,10 +28,10 @@ use crate::api::durable::headers;
 use crate::api::durable::pages::{Page, PageEncoder, fitting_bytes, reach};
 use crate::api::durable::position::{self, Reach};
 use crate::api::durable::respond::ResponseBuilder;
+use crate::api::http::failure::{self, RequestScope};
 use crate::api::http::response_compression::update_headers;
 use crate::api::http::{auth::Auth, compression::Coding, gateway::GatewayLimits};
 use crate::api::state::Api;
-use crate::runtime::memory::OutOfMemory;
 use crate::service::DurableResult;
 use crate::service::durable::{ReadFrom, StreamReader};
 use crate::types::limits::DURABLE_PAGE_BYTES_MAX;
@@ -179,8 +179,9 @@ impl CatchUp<'_> {
             end,
         };
         let span = Span::current();
+        let scope = RequestScope::current();
         let rest = stream::try_unfold(Some(rest), move |rest| {
-            next_part(rest).instrument(span.clone())
+            scope.run(next_part(rest)).instrument(span.clone())
         });
         let parts = stream::iter([Ok(first)]).chain(rest);
         Ok(Content {
@@ -219,7 +220,7 @@ impl CatchUp<'_> {
         {
             // Responses that wait for memory while they hold some could all stop halfway.
             if budget.is_short() {
-                return Err(Error::rate_limited(OutOfMemory.to_string()));
+                return Err(Error::rate_limited(failure::report_out_of_memory()));
             }
             let Some(mut page) = fitting_page(&mut reader, bytes_left, deadline).await? else {
                 break;
@@ -298,10 +299,15 @@ fn until_erasure(body: Bytes, reader: StreamReader, epoch: u64) -> Body {
         Ok(Some((part, (rest, reader))))
     });
     let span = Span::current();
-    Body::from_stream(parts.inspect_err(move |error| span.in_scope(|| log_abort(&**error))))
+    let scope = RequestScope::current();
+    let log = move |error: &BoxError| span.in_scope(|| scope.call(|| log_abort(&**error)));
+    Body::from_stream(parts.inspect_err(log))
 }
 
 fn log_abort(error: &(dyn std::error::Error + 'static)) {
+    if let Some(error) = error.downcast_ref() {
+        failure::report_durable_error(error);
+    }
     tracing::warn!(
         error = describe(error),
         "a read failed after its response had begun, so the response was aborted"

@@ -8,6 +8,7 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 
 use crate::api::durable::{header_names, position};
 use crate::api::http::error::{Code, HttpError, advise_feed, error_body, see_log};
+use crate::api::http::failure;
 use crate::api::http::{body::BodyError, respond::json_bytes, uri::BadQuery};
 use crate::service::{DurableError, ServiceError};
 use crate::types::durable::{Producer, Refusal};
@@ -126,6 +127,7 @@ impl Error {
 
     fn from_service(message: String, error: ServiceError) -> Self {
         use ServiceError as E;
+        failure::report_service_error(&error);
         match error {
             E::BasinNotFound(_) | E::StreamNotFound(_) => Self::not_found(message),
             E::RateLimited(_) => Self::rate_limited(message),
@@ -144,29 +146,14 @@ impl Error {
                 Self::new(StatusCode::PRECONDITION_FAILED, "other_state", message)
             }
             E::Unfinished(_) => Self::unavailable("unavailable", message),
-            E::Unavailable { source, .. } => {
-                log_failure(&message, &source);
-                Self::unavailable("unavailable", see_log(&message))
-            }
-            E::Storage { source, .. } => Self::storage_failure(&message, &source),
-            E::Indefinite { source, .. } => Self::storage_failure(&message, &*source),
+            E::Unavailable { .. } => Self::unavailable("unavailable", see_log(&message)),
+            E::Storage { .. } | E::Indefinite { .. } => Self::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "storage",
+                see_log(&message),
+            ),
         }
     }
-
-    /// Logs the cause of a failure, and returns a 500 that refers to the log.
-    fn storage_failure(message: &str, source: &(dyn std::error::Error + 'static)) -> Self {
-        log_failure(message, source);
-        Self::new(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "storage",
-            see_log(message),
-        )
-    }
-}
-
-/// Logs why the object store did not fulfil a request. Clients get only `answer`, without the details.
-fn log_failure(answer: &str, error: &(dyn std::error::Error + 'static)) {
-    tracing::error!(answer, error, "the object store failed");
 }
 
 impl From<DurableError> for Error {
@@ -210,6 +197,7 @@ impl From<BodyError> for Error {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
             }
             BodyError::OutOfMemory(_) => {
+                let message = failure::report_out_of_memory();
                 Self::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message)
             }
             BodyError::TimedOut => {

@@ -15,6 +15,7 @@ use crate::api::durable::position::{self, Reach};
 use crate::api::durable::respond::ResponseBuilder;
 use crate::api::durable::stream_path::{StreamInPath, authorize_read};
 use crate::api::durable::{header_names, headers, precondition, sse::EventsRequest};
+use crate::api::http::failure;
 use crate::api::http::uri::{Query, echo};
 use crate::api::http::{access::Access, foreign_names, gateway::GatewayLimits};
 use crate::api::outage::check_briefly;
@@ -140,6 +141,7 @@ pub(crate) async fn read(
     };
     let reader = match events.open(&stream).await {
         Err(error) if error.is_outage() && params.live == Live::Events => {
+            failure::report_durable_error(&error);
             return Ok(events.respond_in_outage(stream));
         }
         opened => opened?,

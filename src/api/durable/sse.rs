@@ -22,6 +22,7 @@ use serde::Serialize;
 
 use crate::api::durable::event_data::{CONTEXT_BYTES, Continuation, EventData};
 use crate::api::durable::{error::Result, header_names, position};
+use crate::api::http::failure;
 use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN};
 use crate::api::http::streamed::{LiveRead, StreamedBody};
 use crate::api::http::{error::HttpError, gateway::GatewayLimits, respond::to_json};
@@ -102,6 +103,8 @@ struct Connection {
     /// Bytes of the `data` events so far, and of their `control` events.
     sent_bytes: u64,
     phase: Phase,
+    /// Whether the last read has failed. Its retries are not reported again.
+    is_retrying: bool,
     /// The first part of the body, which is made before the response begins.
     first: Option<Bytes>,
     /// The `control` event after a large `data` event.
@@ -173,7 +176,10 @@ impl EventsRequest {
                     Err(error) if error.is_outage() => OpenOutcome::Outage,
                     // Status and headers are already sent. End the body, so that the client reconnects and gets the
                     // error status, or the header that announces base64.
-                    Err(_) => OpenOutcome::End(end),
+                    Err(error) => {
+                        failure::report_durable_error(&error);
+                        OpenOutcome::End(end)
+                    }
                     Ok(reader) => match request.connect(reader) {
                         Ok(connection) if connection.encoder.is_text() => {
                             OpenOutcome::Body(connection)
@@ -211,6 +217,7 @@ impl EventsRequest {
             }),
             sent_bytes: 0,
             phase: Phase::First,
+            is_retrying: false,
             first: None,
             control: None,
         })
@@ -280,6 +287,13 @@ impl Connection {
                 return self.last();
             }
         };
+        let obstacle = messages.as_ref().err().filter(|error| is_passing(error));
+        if let Some(error) = obstacle
+            && !self.is_retrying
+        {
+            failure::report_durable_error(error);
+        }
+        self.is_retrying = obstacle.is_some();
         let messages = match messages {
             Err(error) if is_passing(&error) && !self.is_over() => {
                 tracing::info!(%error, "a live read waits for the object store, or for memory");
@@ -377,7 +391,8 @@ impl Connection {
     async fn last_at_tail(&mut self) -> Result<Bytes> {
         // A failed check is no error here, so it gets the tolerance of the shortest wait.
         let check = self.reader.confirm_tail(WaitKind::CutShort(Duration::ZERO));
-        if matches!(outage::check_briefly(check).await, Ok(Ok(()))) {
+        let checked = tokio::time::timeout(outage::LAST_CHECK_TIMEOUT, check).await;
+        if matches!(checked, Ok(Ok(()))) {
             return self.last();
         }
         self.interrupt();

@@ -255,6 +255,7 @@ async fn index(
     let stream = StreamRef::new(basin, name);
     Ok(output::index_status(
         audit
+            .in_steps()
             .run(Box::pin(service.events().build_index(&stream)))
             .await?,
     ))

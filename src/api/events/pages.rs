@@ -18,7 +18,7 @@ use crate::api::events::output::{page_bytes, page_json};
 use crate::api::events::params::Params;
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::permitted_events::PermittedEvents;
-use crate::api::v1::error::{Code, Error, Result};
+use crate::api::v1::error::{Error, Result};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
 use crate::service::events::{EventReader, Events, PageSize};
@@ -310,7 +310,7 @@ impl Pages {
         self.memory
             .take_within(bytes, deadline.remaining())
             .await
-            .map_err(|error| Error::new(Code::RateLimited, error.to_string()))
+            .map_err(|_full| Error::out_of_memory())
     }
 }
 

@@ -19,7 +19,7 @@ use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result, from_durable};
 use crate::api::v1::extract::{InPath, OptionalJson};
-use crate::service::DurableResult;
+use crate::service::{DurableResult, ServiceError};
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::name::{BasinName, BucketName, ContainerName};
 use crate::types::{access::Operation, error::Invalid};
@@ -90,7 +90,7 @@ async fn enable(
         return Err(other_settings(&kept));
     }
     let audit = Audit::container(&access, "configure-feed", name.clone());
-    let call = audit.run_change(
+    let call = audit.in_steps().run_change(
         Box::pin(service.feeds().setup().enable_feed(&name, &config)),
         |info| (current.as_ref() != Some(info)).then(|| json_text(&Feed::from(info))),
     );
@@ -121,7 +121,9 @@ async fn remove(
     in_time(
         &api,
         &deletion.parts,
-        audit.run(Box::pin(service.feeds().setup().remove_feed(&name))),
+        audit
+            .in_steps()
+            .run(Box::pin(service.feeds().setup().remove_feed(&name))),
     )
     .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -137,7 +139,8 @@ async fn in_time<T>(
         biased;
         result = call => result.map_err(from_durable),
         () = api.end_of_wait(GatewayLimits::of(&request.extensions)) => {
-            Err(Error::new(Code::Unavailable, "the change of the feed is not finished; repeat the request to continue"))
+            let why = "the change of the feed is not finished; repeat the request to continue";
+            Err(ServiceError::Unfinished(why.to_owned()).into())
         }
     }
 }

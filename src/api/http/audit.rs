@@ -14,26 +14,22 @@ use crate::types::name::{ContainerName, StreamName, TokenId};
 
 const UNKNOWN: &str = "unknown";
 
-/// An error that knows how it appears in the audit log.
+/// An error that the audit log can judge.
 pub(crate) trait Failure {
-    /// Outcome in the log; `None` for an ordinary error that has changed nothing.
-    fn outcome(&self) -> Option<&'static str>;
+    /// The error of the service in it; `None` for a refusal that has changed nothing.
+    fn service_error(&self) -> Option<&ServiceError>;
 }
 
 impl Failure for ServiceError {
-    fn outcome(&self) -> Option<&'static str> {
-        if self.is_protected() {
-            Some("refused")
-        } else {
-            self.is_indefinite().then_some(UNKNOWN)
-        }
+    fn service_error(&self) -> Option<&ServiceError> {
+        Some(self)
     }
 }
 
 impl Failure for DurableError {
-    fn outcome(&self) -> Option<&'static str> {
+    fn service_error(&self) -> Option<&ServiceError> {
         if let Self::Other(error) = self {
-            error.outcome()
+            Some(error)
         } else {
             None
         }
@@ -50,6 +46,7 @@ pub(crate) struct Audit {
     container: Option<ContainerName>,
     stream: Option<StreamName>,
     detail: Option<String>,
+    has_steps: bool,
     /// Outcome to log; `None` suppresses the line.
     outcome: Option<&'static str>,
 }
@@ -65,6 +62,7 @@ impl Audit {
             container: None,
             stream: None,
             detail: None,
+            has_steps: false,
             outcome: None,
         }
     }
@@ -101,6 +99,12 @@ impl Audit {
         self
     }
 
+    /// Marks an operation of several commits, which can have begun despite a definite error.
+    pub(crate) fn in_steps(mut self) -> Self {
+        self.has_steps = true;
+        self
+    }
+
     /// Marks the operation as started. If the line is dropped without a result from now on, its outcome is `unknown`.
     pub(crate) fn begin(mut self) -> Self {
         self.outcome = Some(UNKNOWN);
@@ -109,9 +113,26 @@ impl Audit {
 
     /// Logs the result of the call.
     pub(crate) fn end<T, E: Failure>(mut self, result: &Result<T, E>) {
-        self.outcome = result
-            .as_ref()
-            .map_or_else(Failure::outcome, |_| Some("done"));
+        self.outcome = match result {
+            Ok(_) => Some("done"),
+            Err(error) => error
+                .service_error()
+                .and_then(|error| self.outcome_of(error)),
+        };
+    }
+
+    /// The outcome of a failed call; `None` if it has changed nothing.
+    fn outcome_of(&self, error: &ServiceError) -> Option<&'static str> {
+        if error.is_protected() {
+            return Some("refused");
+        }
+        let is_interrupted = error.is_outage()
+            || error.is_damage()
+            || matches!(
+                error,
+                ServiceError::RateLimited(_) | ServiceError::TransactionConflict(_)
+            );
+        (error.is_indefinite() || self.has_steps && is_interrupted).then_some(UNKNOWN)
     }
 
     pub(crate) fn discard(mut self) {

@@ -17,6 +17,7 @@ use http_body::{Body as _, Frame};
 
 use crate::api::http::access::Access;
 use crate::api::http::error::{Code, HttpError, see_log};
+use crate::api::http::failure::{self, Cause, RequestScope};
 use crate::api::http::namespace::add_namespace;
 use crate::api::http::protected::ProtectedService;
 use crate::api::http::rights::Client;
@@ -193,7 +194,7 @@ impl Grant<'_> {
             }
         };
         // The client may stop reading while the token is being loaded.
-        let ended = Box::pin(keep_polling(invalid));
+        let ended = Box::pin(keep_polling(RequestScope::current().run(invalid)));
         response.map(|body| Body::new(Revocable { body, ended }))
     }
 }
@@ -286,6 +287,9 @@ impl Authentication {
         {
             return Ok(Some(Credential::Issued(issued)));
         }
+        if let Some(id) = token_id(given) {
+            self.report_if_expired(&id, |key| key == SigningKey::of_token(given).public_key());
+        }
         Ok(root.current().await.find(given).map(Credential::Root))
     }
 
@@ -309,6 +313,11 @@ impl Authentication {
                 .map(Credential::Issued)
                 .collect(),
         };
+        if let Some(id) = &link.signer
+            && signers.is_empty()
+        {
+            self.report_if_expired(id, |key| link.verify(key).is_some());
+        }
         Ok(signers.into_iter().find_map(|signer| {
             let claims = link
                 .verify(signer.public_key())
@@ -322,13 +331,28 @@ impl Authentication {
             .access_token(id, self.token_age_max)
             .await
             .map_err(|error| {
-                tracing::error!(
-                    error = &error as &dyn std::error::Error,
-                    "an access token cannot be checked"
-                );
+                let cause = if error.is_damage() {
+                    Cause::Internal
+                } else {
+                    Cause::Unavailable
+                };
+                failure::report_error(cause, "an access token cannot be checked", &error);
                 let why = "the token cannot be checked, because the object store does not answer";
                 HttpError::new(Code::Unavailable, see_log(why))
             })
+    }
+
+    /// Reports the use of an expired token. The client must have proof for its key, or anybody could raise an alarm.
+    fn report_if_expired(&self, id: &TokenId, has_proof: impl FnOnce(PublicKey) -> bool) {
+        if let Some(expired) = self.service.expired_token(id)
+            && has_proof(expired.public_key)
+        {
+            RequestScope::current().note_token(id);
+            failure::report(
+                Cause::TokenExpired,
+                "a client uses an access token that has expired: give it a new one",
+            );
+        }
     }
 
     /// Completes when a token was revoked, or when it or its link expires.

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use serde::Serialize;
 
+use crate::api::http::failure::{self, Cause};
 use crate::api::http::respond::{json_bytes, to_json};
 
 /// Header with the time after which a client may retry a rejected request, in milliseconds.
@@ -142,7 +143,8 @@ impl HttpError {
             .copied()
             .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
             .unwrap_or("no message");
-        tracing::error!(message, "a request handler panicked");
+        let error = Box::<dyn std::error::Error>::from(message);
+        failure::report_error(Cause::Internal, "a request handler panicked", &*error);
         Self::internal()
     }
 

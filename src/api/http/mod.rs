@@ -13,6 +13,7 @@ pub(crate) mod compression;
 pub(crate) mod cors;
 pub(crate) mod drain_body;
 pub(crate) mod error;
+pub(crate) mod failure;
 pub(crate) mod feed_filter;
 pub(crate) mod foreign_names;
 pub(crate) mod forward;

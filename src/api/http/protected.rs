@@ -80,6 +80,11 @@ impl ProtectedService {
         self.all.subscriptions().workers().report_wake(report).await
     }
 
+    /// The token that the last lookup of this id has refused as expired.
+    pub(super) fn expired_token(&self, id: &TokenId) -> Option<Arc<StoredToken>> {
+        self.all.tokens().expired_token(id)
+    }
+
     /// Looks a cached token up again if half of `age_max` has passed.
     pub(super) async fn renew_token_early(&self, id: &TokenId, age_max: Duration) {
         self.all.tokens().renew_early(id, age_max).await;

@@ -108,8 +108,9 @@ impl RequestLog {
         } else {
             traces::request(method, route, parent(request.headers()))
         };
+        // At a lower level, warnings and errors would lose the id in a log that has only those.
         let span = trace.in_scope(|| {
-            tracing::info_span!("request", request_id = id.to_str().unwrap_or_default())
+            tracing::error_span!("request", request_id = id.to_str().unwrap_or_default())
         });
         let span = if span.is_disabled() {
             trace.clone()

@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body::Body as _;
 
 use crate::api::http::compression::{Coding, compress};
+use crate::api::http::failure::{self, Cause};
 use crate::api::http::{accept::without_parameters, error::HttpError};
 use crate::runtime::cpu;
 
@@ -51,7 +52,11 @@ pub(crate) async fn compressed(coding: Coding, response: Response) -> Response {
             Response::from_parts(parts, body)
         }
         Err(error) => {
-            tracing::error!(%error, "a response could not be compressed");
+            failure::report_error(
+                Cause::Internal,
+                "a response could not be compressed",
+                &*error,
+            );
             HttpError::internal().into_response()
         }
     }

@@ -13,6 +13,7 @@ use http::{HeaderName, HeaderValue, header};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
+use crate::api::http::failure::RequestScope;
 use crate::api::http::{error::HttpError, gateway::GatewayLimits};
 use crate::runtime::priority::Priority;
 
@@ -30,12 +31,13 @@ pub(crate) trait StreamedBody: Send + Sized + 'static {
 
     /// Responds with this body. What it logs belongs to the current request.
     fn respond(self, content_type: &'static str) -> Response {
-        let parts = stream::unfold((self, Span::current()), |(mut body, span)| async move {
+        let state = (self, Span::current(), RequestScope::current());
+        let parts = stream::unfold(state, |(mut body, span, scope)| async move {
             let part = Priority::New
-                .scope(body.next())
+                .scope(scope.run(body.next()))
                 .instrument(span.clone())
                 .await?;
-            Some((Ok::<_, Infallible>(part), (body, span)))
+            Some((Ok::<_, Infallible>(part), (body, span, scope)))
         });
         // Proxies must neither buffer nor transform the body.
         let headers = [

@@ -10,10 +10,10 @@ use serde_json::{Map, Value, json};
 
 use crate::api::http::audit::{Audit, Failure};
 use crate::api::http::{access::Access, error::HttpError};
-use crate::service::Service;
 use crate::service::subscriptions::{
     Delivery, Error, Settings, Status, Subscription, listed_streams, wake_stream,
 };
+use crate::service::{Service, ServiceError};
 use crate::types::subscription::{SubscriptionName, stream_path};
 use crate::types::{access::Operation, name::ContainerName, time::rfc3339};
 
@@ -49,9 +49,9 @@ pub(crate) fn audit(
 }
 
 impl Failure for Error {
-    fn outcome(&self) -> Option<&'static str> {
+    fn service_error(&self) -> Option<&ServiceError> {
         if let Self::Other(error) = self {
-            error.outcome()
+            error.service_error()
         } else {
             None
         }

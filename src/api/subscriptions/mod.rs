@@ -217,7 +217,10 @@ async fn index(access: &Access, basin: &BasinName, name: &StreamName) -> Result<
     let audit = Audit::stream(access, Operation::ReconfigureStream, basin, &name)
         .detail("index".to_owned());
     let stream = StreamRef::new(basin.clone(), name);
-    audit.run(service.events().build_index(&stream)).await?;
+    audit
+        .in_steps()
+        .run(service.events().build_index(&stream))
+        .await?;
     Ok(())
 }
 

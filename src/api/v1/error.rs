@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::api::http::body::BodyError;
 pub(crate) use crate::api::http::error::{Code, HttpError};
 use crate::api::http::error::{advise_feed, see_log};
+use crate::api::http::failure;
 use crate::api::http::respond::{json_bytes, to_json};
 use crate::api::http::uri::BadQuery;
 use crate::service::{DurableError, ServiceError};
@@ -98,7 +99,7 @@ impl Error {
         let code = match error {
             BodyError::TooLarge(_) => Code::Invalid,
             BodyError::TimedOut => Code::RequestTimeout,
-            BodyError::OutOfMemory(_) => Code::RateLimited,
+            BodyError::OutOfMemory(_) => return Self::out_of_memory(),
             BodyError::Truncated(_) => Code::ClientHangup,
             BodyError::UnknownEncoding(_) => Code::BadHeader,
             BodyError::Corrupt { .. } => malformed,
@@ -117,10 +118,9 @@ impl Error {
         }
     }
 
-    /// The error for a request that the object store did not fulfil. The log gets the details.
-    fn of_store(code: Code, message: &str, source: &(dyn std::error::Error + 'static)) -> Self {
-        tracing::error!(answer = message, error = source, "the object store failed");
-        Self::new(code, see_log(message))
+    /// Reports that the memory budget is full, and returns the error for it.
+    pub(crate) fn out_of_memory() -> Self {
+        Self::new(Code::RateLimited, failure::report_out_of_memory())
     }
 
     /// Status of the response.
@@ -171,6 +171,7 @@ impl From<BadQuery> for Error {
 impl From<ServiceError> for Error {
     fn from(error: ServiceError) -> Self {
         use ServiceError as E;
+        failure::report_service_error(&error);
         let message = error.to_string();
         match error {
             E::BasinNotFound(name) => Self::new(
@@ -196,10 +197,9 @@ impl From<ServiceError> for Error {
             E::BeyondTail { tail } => Self::BeyondTail(tail),
             E::RateLimited(_) => Self::new(Code::RateLimited, message),
             E::Unfinished(_) => Self::new(Code::Unavailable, message),
-            E::Unavailable { source, .. } => Self::of_store(Code::Unavailable, &message, &source),
+            E::Unavailable { .. } => Self::new(Code::Unavailable, see_log(&message)),
             // The code `storage` promises nothing about side effects, so it fits definite and indefinite failures.
-            E::Storage { source, .. } => Self::of_store(Code::Storage, &message, &source),
-            E::Indefinite { source, .. } => Self::of_store(Code::Storage, &message, &*source),
+            E::Storage { .. } | E::Indefinite { .. } => Self::new(Code::Storage, see_log(&message)),
         }
     }
 }

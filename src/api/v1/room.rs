@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::state::Api;
-use crate::api::v1::error::{Code, Error, Result};
-use crate::runtime::memory::{Held, OutOfMemory};
+use crate::api::v1::error::{Error, Result};
+use crate::runtime::memory::Held;
 use crate::runtime::request_memory::RequestMemory;
 
 /// Memory that an append may use for its headers without a reservation.
@@ -43,7 +43,7 @@ impl Room {
         }
         let turn = api.beyond_budget.clone().acquire_owned();
         let Ok(Ok(turn)) = tokio::time::timeout(TURN_TIMEOUT, turn).await else {
-            return Err(Error::new(Code::RateLimited, OutOfMemory.to_string()));
+            return Err(Error::out_of_memory());
         };
         Ok(Self {
             held: None,

@@ -25,6 +25,7 @@ use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::types::id::{Incarnation, ObjectId};
+use crate::types::overload;
 
 /// Copy requests that are in flight at the same time.
 const COPIES_AT_ONCE: usize = 16;
@@ -226,7 +227,7 @@ impl ChunkCopier<'_> {
             Ok(Ok(false)) => return Err(Error::Missing(chunk_ref.id)),
             Ok(Err(error)) => return Err(error.into()),
             Err(_elapsed) => {
-                return Err(Error::Overloaded("the store did not copy a chunk in time"));
+                return Err(Error::Overloaded(overload::SLOW_COPY));
             }
         }
 

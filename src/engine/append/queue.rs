@@ -28,6 +28,7 @@ use crate::storage::format::record::encoded_len;
 use crate::types::durable::Producer;
 use crate::types::id::{Incarnation, SessionId};
 use crate::types::limits::{CHUNK_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
+use crate::types::overload;
 use crate::types::record::{AppendAck, AppendInput, Rejection};
 use crate::types::time::Deadline;
 
@@ -426,9 +427,7 @@ impl Queue {
         while let Some(batch) = state.batches.pop_front() {
             if batch.deadline().has_passed() {
                 state.bytes -= batch.encoded_bytes;
-                batch.fail(Error::Overloaded(
-                    "the append waited too long behind earlier ones, or for the store",
-                ));
+                batch.fail(Error::Overloaded(overload::SLOW_QUEUE));
                 continue;
             }
             if !taken.is_empty() && bytes + batch.encoded_bytes > CHUNK_BYTES_MAX {

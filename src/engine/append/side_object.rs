@@ -13,6 +13,7 @@ use crate::storage::cas::conflict::Attempts;
 use crate::storage::format::chunk::ChunkWriter;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
+use crate::types::overload;
 
 /// Most attempts to upload one object. A sweep or a change of retention can invalidate an upload before its commit.
 const UPLOADS_MAX: usize = 3;
@@ -71,9 +72,7 @@ pub(crate) async fn put_side_object(
     let put = put_chunk(&versions.shared, &versions.hash, context, &encoded);
     let (id, target) = tokio::time::timeout(versions.shared.options.write_timeout, put)
         .await
-        .unwrap_or(Err(Error::Overloaded(
-            "the store did not accept an upload in time",
-        )))?;
+        .unwrap_or(Err(Error::Overloaded(overload::SLOW_UPLOAD)))?;
     Ok(Ref {
         id,
         target,

@@ -24,6 +24,7 @@ use crate::storage::index_page::StoredPage;
 use crate::storage::key::{self, DataClass};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, UPLOAD_AGE_MS_MAX};
+use crate::types::overload;
 
 pub(crate) type UploadTask<T> = JoinHandle<Result<T>>;
 
@@ -44,9 +45,9 @@ pub(crate) fn start<T: Send + 'static>(
 ) -> UploadTask<T> {
     let upload = tokio::time::timeout(shared.options.write_timeout, upload);
     let upload = async move {
-        upload.await.unwrap_or(Err(Error::Overloaded(
-            "the store did not accept an upload in time",
-        )))
+        upload
+            .await
+            .unwrap_or(Err(Error::Overloaded(overload::SLOW_UPLOAD)))
     };
     let upload = Priority::inherit(upload);
     shared.tasks.spawn(upload.in_current_span())

@@ -30,6 +30,7 @@ use crate::storage::key;
 use crate::types::event::Direction;
 use crate::types::id::ObjectId;
 use crate::types::limits::BLOCK_BYTES_TARGET;
+use crate::types::overload;
 use crate::types::record::{SequencedRecord, have_many_headers};
 
 /// A load takes no further blocks once it has this many bytes.
@@ -383,9 +384,7 @@ impl<'a> RunLoader<'a> {
         let bytes = usize::try_from(refs.iter().map(needed).sum::<u64>().min(LOAD_BYTES_MAX))
             .unwrap_or(usize::MAX);
         let held = self.shared.hold_load(bytes, self.memory_wait).await;
-        held.map_err(|_out_of_memory| {
-            Error::Overloaded("the server has no memory left for this search")
-        })
+        held.map_err(|_out_of_memory| Error::Overloaded(overload::NO_MEMORY_FOR_SEARCH))
     }
 
     async fn fetch(

@@ -25,6 +25,7 @@ use crate::storage;
 use crate::storage::format::erased::{Fingerprints, Form};
 use crate::storage::format::erasure_rule::{Candidates, ChunkEraser, Rule};
 use crate::storage::format::{erasure::Part, index::Ref, manifest::Manifest};
+use crate::types::overload;
 use crate::types::query::{Pattern, Query, Source};
 use crate::types::time::Deadline;
 use crate::types::{erasure::TermCounts, event::Direction, id::ObjectId, record::Header};
@@ -312,9 +313,8 @@ async fn upload_erased(
     let incarnation = header.incarnation;
     let size = usize::try_from(old.chunk_bytes()).unwrap_or(usize::MAX);
     let held = shared.hold_load(size.saturating_mul(2), memory_wait).await;
-    let _held = held.map_err(|_out_of_memory| {
-        Error::Overloaded("the server has no memory left for this erasure")
-    })?;
+    let _held =
+        held.map_err(|_out_of_memory| Error::Overloaded(overload::NO_MEMORY_FOR_ERASURE))?;
     let key = old.key(hash, incarnation);
     let unreadable = |error| loader.error(old.seq_nums(), error);
     let object = shared

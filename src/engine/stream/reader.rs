@@ -25,6 +25,7 @@ use crate::runtime::memory::{Held, Share};
 use crate::storage::format::manifest::Manifest;
 use crate::types::event::History;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
+use crate::types::overload;
 use crate::types::record::{ReadLimits, StreamPosition};
 use crate::types::time::monotonic;
 
@@ -156,9 +157,7 @@ impl Reader {
             .next_batch_bytes(metered_bytes_max, record_bytes_max)
             .saturating_mul(2);
         let held = self.memory.take_within(bytes, MEMORY_TIMEOUT).await;
-        held.map_err(|_out_of_memory| {
-            Error::Overloaded("the server has no memory left for this read")
-        })
+        held.map_err(|_out_of_memory| Error::Overloaded(overload::NO_MEMORY_FOR_READ))
     }
 
     /// Largest size of the next batch.

@@ -33,6 +33,7 @@ use crate::types::error::describe;
 use crate::types::event::{Declined, Direction};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::mark::Positions;
+use crate::types::overload;
 use crate::types::query::Pattern;
 use crate::types::state::{Fold, SavedState};
 use crate::types::time::Deadline;
@@ -139,9 +140,7 @@ impl States<'_> {
 
     async fn hold(self, bytes: usize) -> Result<Loan> {
         let memory = self.0.shared().hold_load(bytes, LOAD_TIME_MAX).await;
-        memory.map_err(|_out_of_memory| {
-            Error::Overloaded("the server has no memory left for this state")
-        })
+        memory.map_err(|_out_of_memory| Error::Overloaded(overload::NO_MEMORY_FOR_STATE))
     }
 
     /// Stores a state again with a newer mark. The list of erased positions merges its old ranges over time, which

@@ -1,7 +1,7 @@
 //! Starts the log and the metrics recorder, and names all metrics.
 //!
 //! Operators build alarms and log filters on these names, so they must stay, and filters may still use the paths of
-//! modules that have moved. No filter can enable the level at which the Lambda runtime would log tokens.
+//! modules that have moved. No filter can enable the lines in which dependencies would log secrets.
 //!
 //! `exporter.rs` says what each metric means.
 
@@ -9,12 +9,14 @@ pub(crate) mod exporter;
 pub(crate) mod frequent;
 mod line_queue;
 pub(crate) mod output;
+pub(crate) mod repeats;
+mod sensitive;
 pub mod traces;
 
 use std::io;
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{FilterExt as _, LevelFilter, Targets, filter_fn};
 use tracing_subscriber::{
     Layer as _, fmt, layer::SubscriberExt as _, registry, util::SubscriberInitExt as _,
 };
@@ -96,12 +98,12 @@ const QUIET_LIBRARIES: [(&str, LevelFilter); 2] = [
     ("object_store", LevelFilter::WARN),
 ];
 
-/// The library that logs whole requests, with tokens and encryption keys, at the level `trace`.
-const LOGS_REQUESTS: &str = "lambda_runtime";
-
 /// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
 const MOVED_MODULES: &[(&str, &str)] = &[
-    ("leat::api::s2::error", "leat::api::v1::error"),
+    ("leat::api::durable::error", "leat::api::http::failure"),
+    ("leat::api::http::error", "leat::api::http::failure"),
+    ("leat::api::s2::error", "leat::api::http::failure"),
+    ("leat::api::v1::error", "leat::api::http::failure"),
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),
@@ -143,9 +145,6 @@ fn parse_filter(filter: &str) -> Option<Targets> {
     let mut modules = Vec::new();
     for part in filter.split(',').map(str::trim) {
         match part.split_once('=') {
-            Some((module, text)) if module.starts_with(LOGS_REQUESTS) => {
-                modules.push((module, level(text)?.min(LevelFilter::DEBUG)));
-            }
             Some((module, text)) => modules.push((module, level(text)?)),
             None => default = level(part)?,
         }
@@ -155,7 +154,6 @@ fn parse_filter(filter: &str) -> Option<Targets> {
         modules.insert(0, (AUDIT, LevelFilter::INFO));
         modules.insert(0, (line_queue::REPORT_TARGET, LevelFilter::ERROR));
     }
-    modules.insert(0, (LOGS_REQUESTS, default.min(LevelFilter::DEBUG)));
     let quiet = if default <= LevelFilter::INFO {
         &QUIET_LIBRARIES[..]
     } else {
@@ -220,6 +218,7 @@ pub fn start_log(
     let Some(endpoint) = otlp_endpoint else {
         registry()
             .with(layer)
+            .with(filter_fn(sensitive::is_safe))
             .with(filter)
             .try_init()
             .map_err(|error| failed(error.into()))?;
@@ -229,7 +228,9 @@ pub fn start_log(
         part: "the traces",
         source,
     })?;
-    let log = layer.with_filter(filter);
+    // Without a hint, the combination would lose that of the user's filter, and each disabled line would cost more.
+    let safe = filter_fn(sensitive::is_safe).with_max_level_hint(LevelFilter::TRACE);
+    let log = layer.with_filter(filter.and(safe));
     registry()
         .with(log)
         .with(traces.layer())
@@ -310,22 +311,6 @@ mod tests {
             "info,leat::telemetry=off",
             "leat::runtime::telemetry::traces"
         ));
-    }
-
-    #[test]
-    fn no_filter_logs_whole_requests() {
-        for filter in [
-            "trace",
-            "lambda_runtime=trace",
-            "off,lambda_runtime::layers=trace",
-            "debug",
-        ] {
-            let parsed = parse_filter(filter).expect("the filter is valid");
-            let logs = |level| parsed.would_enable("lambda_runtime::layers::api_response", level);
-            assert!(logs(&Level::DEBUG) && !logs(&Level::TRACE), "{filter}");
-        }
-        let quiet = parse_filter("trace,lambda_runtime=info").expect("the filter is valid");
-        assert!(!quiet.would_enable("lambda_runtime", &Level::DEBUG));
     }
 
     #[test]

@@ -26,6 +26,7 @@ use tracing_subscriber::{Layer, Registry, filter::Targets, registry::LookupSpan}
 
 use crate::runtime::freeze::RenewableClient;
 use crate::runtime::proxy::describe_route;
+use crate::types::error::describe;
 use crate::types::time::{Clock, Deadline};
 
 /// Target of the spans. The log does not contain them.
@@ -140,7 +141,7 @@ impl HttpClient for Client {
                 tracing::warn!(status = %answer.status(), proxy = describe_route(&url), "the collector refuses traces")
             }
             Err(error) => {
-                let error: &dyn std::error::Error = error;
+                let error = describe(error);
                 tracing::warn!(
                     error,
                     proxy = describe_route(&url),

@@ -20,6 +20,7 @@ use http::{HeaderValue, request::Parts};
 use crate::api::http::access::reading::Reading;
 pub(crate) use crate::api::http::access::visible::Visible;
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::failure::RequestScope;
 use crate::api::http::permitted_events::PermittedEvents;
 use crate::api::http::protected::ProtectedService;
 use crate::api::http::respond::REQUEST_ID;
@@ -63,6 +64,9 @@ impl<S: Sync> FromRequestParts<S> for Access {
 
 impl Access {
     pub(super) fn new(service: &ProtectedService, client: Client) -> Self {
+        if let Some(issued) = &client.token {
+            RequestScope::current().note_token(&issued.token.id);
+        }
         let service = if client.has_all_streams() {
             &service.all
         } else {
@@ -114,6 +118,7 @@ impl Access {
     ) -> Result<&Service> {
         let name = name.into();
         self.check(operation, Resource::Basin(name.as_str()))?;
+        RequestScope::current().note_container(&name);
         Ok(self.call(operation, Some(name)))
     }
 
@@ -164,6 +169,7 @@ impl Access {
             self.check(*operation, Resource::Stream(basin, stored.as_str()))?;
             self.call(*operation, Some(container.clone()));
         }
+        RequestScope::current().note_stream(&container, &stored);
         Ok((&self.service, stored))
     }
 

@@ -11,6 +11,7 @@ use http::Uri;
 
 use crate::api::http::access::{Access, Result};
 use crate::api::http::error::{Code, HttpError};
+use crate::api::http::failure::RequestScope;
 use crate::api::http::{feed_filter, uri::Query};
 use crate::service::{Selection, Service, ServiceError, View};
 use crate::types::access::{Operation, Resource};
@@ -50,6 +51,7 @@ impl<'a> Reading<'a> {
             let hidden = access.stream_prefix();
             let prefix = format!("{hidden}{}", filter.prefix);
             let service = access.check_feed(self.operation, &self.container, &prefix)?;
+            RequestScope::current().note_stream(&self.container, name);
             let view = View::OnlyFeed(Selection::new(filter, hidden));
             return Ok((Cow::Owned(service.with_view(view)), name.clone()));
         }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::api::http::forward::signer::Signer;
+use crate::types::error::describe;
 use crate::types::{id::random_hex, time::monotonic};
 
 /// Time in which a server must accept a connection and say that it is healthy.
@@ -133,7 +134,7 @@ impl Peer {
     pub(super) fn set_down(self: &Arc<Self>, error: &PeerError) {
         self.suspect();
         if self.change(Health::Suspected, Health::Down) {
-            let error = error as &dyn std::error::Error;
+            let error = describe(error);
             tracing::warn!(
                 server = self.url,
                 error,

@@ -20,8 +20,10 @@ use tracing::Instrument;
 
 use crate::api::http::body::{BodyLimits, announced_length, read_as_sent};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS, see_log};
+use crate::api::http::failure::{self, Cause};
 use crate::api::http::forward::peer::{HEALTH_TIMEOUT, Peer, PeerError};
 use crate::runtime::request_memory::RequestMemory;
+use crate::types::error::describe;
 
 /// Header of a request that another server has forwarded. It is not forwarded again.
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("leat-forwarded");
@@ -81,6 +83,10 @@ pub(super) enum ForwardFailure {
 
 impl From<ForwardFailure> for HttpError {
     fn from(lost: ForwardFailure) -> Self {
+        failure::report(
+            Cause::Unavailable,
+            "the server that handles the stream did not answer",
+        );
         match lost {
             ForwardFailure::BeforeSending => Self::new(
                 Code::Unavailable,
@@ -272,7 +278,7 @@ fn note_lost_response(
 ) -> ForwardFailure {
     tracing::warn!(
         server = peer.url,
-        error,
+        error = describe(error),
         "the response to a forwarded request was lost"
     );
     peer.note_loss();
