@@ -41,8 +41,14 @@ Parameters:
   SubnetIds:
     Type: List<AWS::EC2::Subnet::Id>
     Description: Public subnets in different availability zones, but not in use1-az3, where Fargate has no ARM processors
+  AlarmTopicArn:
+    Type: String
+    Default: ''
+    Description: SNS topic for alarms about the servers, such as the output AlarmTopicArn of the main stack; empty for no alarms
+    AllowedPattern: '(arn:[a-z-]+:sns:[a-z0-9-]+:[0-9]{12}:[A-Za-z0-9_-]+)?'
 
 Conditions:
+  HasAlarms: !Not [!Equals [!Ref AlarmTopicArn, '']]
   HasExpressBucket: !Not [!Equals [!Ref ExpressBucketName, '']]
   HasSubscriptionQueues: !Not [!Equals [!Ref SubscriptionQueues, '']]
 
@@ -241,6 +247,118 @@ Resources:
     Properties:
       LogGroupName: !Sub '/leat/${AWS::StackName}'
       RetentionInDays: 30
+
+  ServersAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    # Before the servers have started, this alarm would be raised.
+    DependsOn: Service
+    Properties:
+      AlarmDescription: Fewer servers are healthy than the stack should have. See the events of the ECS service, and the log
+      Namespace: AWS/NetworkELB
+      MetricName: HealthyHostCount
+      Dimensions:
+        - { Name: LoadBalancer, Value: !GetAtt LoadBalancer.LoadBalancerFullName }
+        - { Name: TargetGroup, Value: !GetAtt Targets.TargetGroupFullName }
+      Statistic: Maximum
+      Period: 60
+      EvaluationPeriods: 5
+      Threshold: !Ref Servers
+      ComparisonOperator: LessThanThreshold
+      # A target group without servers reports nothing.
+      TreatMissingData: breaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
+
+  # A Network Load Balancer does not see the status of a response, so the other alarms count lines of the log.
+  RequestFailures:
+    Type: AWS::Logs::MetricFilter
+    Condition: HasAlarms
+    Properties:
+      LogGroupName: !Ref Logs
+      FilterPattern: '{ $.cause = "internal" || $.cause = "unavailable" || $.cause = "memory" || $.cause = "token_expired" }'
+      MetricTransformations:
+        - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
+          MetricName: RequestFailures
+          MetricValue: '1'
+          Dimensions:
+            - { Key: Cause, Value: $.cause }
+
+  InternalErrorsAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmDescription: Requests fail because of damaged data or a defect. See docs/monitor.md#leatinternalerrors
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: RequestFailures
+      Dimensions:
+        - { Name: Cause, Value: internal }
+      Statistic: Sum
+      Period: 60
+      EvaluationPeriods: 5
+      DatapointsToAlarm: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
+
+  UnavailableAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmDescription: Requests fail because the store refuses them, fails or throttles. See docs/monitor.md#leatunavailable
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: RequestFailures
+      Dimensions:
+        - { Name: Cause, Value: unavailable }
+      Statistic: Sum
+      Period: 60
+      EvaluationPeriods: 5
+      DatapointsToAlarm: 2
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
+
+  MemoryFullAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmDescription: A server refuses requests, because its memory budget is used up. See docs/monitor.md#leatmemoryfull
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: RequestFailures
+      Dimensions:
+        - { Name: Cause, Value: memory }
+      Statistic: Sum
+      Period: 60
+      EvaluationPeriods: 5
+      DatapointsToAlarm: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
+
+  ExpiredTokenInUseAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmDescription: A client sends an expired access token. See docs/monitor.md#leatexpiredtokeninuse
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: RequestFailures
+      Dimensions:
+        - { Name: Cause, Value: token_expired }
+      Statistic: Sum
+      Period: 60
+      EvaluationPeriods: 5
+      DatapointsToAlarm: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
 
 Outputs:
   LoadBalancerName:

@@ -1,0 +1,129 @@
+# Alerts for servers of Leat. Scrape the servers of each store in one job, whose name begins with `leat`.
+groups:
+  - name: leat
+    rules:
+      # The second line finds a job whose servers have all left the service discovery.
+      - alert: LeatDown
+        expr: |
+          up{job=~"leat.*"} == 0
+          or (group by (job) (max_over_time(leat_sweeps_total[1d])) unless on (job) up == 1 unless on (job) up{job=~"leat.*"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus cannot scrape {{ or $labels.instance $labels.job }}
+          runbook_url: docs/monitor.md#leatdown
+
+      - alert: LeatInternalErrors
+        expr: sum by (job) (increase(leat_request_failures_total{cause="internal"}[5m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Requests to {{ $labels.job }} fail because of damaged data or a defect
+          runbook_url: docs/monitor.md#leatinternalerrors
+
+      # Clients retry these requests. `for` is longer than the window, so that one short outage wakes nobody.
+      - alert: LeatUnavailable
+        expr: sum by (job) (increase(leat_request_failures_total{cause="unavailable"}[5m])) > 0
+        for: 6m
+        labels: { severity: critical }
+        annotations:
+          summary: Requests to {{ $labels.job }} keep failing as unavailable
+          runbook_url: docs/monitor.md#leatunavailable
+
+      - alert: LeatMemoryFull
+        expr: sum by (job, instance) (increase(leat_request_failures_total{cause="memory"}[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.instance }} refuses requests, because its memory budget is used up
+          runbook_url: docs/monitor.md#leatmemoryfull
+
+      - alert: LeatExpiredTokenInUse
+        expr: sum by (job) (increase(leat_request_failures_total{cause="token_expired"}[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A client of {{ $labels.job }} sends an expired access token
+          runbook_url: docs/monitor.md#leatexpiredtokeninuse
+
+      # The window spans two sweeps, which may be the only source of deletions.
+      - alert: LeatStoreRefuses
+        expr: sum by (job, operation) (increase(leat_store_requests_total{outcome="refused"}[30m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The store of {{ $labels.job }} refuses the operation {{ $labels.operation }}
+          runbook_url: docs/monitor.md#leatstorerefuses
+
+      # Cancelled requests are indefinite, too, so a healthy server has a few.
+      - alert: LeatStoreFails
+        expr: |
+          sum by (job, instance) (rate(leat_store_requests_total{outcome="indefinite"}[2m]))
+          / sum by (job, instance) (rate(leat_store_requests_total[2m])) > 0.5
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: Most requests of {{ $labels.instance }} to the store fail or get no response
+          runbook_url: docs/monitor.md#leatstorefails
+
+      - alert: LeatStoreThrottles
+        expr: sum by (job) (increase(leat_store_throttled_total{outcome=~"unsent|over_budget"}[5m])) > 0
+        for: 6m
+        labels: { severity: warning }
+        annotations:
+          summary: The store of {{ $labels.job }} throttles so much that requests fail
+          runbook_url: docs/monitor.md#leatstorethrottles
+
+      - alert: LeatSweepsFail
+        expr: sum by (job, instance) (increase(leat_sweeps_total{outcome!="succeeded"}[30m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A sweep of {{ $labels.instance }} has failed, or could not do all its work
+          runbook_url: docs/monitor.md#leatsweepsfail
+
+      - alert: LeatSweepsLate
+        expr: min by (job) (leat_sweep_lag_seconds) > 21600
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The sweeps of {{ $labels.job }} are {{ $value | humanizeDuration }} late
+          runbook_url: docs/monitor.md#leatsweepslate
+
+      - alert: LeatSubscriptionLags
+        expr: max by (job, basin, bucket, subscription) (leat_subscription_worst_lag_seconds) > 900
+        labels: { severity: critical }
+        annotations:
+          summary: Subscription {{ $labels.subscription }} of {{ or $labels.basin $labels.bucket }} lags by {{ $value | humanizeDuration }}
+          runbook_url: docs/monitor.md#leatsubscriptionlags
+
+      - alert: LeatEventsParked
+        expr: max by (job, basin, bucket, subscription) (leat_subscription_worst_parked_events) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Subscription {{ $labels.subscription }} of {{ or $labels.basin $labels.bucket }} has parked events
+          runbook_url: docs/monitor.md#leateventsparked
+
+      # Only sweeps measure the lag and the parked events. This alert replaces the two above where no server sweeps.
+      - alert: LeatDeliveriesFail
+        expr: |
+          sum by (job, outcome) (
+            increase(leat_subscription_deliveries_total{outcome="failed"}[5m])
+            or increase(leat_subscription_deliveries_total{outcome="parked"}[1h])
+          ) > 0
+          unless on (job) leat_subscription_lag_seconds
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Subscriptions of {{ $labels.job }} keep failing, or have parked an event
+          runbook_url: docs/monitor.md#leatdeliveriesfail
+
+      - alert: LeatFeedObstacle
+        expr: max by (job, container, stream, remedy) (leat_feed_obstacles) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The feed of {{ $labels.container }} cannot read the stream {{ $labels.stream }}
+          runbook_url: docs/monitor.md#leatfeedobstacle
+
+      - alert: LeatLogLinesDropped
+        expr: sum by (job, instance, kind) (increase(leat_log_lines_dropped_total[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Server {{ $labels.instance }} has lost log lines of the kind {{ $labels.kind }}
+          runbook_url: docs/monitor.md#leatloglinesdropped

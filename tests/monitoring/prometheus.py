@@ -1,0 +1,75 @@
+"""A real Prometheus with the rules of `infra/prometheus`, but with shorter times."""
+
+import json
+import re
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+from benches.harness.servers import free_port
+from tests.monitoring.stacks import Servers, fetch
+
+RULES = sorted(Path("infra/prometheus").glob("*.yaml"))
+# A scrape takes 4 s during an outage, and each window needs two scrapes.
+SCRAPE_INTERVAL = "8s"
+# What replaces each duration, and each threshold in seconds.
+SHORTER = {
+    "2m": "24s",
+    "3m": "26s",
+    "5m": "30s",
+    "6m": "36s",
+    "15m": "40s",
+    "30m": "40s",
+    "1h": "50s",
+    "900": "30",
+    "3600": "30",
+}
+# After this time, each rule has had the chance to fire.
+LONGEST_RULE_SECONDS = 80
+
+
+class Prometheus:
+    def __init__(self, cleanup: ExitStack, folder: Path, jobs: dict[str, Servers]) -> None:
+        for rules in RULES:
+            shortened = re.sub(r"\w+", lambda word: SHORTER.get(word[0], word[0]), rules.read_text())
+            (folder / rules.name).write_text(shortened)
+        config = {
+            "global": {"scrape_interval": SCRAPE_INTERVAL, "evaluation_interval": "2s"},
+            "rule_files": [rules.name for rules in RULES],
+            "scrape_configs": [
+                {
+                    "job_name": job,
+                    "authorization": {"credentials": servers.scraper_token},
+                    "static_configs": [{"targets": servers.addresses}],
+                }
+                for job, servers in jobs.items()
+            ],
+        }
+        (folder / "prometheus.json").write_text(json.dumps(config))
+        address = f"127.0.0.1:{free_port()}"
+        flags = ["--config.file=prometheus.json", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
+        with (folder / "prometheus.log").open("wb") as log:
+            process = cleanup.enter_context(subprocess.Popen(["prometheus", *flags], cwd=folder, stderr=log))
+        cleanup.callback(process.kill)
+        self.url = f"http://{address}"
+
+    async def get(self, path: str, **parameters: str) -> Any:
+        status, text = await fetch(self.url, "GET", f"/api/v1/{path}?{urlencode(parameters)}", None, {})
+        assert status == 200, f"{parameters}: {text}"
+        return json.loads(text)["data"]
+
+    async def query(self, expression: str) -> list[Any]:
+        """The series of an expression that have a number as their value."""
+        data = await self.get("query", query=expression)
+        return [series for series in data["result"] if series["value"][1] != "NaN"]
+
+    async def firing(self, job: str) -> set[tuple[str, str]]:
+        """The name and the summary of each alert that fires for a job."""
+        data = await self.get("alerts")
+        return {
+            (alert["labels"]["alertname"], alert["annotations"]["summary"])
+            for alert in data["alerts"]
+            if alert["state"] == "firing" and alert["labels"]["job"] == job
+        }

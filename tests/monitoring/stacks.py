@@ -1,0 +1,154 @@
+"""Servers or functions on a simulated S3 with faults. They log as the templates for AWS make them do."""
+
+import asyncio
+import http.client
+import json
+import subprocess
+import time
+from contextlib import ExitStack, closing, suppress
+from email.utils import formatdate, parsedate_to_datetime
+from pathlib import Path
+from typing import Any
+
+from benches.harness.cloud import FUNCTION_VARIABLES, TOKEN, Cloud
+from benches.harness.gateway import Gateway
+from benches.harness.s3 import Request, Response, error
+from benches.harness.servers import BASIN, HEADERS, LoadError, free_port
+
+SETTINGS = {
+    "LEAT_STORE": "s3://bench",
+    "LEAT_ROOT_TOKEN": TOKEN,
+    "LEAT_LOG": "warn",
+    "LEAT_LOG_FORMAT": "json",
+}
+RECORDS = "/v1/streams/orders/records"
+SUBSCRIPTION = f"/v1/basins/{BASIN}/subscriptions/mails"
+RECORD = "content-of-a-record"
+
+
+async def fetch(url: str, method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[int, str]:
+    def exchange() -> tuple[int, str]:
+        with closing(http.client.HTTPConnection(url.removeprefix("http://"), timeout=120)) as connection:
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    return await asyncio.to_thread(exchange)
+
+
+async def wait_until_ready(url: str, path: str) -> None:
+    async with asyncio.timeout(120):
+        while True:
+            with suppress(ConnectionError):
+                status, _ = await fetch(url, "GET", path, None, {})
+                if status == 200:
+                    return
+            await asyncio.sleep(0.2)
+
+
+class Stack(Gateway):
+    """A store, a queue that receives events, and processes of Leat that share one log."""
+
+    def __init__(self, cleanup: ExitStack, log: Path) -> None:
+        super().__init__(cleanup)
+        self.log = log
+        self.secrets = [TOKEN, RECORD]
+        self.denied_operation: str | None = None
+        self.delay_seconds = 0.0
+        self.clock_offset_seconds = 0
+        self.is_receiver_down = False
+
+    async def open(self) -> None:
+        await super().open()
+        self.receiver = self.aws["AWS_ENDPOINT_URL"] + "/0/receiver"
+        self.variables = self.aws | SETTINGS | {"LEAT_SUBSCRIPTION_QUEUES": self.receiver}
+
+    def receive(self, request: Request) -> Response:
+        if self.is_receiver_down:
+            return Response(503)
+        received = [{"Id": entry["Id"]} for entry in json.loads(request.body)["Entries"]]
+        return Response(body=json.dumps({"Successful": received}).encode())
+
+    async def respond(self, request: Request) -> Response:
+        if request.headers.get("x-amz-target") == "AmazonSQS.SendMessageBatch":
+            return self.receive(request)
+        if request.bucket != "bench":
+            return await Cloud.respond(self, request)
+        if request.operation() == self.denied_operation:
+            return error(403, "AccessDenied")
+        await asyncio.sleep(self.delay_seconds)
+        response = self.execute(request)
+        response.headers["date"] = formatdate(time.time() + self.clock_offset_seconds, usegmt=True)
+        if modified := response.headers.get("last-modified"):
+            shifted = parsedate_to_datetime(modified).timestamp() + self.clock_offset_seconds
+            response.headers["last-modified"] = formatdate(shifted, usegmt=True)
+        return response
+
+    def spawn(self, leat: Path, variables: dict[str, str]) -> subprocess.Popen[bytes]:
+        with self.log.open("ab") as log:
+            process = subprocess.Popen([leat], env=variables, stdout=subprocess.DEVNULL, stderr=log)
+        self.cleanup.enter_context(process)
+        self.cleanup.callback(process.kill)
+        return process
+
+    async def send(self, method: str, path: str, body: object = None, **headers: str) -> tuple[int, str]:
+        headers = HEADERS | {"authorization": f"Bearer {TOKEN}"} | headers
+        return await fetch(self.url, method, path, None if body is None else json.dumps(body), headers)
+
+    async def expect(self, method: str, path: str, body: object = None) -> Any:
+        status, text = await self.send(method, path, body)
+        assert status < 300, f"{self.log.stem}: {method} {path}: {status} {text}"
+        return json.loads(text or "null")
+
+    async def issue(self, name: str, operation: str, **settings: str) -> str:
+        issued = await self.expect("POST", "/v1/access-tokens", {"id": name, "scope": {"ops": [operation]}, **settings})
+        self.secrets.append(issued["access_token"])
+        return self.secrets[-1]
+
+    async def create_stream(self) -> None:
+        await self.expect("POST", "/v1/basins", {"basin": BASIN})
+        await self.expect("PUT", "/v1/streams/orders", {})
+
+    async def subscribe(self) -> None:
+        await self.expect("PUT", SUBSCRIPTION, {"queue": self.receiver, "stream": "orders"})
+
+    async def append(self, body: str = RECORD) -> None:
+        await self.send("POST", RECORDS, {"records": [{"body": body}]})
+
+    def warnings(self) -> list[str]:
+        """The complete lines of the log with a warning or an error."""
+        lines = self.log.read_text().split("\n")[:-1]
+        return [line for line in lines if json.loads(line)["level"] in ("WARN", "ERROR")]
+
+
+class Servers(Stack):
+    async def deploy(self, leat: Path, servers: list[dict[str, str]]) -> None:
+        await self.open()
+        self.addresses = []
+        for settings in servers:
+            address = f"127.0.0.1:{free_port()}"
+            own = {"LEAT_LISTEN": address, "LEAT_SWEEP_INTERVAL_MS": "3000"}
+            self.spawn(leat, self.variables | own | settings)
+            self.addresses.append(address)
+            self.url = f"http://{address}"
+            await wait_until_ready(self.url, "/health")
+        await self.create_stream()
+        self.scraper_token = await self.issue("prometheus", "account-metrics")
+
+
+class Functions(Stack):
+    async def deploy(self, leat: Path, api_settings: dict[str, str]) -> None:
+        await self.open()
+        self.idle["sweep"] = asyncio.LifoQueue()
+        queue = {"LEAT_DELIVERY_QUEUE": self.aws["AWS_ENDPOINT_URL"] + "/0/delivery"}
+        variables = FUNCTION_VARIABLES | self.variables | queue
+        await self.add_environment(leat, "lambda", variables | api_settings)
+        await self.add_environment(leat, "deliver", variables)
+        await self.add_environment(leat, "sweep", variables)
+        await self.create_stream()
+
+    async def sweep_regularly(self) -> None:
+        while True:
+            await asyncio.sleep(3)
+            with suppress(LoadError):
+                await self.invoke("sweep", {})
