@@ -231,7 +231,7 @@ mod tests {
     fn a_gauge_of_one_scrape_is_gone_in_the_next() {
         let handle = builder().unwrap().build_recorder().handle();
         let text = scrape(&handle, || {
-            gauge!(WORST_LAG, "subscription" => "mails").set(1.0)
+            gauge!(WORST_LAG, "subscription" => "mails").set(1.0);
         });
         assert!(text.contains("# HELP") && text.contains("mails"), "{text}");
         assert_eq!(scrape(&handle, || {}), "");
