@@ -199,7 +199,8 @@ mod tests {
     async fn a_revocation_by_another_process_counts_as_soon_as_the_store_reports_it() {
         for (fault, first_status) in [
             (Fault::None, 401),
-            (Fault::Delays(Duration::from_secs(4)), 200),
+            // The first attempt is given up after 2 s, so the check takes 5 s.
+            (Fault::Delays(Duration::from_secs(3)), 200),
         ] {
             let server = Scraped::with_token_for(DAY_MS).await;
             server.bucket.store().delete(&token_key()).await.unwrap();
