@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""A simulated S3 Standard in memory, with its latencies and prices.
+"""A simulated S3 Standard in memory, with its latencies, bandwidth and prices.
 
 It listens on 127.0.0.1, has every bucket, and checks no signatures. `GET /__bill` returns the requests since
-`GET /__reset`, their price, and the bytes that GETs returned. `GET /__latency?factor=0` turns the latencies off, and
-`GET /__sizes/BUCKET` returns the size of each object.
+`GET /__reset`, their price, and the bytes that GETs returned. `GET /__latency?factor=0` turns the latencies and the
+limit of bandwidth off, and `GET /__sizes/BUCKET` returns the size of each object.
 """
 
 import argparse
@@ -42,6 +42,8 @@ OPERATIONS = {
     "LIST": Operation(30, 100, 5.0),
     "DELETE": Operation(20, 80, 0.0),
 }
+# The bandwidth of each connection. A connection has one request at a time.
+BYTES_PER_SECOND = 80 * 2**20
 
 
 @dataclass
@@ -226,17 +228,22 @@ class S3:
                 return Response(body=json.dumps(sizes).encode())
         return error(501, "NotImplemented")
 
+    def transfer_seconds(self, body: bytes) -> float:
+        return len(body) / BYTES_PER_SECOND * self.latency_factor
+
     async def respond(self, request: Request) -> Response:
         if request.bucket.startswith("__"):
             return self.control(request)
         self.requests[request.operation()] += 1
         seconds = OPERATIONS[request.operation()].seconds() * self.latency_factor
-        end = time.monotonic() + seconds
-        # A request takes effect in the middle of its time.
-        await asyncio.sleep(seconds / 2)
+        upload_seconds = self.transfer_seconds(request.body)
+        end = time.monotonic() + upload_seconds + seconds
+        # A request takes effect after its body has arrived, in the middle of its latency.
+        await asyncio.sleep(upload_seconds + seconds / 2)
         response = self.execute(request)
         if request.method == "GET":
             self.read_bytes += len(response.body)
+            end += self.transfer_seconds(response.body)
         await asyncio.sleep(end - time.monotonic())
         return response
 
