@@ -303,8 +303,12 @@ impl<'a> Committer<'a> {
         let options = &self.versions.shared.options;
         let window = self.queue.window();
         let took = monotonic().saturating_duration_since(group.ticket.taken);
-        // More groups would wait too long behind slow commits, and would leave other processes no gap for theirs.
-        if took > options.write_timeout / 3 || self.memory.contention.turns.is_contended() {
+        if self.memory.contention.turns.is_contended()
+            || group.has_small_append_of_other_caller(options.manifest_limits.inline_bytes_max)
+        {
+            window.yield_to_others();
+        } else if took > options.write_timeout / 3 {
+            // More groups would wait too long behind such slow commits.
             window.reset();
         } else {
             window.resize(upload, self.versions.latency().estimate(), options);

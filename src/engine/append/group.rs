@@ -111,6 +111,17 @@ impl BatchGroup {
         early.producer().cloned()
     }
 
+    /// Whether a batch of at most `bytes_max` does not belong to the session of the largest batch.
+    pub(super) fn has_small_append_of_other_caller(&self, bytes_max: usize) -> bool {
+        let session_of = |batch: &QueuedBatch| batch.session.as_ref().map(Arc::as_ptr);
+        let largest = self.batches.iter().max_by_key(|batch| batch.encoded_bytes);
+        let main_session = largest.and_then(session_of);
+        self.batches
+            .iter()
+            .filter(|batch| batch.encoded_bytes <= bytes_max)
+            .any(|batch| main_session.is_none() || session_of(batch) != main_session)
+    }
+
     /// Encoded size of all records.
     pub(crate) fn bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.encoded_bytes).sum()

@@ -24,6 +24,8 @@ use crate::types::time::Deadline;
 const CHUNKS_MAX: usize = 4;
 /// Smallest upload whose duration says something about the bandwidth.
 const MEASURED_BYTES_MIN: usize = CHUNK_BYTES_MAX / 8;
+/// Time for which the window does not grow after it has yielded to other writers.
+const YIELD_TIME: Duration = Duration::from_secs(5);
 
 /// The size and duration of a finished upload.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +52,8 @@ pub(crate) struct WriteWindow(Mutex<WindowState>);
 struct WindowState {
     /// The size in chunks, and the time at which it is outdated. It is `None` unless the window has grown.
     grown: Option<(usize, Deadline)>,
+    /// The time before which the window must not grow.
+    yields_until: Option<Deadline>,
     /// Memory of the unanswered inputs of all sessions.
     input_bytes: usize,
     write_timeout: Duration,
@@ -92,6 +96,9 @@ impl WriteWindow {
             .min(options.memory.bytes_max() / 4 / CHUNK_BYTES_MAX)
             .min(CHUNKS_MAX);
         let mut state = self.0.lock();
+        if state.yields_until.is_some_and(|until| !until.has_passed()) {
+            return;
+        }
         // A short upload underestimates the bandwidth, so it does not shrink the window.
         if upload.bytes < CHUNK_BYTES_MAX / 2 && Some(chunks) < state.grown_chunks() {
             return;
@@ -103,6 +110,14 @@ impl WriteWindow {
     /// Shrinks the window to one chunk.
     pub(super) fn reset(&self) {
         self.0.lock().grown = None;
+    }
+
+    /// Keeps the window at one chunk for a while. In a full window, the small appends of other callers would wait longer,
+    /// and other processes would find no gap for their commits.
+    pub(super) fn yield_to_others(&self) {
+        let mut state = self.0.lock();
+        state.grown = None;
+        state.yields_until = Some(Deadline::after(YIELD_TIME));
     }
 
     /// Counts an input of a session, which holds this memory.

@@ -1,6 +1,5 @@
 //! The write window makes one session fast, without harm to that session or to other writers.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -111,18 +110,17 @@ async fn grown(process: &Process) {
     assert!(held_bytes(process, "s").await > 24 * MIB);
 }
 
-/// The mean latency of small appends by `writer`, while `process` runs a session on the stream `s`.
+/// The mean latency of a series of small appends by `writer`, while `process` runs a session on the stream `s`.
 async fn latency_beside_session(process: &Process, writer: &Process, name: &str) -> Duration {
-    let total = Cell::new(Duration::ZERO);
     let append = async |number: u32| {
-        sleep(GROWN + number * Duration::from_millis(37)).await;
+        sleep(number * Duration::from_millis(97)).await;
         let began = Instant::now();
         writer.append(name, &["small"]).await.expect("appended");
-        total.set(total.get() + began.elapsed());
+        began.elapsed()
     };
     let appends = join_all((0..12).map(append));
-    tokio::join!(session(process, "s", 100), appends);
-    total.get() / 12
+    let (_, latencies) = tokio::join!(session(process, "s", 70), appends);
+    latencies.iter().sum::<Duration>() / 12
 }
 
 #[apply(simulated_test!)]
@@ -136,7 +134,7 @@ async fn one_session_writes_more_than_one_connection_carries_and_fills_its_chunk
 }
 
 #[apply(simulated_test!)]
-async fn small_appends_are_not_slower_beside_a_grown_window() {
+async fn small_appends_are_not_slower_beside_a_session_whose_window_may_grow() {
     for (name, is_same_process) in [("other", true), ("s", true), ("s", false)] {
         let mut latencies = Vec::new();
         for budget in [Budget::new(SMALL_BUDGET_BYTES), Budget::default()] {
@@ -149,6 +147,28 @@ async fn small_appends_are_not_slower_beside_a_grown_window() {
             latencies.push(latency_beside_session(&process, writer, name).await);
         }
         println!("{name}, same process {is_same_process}: {latencies:?}");
+        assert!(latencies[1] <= latencies[0]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_full_window_shrinks_after_a_small_append_of_another_caller() {
+    for is_same_process in [true, false] {
+        let cluster = cluster(FAST);
+        let process = start(&cluster).await;
+        let second = cluster.process();
+        let writer = if is_same_process { &process } else { &second };
+        let append = async {
+            grown(&process).await;
+            let began = Instant::now();
+            writer.append("s", &["small"]).await.expect("appended");
+            println!("same process {is_same_process}: {:?}", began.elapsed());
+            assert!(began.elapsed() < Duration::from_millis(1_500));
+            sleep(Duration::from_millis(500)).await;
+            let held = held_bytes(&process, "s").await;
+            assert!((1..10 * MIB).contains(&held), "{held}");
+        };
+        tokio::join!(session(&process, "s", 170), append);
     }
 }
 
