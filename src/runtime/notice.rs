@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
-/// Logs a warning, unless this process has already logged it. Each text stays in memory, so none may depend on a request.
+/// Logs a warning, unless this process has already logged it. Each text stays in memory, so it may depend only on settings.
 pub(crate) fn warn_once(text: &str) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let is_new = LOGGED.lock().insert(text.to_owned());

@@ -131,9 +131,13 @@ pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Sourc
 fn unexplained(error: object_store::Error) -> Source {
     let text = error.to_string();
     if xml_element(&text, "Code").is_none()
-        && let Some(route) = origin(&text).and_then(describe_route)
+        && let Some(server) = origin(&text)
+        && let Some(route) = describe_route(server)
     {
-        return Box::new(Reason(format!("{}; {route}", describe(&error))));
+        return Box::new(Reason(format!(
+            "a request to {server} failed: {}; {route}",
+            root_cause(&error)
+        )));
     }
     Box::new(error)
 }

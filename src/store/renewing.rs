@@ -15,7 +15,7 @@ use object_store::client::{
 };
 
 use crate::runtime::freeze::RenewableClient;
-use crate::runtime::proxy::describe_route;
+use crate::runtime::{notice::warn_once, proxy::describe_route};
 use crate::store::{Error, Operation, Result, Store, delegate};
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};
@@ -71,6 +71,15 @@ impl HttpService for Connections {
         sent.response_due.take();
         self.responses.fetch_add(1, Ordering::Relaxed);
         self.is_silent.store(false, Ordering::Relaxed);
+        // A proxy that cannot reach the store responds like a store that throttles, but without a request id.
+        if response.status() == http::StatusCode::SERVICE_UNAVAILABLE
+            && !response.headers().contains_key("x-amz-request-id")
+            && let Some(route) = describe_route(&sent.url.to_string())
+        {
+            warn_once(&format!(
+                "a response with the status 503 may not come from the store; {route}"
+            ));
+        }
         Ok(response)
     }
 }

@@ -7,6 +7,7 @@ use axum::{
     routing::{get, post},
 };
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
 
 use crate::support::fault_proxy::{Fault, FaultProxy};
@@ -188,4 +189,31 @@ async fn a_failure_names_the_proxy_but_not_its_password() {
         check("setup", "all_proxy", &dead),
         check("inspect", "http_proxy", &refusing),
     );
+}
+
+#[tokio::test]
+async fn a_proxy_that_hangs_or_is_unavailable_is_named_in_a_warning() {
+    let bucket = s3_server::start_demanding(&[]);
+    let check = async |fault: Fault| {
+        let proxy = FaultProxy::before(&bucket).await;
+        proxy.inject_every(1, "GET", "", fault);
+        let mut command = tokio::process::Command::from(server::leat())
+            .args(["inspect", "--store", "s3://bucket"])
+            .envs(s3::variables(&bucket))
+            .env("HTTP_PROXY", &proxy.address)
+            .env("NO_PROXY", "")
+            .stderr(std::process::Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let mut log = BufReader::new(command.stderr.take().unwrap()).lines();
+        let route = format!("proxy {} in HTTP_PROXY", proxy.address);
+        while let Some(line) = log.next_line().await.unwrap() {
+            if line.contains(&route) {
+                return;
+            }
+        }
+        panic!("the log does not name the {route}");
+    };
+    tokio::join!(check(Fault::Swallow), check(Fault::Answer(503)));
 }

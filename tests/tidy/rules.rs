@@ -132,6 +132,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/serve*",
             "src/lambda*",
             "src/library/reactions/*",
+            "src/runtime/proxy.rs",
             "src/store/*",
             "src/compat/aws_client.rs",
         ],
@@ -258,6 +259,8 @@ const CONFINED: [(&str, &[&str]); 40] = [
         &[
             "src/config/mod.rs",
             "src/config/environment.rs",
+            "src/runtime/proxy.rs",
+            "src/store/profile_check.rs",
             "src/store/proxied_credentials.rs",
         ],
     ),

@@ -138,7 +138,7 @@ impl HttpClient for Client {
         match &answer {
             Ok(answer) if answer.status().is_success() => {}
             Ok(answer) => {
-                tracing::warn!(status = %answer.status(), proxy = describe_route(&url), "the collector refuses traces")
+                tracing::warn!(status = %answer.status(), proxy = describe_route(&url), "the collector refuses traces");
             }
             Err(error) => {
                 let error = describe(error);

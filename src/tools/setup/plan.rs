@@ -153,7 +153,6 @@ impl Target {
         };
         let when = match days {
             Some(1) => "after 1 day".to_owned(),
-            Some(1) => "after 1 day".to_owned(),
             Some(days) => format!("after {days} days"),
             None => "from a fixed date".to_owned(),
         };
