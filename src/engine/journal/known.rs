@@ -144,3 +144,21 @@ pub(super) enum Role {
     /// This process was the owner, and writes no more records.
     FormerOwner,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_announced_entries_are_requested_together_and_only_once() {
+        for (announced, reads) in [(0, 1), (10, 1), (13, 4), (u64::MAX, 1)] {
+            let mut known = LogSummary {
+                next: 10,
+                announced,
+                ..LogSummary::default()
+            };
+            assert_eq!(known.take_first_reads(), reads);
+            assert_eq!(known.take_first_reads(), 1);
+        }
+    }
+}

@@ -17,6 +17,8 @@ use crate::types::name::StreamName;
 use crate::types::record::{AppendInput, Record};
 use crate::types::time::Clock;
 
+/// The wall clock stands still, because the real one would seem to jump against the simulated time.
+const NOW_MS: u64 = 1_800_000_000_000;
 const SECOND: Duration = Duration::from_secs(1);
 const AT_ONCE: Duration = Duration::from_millis(110);
 /// Size of an append that bypasses the journal.
@@ -37,8 +39,12 @@ impl Fleet {
         let store: Arc<dyn Store> = memory();
         let reader_store = Metered::new(store.clone());
         let mut fleet = Self {
-            owner: Engine::new(store.clone(), Clock::system(), options.clone()),
-            reader: Engine::new(Arc::new(reader_store.clone()), Clock::system(), options),
+            owner: Engine::new(store.clone(), Clock::manual(NOW_MS), options.clone()),
+            reader: Engine::new(
+                Arc::new(reader_store.clone()),
+                Clock::manual(NOW_MS),
+                options,
+            ),
             store,
             reader_store,
             streams: Vec::new(),
@@ -179,7 +185,11 @@ async fn a_large_append_arrives_when_the_hint_of_a_silent_owner_expires() {
 #[tokio::test(start_paused = true)]
 async fn commits_of_a_third_process_arrive_although_the_owner_misses_them() {
     let (fleet, _network) = Fleet::with_hints(2).await;
-    let third = Engine::new(fleet.store.clone(), Clock::system(), Options::default());
+    let third = Engine::new(
+        fleet.store.clone(),
+        Clock::manual(NOW_MS),
+        Options::default(),
+    );
     let swept = third.stream(&fleet.streams[0]);
     swept.refresh().await.unwrap();
     swept.update_stored(|now| Some(now.next())).await.unwrap();
