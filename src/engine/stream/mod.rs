@@ -49,7 +49,9 @@ use crate::storage::format::identity::Identity;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
+use crate::storage::frame::Place;
 use crate::storage::key;
+use crate::types::error::describe;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::limits::{REQUEST_BODY_BYTES_MAX, REQUEST_DELAY_MS_MAX};
 use crate::types::record::{AppendAck, AppendInput, ReadLimits, ReadRequest};
@@ -207,6 +209,35 @@ impl Stream {
         self.versions
             .update(Purpose::Other, Start::Current, change)
             .await
+    }
+
+    /// Like [`Stream::update`], but a stream that was in the express store returns there, where followers poll it more
+    /// often. That takes a second commit, because the change must survive the loss of that store.
+    pub(crate) async fn update_keeping_place(
+        &self,
+        mut change: impl FnMut(&Manifest) -> Option<Manifest>,
+    ) -> Result<Updated> {
+        let mut place = Place::Main;
+        let noting_place = |now: &Manifest| {
+            place = now.place;
+            change(now)
+        };
+        let updated = Box::pin(self.update(noting_place)).await?;
+        let move_back = |now: &Manifest| {
+            let mut next = now.next();
+            self.choose_place(&mut next);
+            (next.place != now.place).then_some(next)
+        };
+        if place == Place::Express
+            && matches!(updated, Updated::Changed(_))
+            && let Err(error) = Box::pin(self.update_known(move_back)).await
+        {
+            tracing::debug!(
+                error = describe(&error),
+                "the stream returns to the express store only with its next append"
+            );
+        }
+        Ok(updated)
     }
 
     /// Like [`Stream::update`], but tries to replace the known version first.

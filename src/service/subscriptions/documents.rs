@@ -323,7 +323,7 @@ impl Documents<'_> {
                 next.header.toggle_followed();
                 Some(next)
             };
-            if let Updated::Unchanged(_) = Box::pin(source.stream.update(mark))
+            if let Updated::Unchanged(_) = Box::pin(source.stream.update_keeping_place(mark))
                 .await
                 .map_err(|error| source.failed(error))?
             {
