@@ -9,6 +9,7 @@
 //! catch up before a read relies on it.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use crate::engine::freshness::Ticket;
 use crate::storage::format::journal::{Content, Entry, Index};
@@ -35,8 +36,8 @@ pub(super) struct LogSummary {
     read_ms: u64,
     /// Number of the first entry that is not known.
     pub(super) next: u64,
-    /// Number of entries that the owner has announced since the last read began, or 0.
-    pub(super) announced: u64,
+    /// Number of entries that the owner has announced in a hint, until a read uses it.
+    pub(super) announced: Option<u64>,
     /// When this process read the entry that ends the journal, if it has.
     pub(super) ended: Option<Ticket>,
     /// The value of `next` and the time at the last check that no records lie beyond a missing entry.
@@ -66,15 +67,11 @@ impl LogSummary {
         }
     }
 
-    /// Returns how many entries a read requests first: the announced ones, and one more to find the end. If there are
-    /// too many, the index is cheaper.
-    pub(super) fn take_first_reads(&mut self) -> u64 {
-        let unread = std::mem::take(&mut self.announced).saturating_sub(self.next);
-        if unread <= READS_BEFORE_INDEX {
-            unread + 1
-        } else {
-            1
-        }
+    /// Takes the numbers of the unread entries that the owner has announced. `None` if the announcement is outdated, or
+    /// has so many that the index is cheaper.
+    pub(super) fn take_announced(&mut self) -> Option<Range<u64>> {
+        let end = self.announced.take()?;
+        (end.checked_sub(self.next)? <= READS_BEFORE_INDEX).then_some(self.next..end)
     }
 
     /// Applies an entry if it is the next one, and ignores it otherwise.
@@ -151,14 +148,19 @@ mod tests {
 
     #[test]
     fn a_few_announced_entries_are_requested_together_and_only_once() {
-        for (announced, reads) in [(0, 1), (10, 1), (13, 4), (u64::MAX, 1)] {
+        for (announced, reads) in [
+            (9, None),
+            (10, Some(10..10)),
+            (13, Some(10..13)),
+            (u64::MAX, None),
+        ] {
             let mut known = LogSummary {
                 next: 10,
-                announced,
+                announced: Some(announced),
                 ..LogSummary::default()
             };
-            assert_eq!(known.take_first_reads(), reads);
-            assert_eq!(known.take_first_reads(), 1);
+            assert_eq!(known.take_announced(), reads);
+            assert_eq!(known.take_announced(), None);
         }
     }
 }

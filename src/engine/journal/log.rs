@@ -18,12 +18,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::{join_all, try_join, try_join_all};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::freshness::{Freshness, Ticket};
 use crate::engine::journal::known::{LogSummary, Role};
 use crate::engine::objects::cache::ObjectCache;
+use crate::runtime::timeout::within;
 use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};
 use crate::storage::cas::document::{Versioned, load};
@@ -215,7 +216,27 @@ impl Log {
 
     /// Notes how many entries the owner says that the journal has. A wrong number only wastes a few requests.
     pub(crate) fn expect_entries(&self, entries: u64) {
-        self.known().announced = entries;
+        self.known().announced = Some(entries);
+    }
+
+    /// Requests the announced entries and the end after them in one round trip, without waiting for a running read. If
+    /// that fails or finds no end, the next catch-up does the work.
+    pub(crate) async fn read_announced(&self) {
+        let Some(numbers) = self.known().take_announced() else {
+            return;
+        };
+        let sent = Ticket::take();
+        let end = self.request(numbers.end);
+        let entries = try_join_all(numbers.map(|number| self.entry(number)));
+        let read = within(self.latency().hedge_after(), try_join(entries, end));
+        let Some(Ok((entries, end))) = read.await else {
+            return;
+        };
+        for entry in entries {
+            let Some(entry) = entry else { return };
+            self.known().add(&entry);
+        }
+        self.take_answer(end.as_ref(), sent);
     }
 
     async fn load_index(&self) -> Result<()> {
@@ -278,9 +299,9 @@ impl Log {
     async fn read_to_end(&self) -> Result<()> {
         let sent = Ticket::take();
         let before_index = self.known().begin_reading(self.now_ms());
-        // Without a hint, start with one request at a time, because there are usually few new entries or none.
+        // Start with one request at a time, because there are usually few new entries or none.
         let mut found = 0;
-        let mut at_once = self.known().take_first_reads();
+        let mut at_once = 1;
         let mut has_loaded_index = false;
         while !self.has_ended() {
             if !has_loaded_index && found >= before_index {

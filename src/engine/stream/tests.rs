@@ -226,3 +226,39 @@ async fn idle_streams_in_the_express_store_are_polled_more_often_up_to_a_limit()
         assert!(expected.contains(&gets), "{streams} streams: {gets}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_poll_interval_follows_the_manifest_between_the_stores() {
+    let options = Options {
+        has_express_store: true,
+        ..Options::default()
+    };
+    let fleet = Fleet::start(options, StorageClass::Express, 1).await;
+    let stream = fleet.owner.stream(&fleet.streams[0]);
+    let change = |now: &Manifest| Some(now.next());
+    stream.update_keeping_place(change).await.unwrap();
+    sleep(SECOND * 30).await;
+    assert!(fleet.gets_per_second(2).await >= 12);
+    stream.update(change).await.unwrap();
+    stream.update_keeping_place(change).await.unwrap();
+    sleep(SECOND * 30).await;
+    assert_eq!(fleet.gets_per_second(2).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_number_of_entries_hides_no_record_from_a_read() {
+    let (mut fleet, _network) = Fleet::with_hints(1).await;
+    fleet.follows.clear();
+    sleep(SECOND).await;
+    let stream = fleet.reader.stream(&fleet.streams[0]);
+    let attached = stream.known().unwrap().doc.journal.unwrap();
+    let log = fleet.reader.shared.journals.log(attached.journal);
+    for announced in 0..5 {
+        for _ in 0..2 {
+            append(&fleet.owner, &fleet.streams[0], 1).await;
+        }
+        log.expect_entries(log.next() + announced);
+        let current = stream.refresh_live().await.unwrap();
+        assert_eq!(current.doc.log.next_seq_num, 5 + 2 * announced);
+    }
+}

@@ -236,6 +236,8 @@ impl StreamJournal {
         let arrived = Ticket::take();
         if let Some(writer) = writer {
             writer.probes.wait(arrived).await;
+        } else {
+            Box::pin(log.read_announced()).await;
         }
         Box::pin(log.catch_up_for_read(attached.from, arrived)).await?;
         if log.has_vanished() {

@@ -278,7 +278,10 @@ impl Versions {
 
     /// Lets the next read of the stream's journal request the entries that a hint announces together.
     pub(crate) fn expect_entries(&self, hint: &OwnerHint) {
-        let attached = self.known().and_then(|known| known.doc.journal);
+        let outdated = self
+            .known()
+            .filter(|known| hint.is_ahead_of(known.doc.revision()));
+        let attached = outdated.and_then(|known| known.doc.journal);
         if attached.is_some_and(|at| at.journal == hint.journal) {
             self.shared
                 .journals
