@@ -46,7 +46,7 @@ impl Side {
 
 /// `#[apply(on_both_sides!)]` makes two tests in simulated time of a function that takes a [`Side`].
 macro_rules! on_both_sides {
-    (async fn $name:ident($side:ident: $type:ty) $body:block) => {
+    (async fn $name:ident($side:ident: $type:ty $(,)?) $body:block) => {
         #[cfg(test)]
         async fn $name($side: $type) $body
 
