@@ -73,8 +73,9 @@ async def observe(prometheus: Prometheus, trials: list[Trial]) -> None:
         began = time.monotonic()
         while (seconds := time.monotonic() - began) < TIMEOUT_SECONDS:
             await asyncio.sleep(2)
+            firing = await prometheus.firing()
             for trial in trials:
-                trial.fired |= await prometheus.firing(trial.name)
+                trial.fired |= firing[trial.name]
             if seconds > LONGEST_RULE_SECONDS and not any(trial.missing() for trial in trials):
                 break
         for task in tasks:

@@ -97,6 +97,8 @@ async def full_memory(stack: Stack) -> None:
     """Large uploads wait for a slow store, until the later ones have waited too long for memory."""
 
     async def upload(number: int) -> None:
+        # All stores share this process, and would stall if it encoded all bodies at once.
+        await asyncio.sleep(number / 2)
         # A server may close the connection of a body that it refuses.
         with suppress(ConnectionError):
             await stack.send("PUT", f"/ds/uploads/{number}", "x" * 3_000_000)

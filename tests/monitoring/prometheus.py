@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -65,11 +66,10 @@ class Prometheus:
         data = await self.get("query", query=expression)
         return [series for series in data["result"] if series["value"][1] != "NaN"]
 
-    async def firing(self, job: str) -> set[tuple[str, str]]:
-        """The name and the summary of each alert that fires for a job."""
-        data = await self.get("alerts")
-        return {
-            (alert["labels"]["alertname"], alert["annotations"]["summary"])
-            for alert in data["alerts"]
-            if alert["state"] == "firing" and alert["labels"]["job"] == job
-        }
+    async def firing(self) -> defaultdict[str, set[tuple[str, str]]]:
+        """The name and the summary of each alert that fires, by job."""
+        by_job = defaultdict(set)
+        for alert in (await self.get("alerts"))["alerts"]:
+            if alert["state"] == "firing":
+                by_job[alert["labels"]["job"]].add((alert["labels"]["alertname"], alert["annotations"]["summary"]))
+        return by_job
