@@ -39,7 +39,7 @@ pub(super) async fn known_token(
             tracing::warn!(error = describe(&error), token = %id, "the token of a scraper cannot be checked");
         }
     };
-    // The task outlasts the wait, so that a slow store can still report a revocation.
+    // The task outlasts the wait, so that the result of a slow check is still cached or logged.
     let _ = within(CHECK_WAIT_MAX, tokio::spawn(Priority::New.scope(check))).await;
     cached()
 }
@@ -197,15 +197,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_revocation_by_another_process_counts_as_soon_as_the_store_reports_it() {
-        for (fault, first_status) in [
-            (Fault::None, 401),
-            // The first attempt is given up after 2 s, so the check takes 5 s.
-            (Fault::Delays(Duration::from_secs(3)), 200),
-        ] {
+        for fault in [Fault::None, Fault::Delays(Duration::from_secs(3))] {
             let server = Scraped::with_token_for(DAY_MS).await;
             server.bucket.store().delete(&token_key()).await.unwrap();
             server.bucket.set_fault(fault);
-            assert_eq!(server.scrape().await, first_status);
+            assert_eq!(server.scrape().await, 401);
             sleep(Duration::from_secs(10)).await;
             server.bucket.set_fault(Fault::Down);
             assert_eq!(server.scrape().await, 503);
