@@ -125,9 +125,9 @@ impl Error {
         }
     }
 
-    fn from_service(message: String, error: ServiceError) -> Self {
+    fn from_service(message: String, error: &ServiceError) -> Self {
         use ServiceError as E;
-        failure::report_service_error(&error);
+        failure::report_service_error(error);
         match error {
             E::BasinNotFound(_) | E::StreamNotFound(_) => Self::not_found(message),
             E::RateLimited(_) => Self::rate_limited(message),
@@ -184,7 +184,7 @@ impl From<DurableError> for Error {
             } => Self::refused(message, &why, tail, is_closed),
             E::TooLarge(_) => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message),
             E::Invalid(_) => Self::bad_request(message),
-            E::Other(error) => Self::from_service(message, error),
+            E::Other(error) => Self::from_service(message, &error),
         }
     }
 }

@@ -6,7 +6,7 @@
 use tracing::{Level, Metadata};
 
 /// Libraries that handle requests or keys, by the start of their names. At `trace`, some of them print whole messages.
-const PROTOCOLS: [&str; 6] = ["aws_", "h2", "hyper", "lambda_", "reqwest", "rustls"];
+const PROTOCOLS: [&str; 5] = ["aws_", "hyper", "lambda_", "reqwest", "rustls"];
 /// The reader of `~/.aws/credentials`, which quotes a file that is not UTF-8, and lines that it cannot parse.
 const PROFILE_READER: &str = "aws_runtime::env_config";
 /// At `debug`, it quotes a malformed path, whose query can be a signed link.
