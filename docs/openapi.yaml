@@ -3281,6 +3281,9 @@ components:
         after: { type: integer, format: int64, description: With `beyond_end` }
         events: { type: integer, format: int64, description: Number of positions of the stream. With `beyond_end` }
         oldest: { type: integer, format: int64, description: With `events_gone` }
+    # It has a name so that the command of a generator can map it to a type that keeps numbers exact.
+    StoredJson:
+      description: Any JSON value, as it was stored. Its numbers can have more digits than a 64-bit float keeps
     Event:
       type: object
       required: [position, timestamp, type, tags]
@@ -3292,7 +3295,7 @@ components:
         tags: { type: array, items: { type: string } }
         id: { type: string }
         due_at: { type: integer, format: int64, description: 'The time of a timer in milliseconds, rounded up to a second. An erasure keeps it' }
-        data: { description: A body that is JSON without white space around it }
+        data: { $ref: '#/components/schemas/StoredJson', description: A body that is JSON without white space around it }
         data_base64: { type: string, description: Any other body that is not empty }
         metadata: { type: object, additionalProperties: { type: string } }
         metadata_base64:
@@ -3356,7 +3359,7 @@ components:
       required: [position, data]
       properties:
         position: { $ref: '#/components/schemas/Number' }
-        data: { description: The saved JSON }
+        data: { $ref: '#/components/schemas/StoredJson', description: The saved JSON }
     IndexStatus:
       type: object
       required: [indexed_to, tail, is_complete, last_bare_reference]
@@ -3503,7 +3506,7 @@ components:
         tags: { type: array, items: { type: string } }
         id: { type: string }
         due_at: { type: integer, format: int64 }
-        data: { description: A body that is JSON without white space around it }
+        data: { $ref: '#/components/schemas/StoredJson', description: A body that is JSON without white space around it }
         data_base64: { type: string }
         metadata: { type: object, additionalProperties: { type: string } }
         metadata_base64: { type: array, items: { type: array, minItems: 2, maxItems: 2, items: { type: string } } }
