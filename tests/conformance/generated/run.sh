@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Generates clients from docs/openapi.yaml with the commands of docs/other-languages.md, and runs them against a server.
+# It does the same with the commands and programs of the last release, which are in tests/compatibility/generated.
 #
 # Usage: run.sh LEAT_BINARY
 #
@@ -11,6 +12,7 @@ cd "$(dirname "$0")/../../.."
 root=$PWD
 tests=$root/tests/conformance/generated
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
+work=$target/generated-clients
 generators=$target/tools/generators
 go=$target/tools/go
 PATH=$generators/bin:$go/bin:$PATH
@@ -32,9 +34,19 @@ sample() {
     sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$root/docs/other-languages.md" | sed '1d;$d'
 }
 
+# Puts the commands and programs of this checkout into a folder, in the form in which a release freezes them.
+collect_programs() {
+    mkdir -p "$1/leat-go"
+    printf '#!/bin/sh\n%s\n' "$(sample sh)" >"$1/generate.sh"
+    sample java >"$1/Bookings.java"
+    sample go | sed 's|example.com/app/|check/|' >"$1/bookings.go"
+    cp "$root/examples/commands/Commands.java" "$tests"/*.{java,go} "$tests/check.py" "$1"
+    cp "$root/examples/commands/commands.go" "$1/leat-go"
+}
+
 generate() {
     ln -s "$root/docs" docs
-    bash -ec "$(sample sh)" >generator.log
+    sh -e generate.sh >generator.log
     openapi-python-client generate --path docs/openapi.yaml --meta none --output-path leat_client
 }
 
@@ -51,29 +63,41 @@ start_server() {
 }
 
 check_java() {
-    local jar
     # The generator's archive has all libraries of the client, except for one annotation.
-    jar=$(find "$generators/lib" -name '*.jar')
+    CLASSPATH=classes:$(find "$generators/lib" -name '*.jar')
+    export CLASSPATH
     echo 'package javax.annotation; public @interface Generated { String value(); String date(); String comments(); }' >Generated.java
-    sample java >Bookings.java
     find leat-java/src/main -name '*.java' >sources
-    javac -proc:none -cp "$jar" -d classes @sources Generated.java Bookings.java "$tests/Check.java"
-    java -ea -cp "classes:$jar" Check
+    javac -proc:none -encoding UTF-8 -d classes @sources ./*.java
+    java -ea Check
 }
 
 check_go() {
+    local program
     printf 'module check\n\ngo 1.26\n' >go.mod
-    cp "$tests/check.go" .
-    GOPROXY=off GOTOOLCHAIN=local go run check.go
+    for program in *.go; do
+        GOPROXY=off GOTOOLCHAIN=local go build "$program"
+    done
+    ./check
+}
+
+# Builds and runs the programs of the first folder in the second one. Their server runs until the subshell ends.
+check_programs() {
+    cp -R "$1" "$2"
+    cd "$2"
+    generate
+    start_server
+    check_java
+    check_go
+    "$generators/bin/python" check.py
 }
 
 install_tools
-rm -rf "$target/generated-clients"
-mkdir "$target/generated-clients"
-cd "$target/generated-clients"
-generate
-start_server
-check_java
-check_go
-PYTHONPATH=. "$generators/bin/python" "$tests/check.py"
-echo 'The clients for Java, Go and Python work.'
+rm -rf "$work"
+collect_programs "$work/programs"
+(
+    check_programs "$work/programs" "$work/current"
+    python3 "$tests/test_commands.py"
+)
+(check_programs "$root/tests/compatibility/generated" "$work/released")
+echo 'The clients for Java, Go and Python work, also with the programs of the last release.'
