@@ -50,3 +50,14 @@ class Comparison(ClientCase):
         for seed in range(300):
             tail = len(memory.read().events)
             self.assertEqual(outcome(memory, seed, tail), outcome(leat, seed, tail), f"seed {seed}")
+
+    def test_both_stores_take_minus_one_for_the_position_before_the_first_event(self) -> None:
+        memory = self.new_stream(MemoryStore())
+        memory.set_up()
+        start = Cursor(-1, None)
+        everything = [{"types": ["a"]}]
+        for stream in (self.new_stream(), memory):
+            self.assertEqual(stream.read(after=start).cursor.position, -1)
+            self.assertIsNone(stream.read().cursor.position)
+            stream.append([Event("a")], Condition(everything, start))
+            self.assertEqual([event.position for event in stream.read(after=start).events], [0])

@@ -127,6 +127,17 @@ testOfLeat("both stores report the erasures since a mark alike", async () => {
   await compare(({ mark = "" }) => ({ parameters: { since: (mark.startsWith("0") ? "1" : "0") + mark.slice(1) } }));
 });
 
+testOfLeat("both stores take -1 for the position before the first event", async () => {
+  const compare = await comparer();
+  for (const head of [-1, 0]) {
+    assert.equal((await compare(() => ({ parameters: { after: -1 } }))).head, head);
+    for (const others of [{ backwards: true }, { state: "a" }, { before: 0 }]) {
+      await compare(() => ({ parameters: { after: -1, ...others } }));
+    }
+    for (const after of [-2, -1]) await compare(() => ({ body: { events: [{ type: "a" }], condition: { after } } }));
+  }
+});
+
 testOfLeat("both stores have the same limits and codes", async () => {
   const compare = await comparer();
   const nested = (depth: number): unknown => (depth === 0 ? 1 : [nested(depth - 1)]);
@@ -172,7 +183,8 @@ testOfLeat("both stores have the same limits and codes", async () => {
   }
   const reads = [
     { limit: 0 },
-    { after: -1 },
+    { after: -2 },
+    { before: -1 },
     { aftre: 1 },
     { query: "[" },
     { query: [{ tag: "a" }] },

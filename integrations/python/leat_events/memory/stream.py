@@ -102,7 +102,7 @@ class MemoryStream:
             raise RefusalError(400, "bad_query", "`since` excludes `state`")
         if "until" in parameters and parameters.keys() & {"state", "wait"}:
             raise RefusalError(400, "bad_query", "`until` excludes `state` and `wait`")
-        after = position_in(parameters, "after")
+        after = -1 if parameters.get("after") == "-1" else position_in(parameters, "after")
         before = position_in(parameters, "before")
         # A page that only asks for a number of events is empty beyond the end.
         is_slice = "limit" in parameters and "history" not in parameters
@@ -118,7 +118,8 @@ class MemoryStream:
         limit = min(int(parameters.get("limit", RECORDS_MAX)), LARGE_PAGE_EVENTS)
         events, is_full = self.first_batch(self.matching(query, positions), limit)
         has_more = is_full and events[-1].position != positions[-1]
-        head = end - 1 if end else None
+        # Only a read that has sent -1, the position before the first event, gets it back.
+        head = end - 1 if end or after == -1 else None
         if has_more and not is_backwards:
             head = events[-1].position
         page: Json = {

@@ -8,6 +8,8 @@ import type { ConditionItem } from "../events/queries.js";
 
 export const BATCH_EVENTS_MAX = 1_000;
 export const BATCH_BYTES_MAX = 1 << 20;
+/** As `after`, the position before the first event. */
+export const START = -1;
 const NAME_BYTES_MAX = 512;
 const TAGS_MAX = 100;
 /** Leat stores the time of a timer as tags, which count for the limits. */
@@ -43,6 +45,7 @@ export function malformed(message: string): Refusal {
 
 /** The kinds of fields, with their tests. */
 const KINDS = {
+  after: (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= START,
   any: (value: unknown): value is unknown => value !== undefined,
   flag: (value: unknown): value is boolean => typeof value === "boolean",
   list: (value: unknown): value is unknown[] => Array.isArray(value),

@@ -8,7 +8,7 @@ import type { Page } from "../events/pages.js";
 import { matchesEverything, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
 import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
-import { parseCondition, parseEvents, parseQuery, Refusal, required } from "./checks.js";
+import { parseCondition, parseEvents, parseQuery, Refusal, required, START } from "./checks.js";
 import type { Event } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { Marks } from "./marks.js";
@@ -60,7 +60,7 @@ export class Log {
     const given = fieldsOf(body, { events: "list", condition: "any" });
     const condition = fieldsOf(given.condition ?? {}, {
       fail_if_events_match: "list",
-      after: "number",
+      after: "after",
       history: "text",
     });
     const events = parseEvents(required(given.events, "events"));
@@ -190,14 +190,14 @@ export class Log {
     const common = { oldest: 0, history: this.history, edition: this.#edition, mark, erased };
     if (isBackwards) {
       const next = last ?? Math.min(from, end);
-      return { state, events, head: positionOrNull(end - 1), next, has_more: next > from, ...common };
+      return { state, events, head: positionOrNull(end - 1, after), next, has_more: next > from, ...common };
     }
     const head = last ?? end - 1;
     return {
       state,
       events,
-      head: positionOrNull(head),
-      next: positionOrNull(Math.max(head, from - 1)),
+      head: positionOrNull(head, after),
+      next: positionOrNull(Math.max(head, from - 1), after),
       has_more: head < end - 1,
       ...common,
     };
@@ -280,8 +280,9 @@ function stateKey(name: string, query: Query): string {
   return JSON.stringify([name, query.map(({ types = [], tags = [] }) => [types, tags])]);
 }
 
-function positionOrNull(position: number): number | null {
-  return position < 0 ? null : position;
+/** Only a read that has sent -1 gets it back. */
+function positionOrNull(position: number, after: number | undefined): number | null {
+  return position < 0 && after !== START ? null : position;
 }
 
 function countsOf(names: string[]): Record<string, number> {

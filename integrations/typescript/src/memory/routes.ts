@@ -1,7 +1,7 @@
 // The routes of Leat that the client uses, on streams in memory.
 
 import type { Query } from "../common/types.js";
-import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, required } from "./checks.js";
+import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, required, START } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { Links } from "./links.js";
 import { Log } from "./log.js";
@@ -191,14 +191,15 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
   for (const name of parameters.keys()) {
     if (!READ_PARAMETERS.includes(name)) throw badParameter(`a store in memory lacks the query parameter \`${name}\``);
   }
-  const [after, before, until, limit, waitSecs] = ["after", "before", "until", "limit", "wait"].map((name) =>
+  const after = parameters.get("after") === String(START) ? START : numberIn(parameters, "after");
+  const [before, until, limit, waitSecs] = ["before", "until", "limit", "wait"].map((name) =>
     numberIn(parameters, name),
   );
   const isBackwards = parameters.get("backwards") === "true";
   const state = parameters.get("state") ?? undefined;
   if (limit === 0) throw invalid("query parameter `limit` must be at least 1, got 0");
-  if (state !== undefined && (isBackwards || (after ?? before ?? waitSecs) !== undefined)) {
-    throw invalid("`state` cannot be combined with `after`, `before`, `backwards` or `wait`");
+  if (state !== undefined && (isBackwards || (after ?? START) !== START || (before ?? waitSecs) !== undefined)) {
+    throw invalid("`state` cannot be combined with `after`, `before`, `backwards` or `wait`, except for `after=-1`");
   }
   if (until !== undefined && (state ?? waitSecs) !== undefined) {
     throw invalid("`until` cannot be combined with `state` or `wait`");
