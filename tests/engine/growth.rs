@@ -257,9 +257,12 @@ async fn no_job_grows_faster_than_its_tenants() {
             } else {
                 few.round_trips + (MANY - FEW) * 3 / 4
             };
+            // A long sweep lists a page of due markers again every ten seconds, which a short one never does.
+            let is_long_sweep = few.job.contains("sweep") && many.round_trips > 100;
+            let bytes_factor = if is_long_sweep { 12 } else { 11 };
             // The margin above ten is for larger numbers in objects, and for requests that concurrent tasks may share.
             if many.requests > 11 * few.requests
-                || many.bytes > 11 * few.bytes
+                || many.bytes > bytes_factor * few.bytes
                 || many.round_trips > round_trips_max
             {
                 too_steep.push((layout, few.job));
