@@ -27,7 +27,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
 use crate::types::durable::Producer;
 use crate::types::id::{Incarnation, SessionId};
-use crate::types::limits::{CHUNK_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
+use crate::types::limits::{CHUNK_BYTES_MAX, INLINE_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
 use crate::types::overload;
 use crate::types::record::{AppendAck, AppendInput, Rejection};
 use crate::types::time::Deadline;
@@ -363,6 +363,10 @@ impl Queue {
         let deadline = batch.deadline;
         let session = batch.session.clone();
         let window = batch.permit.as_ref().map(|permit| permit.window.clone());
+        // Otherwise the window could still grow before the commit of this small append.
+        if batch.permit.is_none() && encoded_bytes <= INLINE_BYTES_MAX && self.window.has_inputs() {
+            self.window.yield_to_others();
+        }
         let (reply, outcome) = oneshot::channel();
         let mut state = self.lock();
         if !state.has_room_for(encoded_bytes) {

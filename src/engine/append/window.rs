@@ -120,6 +120,11 @@ impl WriteWindow {
         state.yields_until = Some(Deadline::after(YIELD_TIME));
     }
 
+    /// Whether sessions have unanswered inputs.
+    pub(super) fn has_inputs(&self) -> bool {
+        self.0.lock().input_bytes > 0
+    }
+
     /// Counts an input of a session, which holds this memory.
     pub(super) fn enter(self: &Arc<Self>, memory: Held) -> WindowPermit {
         let mut state = self.0.lock();

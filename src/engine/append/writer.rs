@@ -241,11 +241,12 @@ impl Writer {
                 Box::pin(combine(&mut committer, group)).await;
             }
             if let Route::Submit = route {
-                queue.window().reset();
+                queue.window().yield_to_others();
                 Box::pin(submit(&mut committer, group)).await?;
                 conflicts = 0;
             } else if committer.try_commit(group, &route).await? == Attempt::Conflict {
                 conflicts += 1;
+                queue.window().yield_to_others();
                 reconsider_turn(versions, &mut committer.memory.contention, group, conflicts);
             }
             if group.is_empty() {

@@ -164,11 +164,11 @@ async fn a_full_window_shrinks_after_a_small_append_of_another_caller() {
             writer.append("s", &["small"]).await.expect("appended");
             println!("same process {is_same_process}: {:?}", began.elapsed());
             assert!(began.elapsed() < Duration::from_millis(1_500));
-            sleep(Duration::from_millis(500)).await;
+            sleep(Duration::from_secs(2)).await;
             let held = held_bytes(&process, "s").await;
             assert!((1..10 * MIB).contains(&held), "{held}");
         };
-        tokio::join!(session(&process, "s", 170), append);
+        tokio::join!(session(&process, "s", 250), append);
     }
 }
 
