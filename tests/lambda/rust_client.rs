@@ -15,7 +15,7 @@ use crate::support::fault_proxy::{Fault, FaultProxy};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test-0123456789";
 /// Gateways decode paths in different ways.
-const STREAM: &str = "halls/ü 1";
+const STREAM: &str = "hall:ü 1";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum SeatEvent {
