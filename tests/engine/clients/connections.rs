@@ -117,7 +117,8 @@ fn pay<S>(_: &S) -> Result<Vec<ShopEvent>, Infallible> {
 async fn a_command_needs_two_requests_also_with_several_models_and_an_id() {
     let (shop, gateway, _) = connect().await;
     let input = CommandInput::new("pay", 1).unwrap();
-    for models in [1, 7] {
+    // A retry that reads other orders than it has stored must decide on the earlier states, which takes a second read.
+    for (models, requests_of_retry) in [(1, 1), (7, 2)] {
         let model: EventModel<Vec<u64>, _> = (1..=models).map(|order| stock_of(order, 9)).collect();
         shop.decide(&model, pay).await.unwrap();
         assert_eq!(gateway.take_requests().len(), 2);
@@ -125,7 +126,7 @@ async fn a_command_needs_two_requests_also_with_several_models_and_an_id() {
             .await
             .unwrap();
         assert_eq!(gateway.take_requests().len(), 2);
-        for requests in [2, 1] {
+        for requests in [2, requests_of_retry] {
             shop.decide_with_input(&format!("input-{models}"), &input, &model, pay)
                 .await
                 .unwrap();

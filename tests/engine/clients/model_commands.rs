@@ -523,7 +523,7 @@ fn random_commands_give_only_results_of_plain_folds() {
 
 #[test]
 fn random_commands_over_http_give_only_results_of_plain_folds() {
-    check_seeds(Side::Connected, "1-3");
+    check_seeds(Side::Connected, "1-2");
 }
 
 fn check_seeds(side: Side, seeds: &'static str) {

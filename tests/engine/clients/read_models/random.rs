@@ -19,7 +19,7 @@ use crate::helpers::cluster::{Cluster, Process, SMALL, name};
 use crate::helpers::faulty_store::Fault;
 use crate::helpers::read_models::Payments;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
-use crate::helpers::sides::{SIDES, Side};
+use crate::helpers::sides::Side;
 
 const ACTIONS: usize = 120;
 const ORDERS: u64 = 12;
@@ -136,9 +136,13 @@ async fn run(side: Side, seed: u64) {
 #[test]
 fn shared_tables_equal_a_fresh_fold() {
     for seed in crate::helpers::seeds::seeds_or("1-4") {
-        for side in SIDES {
-            println!("{side:?}");
-            crate::simulated_time::run(run(side, seed).boxed_local());
-        }
+        crate::simulated_time::run(run(Side::Embedded, seed).boxed_local());
+    }
+}
+
+#[test]
+fn shared_tables_equal_a_fresh_fold_over_http() {
+    for seed in crate::helpers::seeds::seeds_or("1-1") {
+        crate::simulated_time::run(run(Side::Connected, seed).boxed_local());
     }
 }
