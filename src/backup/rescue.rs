@@ -18,7 +18,7 @@ use crate::service::walk::Container;
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, RestoreMarker, Row, Subject};
 use crate::storage::format::erasure_rule::{ChunkEraser, Rule};
 use crate::storage::format::{erased::Form, erasure::Erasure, manifest::Manifest};
-use crate::storage::{damaged::SET_ASIDE, key};
+use crate::storage::{damaged::SET_ASIDE, key, stream_notes::noted_history};
 use crate::store::{Store, list_all};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{event::History, id::Incarnation, time::rfc3339};
@@ -67,7 +67,8 @@ impl Rescue {
     }
 
     /// The saved versions of the incarnation that `stream` describes; `None` if there are none. Only those of `history`
-    /// give numbers to records. If the history is unknown, that of the newest version counts.
+    /// give numbers to records. If the history is unknown, that of the newest version counts, unless a later note
+    /// names another.
     pub(crate) async fn stream(
         &self,
         container: &ContainerName,
@@ -89,6 +90,7 @@ impl Rescue {
         };
         let key = Subject::Stream(container.clone(), identity.name.clone()).key();
         let mut versions = Vec::new();
+        let mut saved_ms = 0;
         for table in &mut last.insert(open).tables {
             // A stream that a repair has listed again has another time of creation. It may have been deleted.
             if let Some(row) = table.load_row(&self.archive, &key).await?
@@ -96,9 +98,16 @@ impl Rescue {
                 && saved.header.incarnation == stream.header.incarnation
                 && saved.created_at_ms == stream.created_at_ms
             {
+                saved_ms = table.saved_ms(&row, &saved).max(saved_ms);
                 versions.push(table.version(&row, saved, &identity.name));
             }
         }
+        // An older note must not overrule the backup, because the note of a later history may be missing.
+        let since_ms = saved_ms.saturating_sub(CLOCK_ERROR_MS_MAX);
+        let history = match history {
+            None => noted_history(&**self.target.store(), stream, since_ms).await?,
+            known => known,
+        };
         Ok(SavedStream::new(&self.archive, versions, history))
     }
 
@@ -261,13 +270,18 @@ impl Table {
         }
     }
 
-    /// Why the records of a row may have erased content that no rule finds.
-    fn obstacle(&self, row: &Row, saved: &Manifest, name: &StreamName) -> Option<String> {
-        let saved_ms = if self.generation.may_have_older_row(&row.key) {
+    /// The earliest time at which a row can have been saved.
+    fn saved_ms(&self, row: &Row, saved: &Manifest) -> u64 {
+        if self.generation.may_have_older_row(&row.key) {
             saved.log.last_arrival_ms
         } else {
             self.generation.began_ms()
-        };
+        }
+    }
+
+    /// Why the records of a row may have erased content that no rule finds.
+    fn obstacle(&self, row: &Row, saved: &Manifest, name: &StreamName) -> Option<String> {
+        let saved_ms = self.saved_ms(row, saved);
         let is_unreadable = self.unreadable.iter().any(|(key, at_ms)| {
             at_ms.saturating_add(CLOCK_ERROR_MS_MAX) >= saved_ms
                 && (Form::of(saved).has_copies() || key::may_be_erasure_of(key, name))

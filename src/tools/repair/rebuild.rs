@@ -9,7 +9,6 @@ use crate::backup::SavedStream;
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::storage::format::{durable_state::DurableState, erased::Form, maintenance::PendingCopy};
 use crate::storage::key::{self, StreamKind};
-use crate::storage::stream_notes::noted_history;
 use crate::tools::repair::journal::JournalRecords;
 use crate::tools::repair::loose::LooseChunks;
 use crate::tools::repair::numbering::{Numbering, unbounded};
@@ -27,8 +26,7 @@ pub(super) async fn from_remains(
     mut next: Manifest,
     pending: Option<&JournalRecords>,
 ) -> Result<Manifest> {
-    let history = noted_history(work.store(), &next.hash, next.header.incarnation).await?;
-    work.load_saved(&next, history).await?;
+    work.load_saved(&next, None).await?;
     let saved = work.saved_version().map(|version| version.manifest.clone());
     let logs = pending
         .map(|pending| &pending.log)

@@ -425,6 +425,22 @@ async fn a_damaged_backup_displaces_no_record_of_the_store() {
 }
 
 #[apply(simulated_test!)]
+async fn a_wrong_note_does_not_overrule_a_later_backup() {
+    let cluster = with_chunks(1).await;
+    lose_manifest(&cluster, "s").await;
+    repair(&cluster).await;
+    let note = keys(&cluster, "index/").await.remove(0);
+    assert!(note.ends_with("/history"), "{note}");
+    harm(&cluster, &note, Harm::Overwritten).await;
+    cluster.clock.advance_ms(3_600_000);
+    cluster.process().append("s", &["1"]).await.expect("appended");
+    cluster.process().save().await;
+    lose_manifest(&cluster, "s").await;
+    heal(&cluster).await;
+    assert_stream(&cluster.process(), "s", 2, 0..0).await;
+}
+
+#[apply(simulated_test!)]
 async fn a_backup_of_an_earlier_history_moves_no_record() {
     let cluster = with_chunks(1).await;
     cluster
