@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -67,9 +66,12 @@ async def deploy(cleanup: ExitStack, leat: Path, folder: Path, incidents: list[I
 async def observe(prometheus: Prometheus, trials: list[Trial]) -> None:
     """Causes the incidents, and collects the alerts until nothing is missing or the time is over."""
     async with asyncio.TaskGroup() as group:
-        work = [trial.incident.cause(trial.stack) for trial in trials]
-        work += [trial.stack.sweep_regularly() for trial in trials if isinstance(trial.stack, Functions)]
-        tasks = [group.create_task(coroutine) for coroutine in work]
+        tasks = []
+        for trial in trials:
+            tasks.append(group.create_task(trial.incident.cause(trial.stack)))
+            if isinstance(trial.stack, Functions):
+                tasks.append(group.create_task(trial.stack.sweep_regularly()))
+            await asyncio.sleep(0.5)
         began = time.monotonic()
         while (seconds := time.monotonic() - began) < TIMEOUT_SECONDS:
             await asyncio.sleep(2)
@@ -121,8 +123,6 @@ async def check_rules(prometheus: Prometheus) -> list[str]:
 
 
 async def main(leat: Path, folder: Path, names: list[str]) -> list[str]:
-    # Each running request needs a thread.
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(128))
     known = {incident.name: incident for incident in INCIDENTS}
     with ExitStack() as cleanup:
         trials = await deploy(cleanup, leat, folder, [known[name] for name in names or known])

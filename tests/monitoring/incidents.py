@@ -100,7 +100,7 @@ async def full_memory(stack: Stack) -> None:
         # All stores share this process, and would stall if it encoded all bodies at once.
         await asyncio.sleep(number / 2)
         # A server may close the connection of a body that it refuses.
-        with suppress(ConnectionError):
+        with suppress(ConnectionError, EOFError):
             await stack.send("PUT", f"/ds/uploads/{number}", "x" * 3_000_000)
 
     await stack.expect("PUT", "/ds/uploads")

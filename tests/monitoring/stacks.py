@@ -1,7 +1,6 @@
 """Servers or functions on a simulated S3 with faults. They log as the templates for AWS make them do."""
 
 import asyncio
-import http.client
 import json
 import subprocess
 import time
@@ -12,8 +11,8 @@ from typing import Any
 
 from benches.harness.cloud import FUNCTION_VARIABLES, TOKEN, Cloud
 from benches.harness.gateway import Gateway
-from benches.harness.s3 import Request, Response, error
-from benches.harness.servers import BASIN, HEADERS, LoadError, free_port
+from benches.harness.s3 import Request, Response, encode_head, error, read_message
+from benches.harness.servers import BASIN, HEADERS, free_port
 
 SETTINGS = {
     "LEAT_STORE": "s3://bench",
@@ -27,13 +26,18 @@ RECORD = "content-of-a-record"
 
 
 async def fetch(url: str, method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[int, str]:
-    def exchange() -> tuple[int, str]:
-        with closing(http.client.HTTPConnection(url.removeprefix("http://"), timeout=120)) as connection:
-            connection.request(method, path, body, headers)
-            response = connection.getresponse()
-            return response.status, response.read().decode()
-
-    return await asyncio.to_thread(exchange)
+    address = url.removeprefix("http://")
+    host, port = address.split(":")
+    content = (body or "").encode()
+    reader, writer = await asyncio.open_connection(host, int(port))
+    with closing(writer):
+        # With HTTP/1.0, a streamed response has no chunks, and ends with its connection.
+        headers = headers | {"host": address, "content-length": str(len(content))}
+        writer.write(encode_head(f"{method} {path} HTTP/1.0", headers) + content)
+        status_line, response_headers, response = await read_message(reader)
+        if "content-length" not in response_headers:
+            response = await reader.read()
+        return int(status_line.split()[1]), response.decode()
 
 
 async def wait_until_ready(url: str, path: str) -> None:
@@ -150,5 +154,5 @@ class Functions(Stack):
     async def sweep_regularly(self) -> None:
         while True:
             await asyncio.sleep(3)
-            with suppress(LoadError):
-                await self.invoke("sweep", {})
+            # A sweep may fail. The runtime API does not expect that an invocation is cancelled.
+            await asyncio.shield(asyncio.gather(self.invoke("sweep", {}), return_exceptions=True))
