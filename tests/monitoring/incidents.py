@@ -36,7 +36,7 @@ async def keep_appending(stack: Stack) -> None:
 
 
 async def append_chunk(stack: Stack) -> None:
-    await stack.append(os.urandom(200_000).hex())
+    await stack.expect("POST", RECORDS, {"records": [{"body": os.urandom(50_000).hex()}]})
 
 
 async def healthy(stack: Stack) -> None:

@@ -116,8 +116,8 @@ class Stack(Gateway):
     async def subscribe(self) -> None:
         await self.expect("PUT", SUBSCRIPTION, {"queue": self.receiver, "stream": "orders"})
 
-    async def append(self, body: str = RECORD) -> None:
-        await self.send("POST", RECORDS, {"records": [{"body": body}]})
+    async def append(self) -> None:
+        await self.send("POST", RECORDS, {"records": [{"body": RECORD}]})
 
     def warnings(self) -> list[str]:
         """The complete lines of the log with a warning or an error."""
