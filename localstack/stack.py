@@ -58,8 +58,10 @@ def objects_with(key: str, node: Any) -> Iterator[dict[str, Any]]:
             yield from objects_with(key, child)
 
 
-def remove_cost_alarm(template: Template, _: dict[str, str]) -> None:
+def remove_query_alarms(template: Template, _: dict[str, str]) -> None:
     del template["Resources"]["CostAlarm"]
+    # The templates of earlier releases lack this one.
+    template["Resources"].pop("LoggedFailuresAlarm", None)
 
 
 def name_secret_by_arn(template: Template, _: dict[str, str]) -> None:
@@ -86,7 +88,7 @@ def name_batch_action(template: Template, _: dict[str, str]) -> None:
 
 # All differences between the template and what is deployed, with their reasons.
 EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
-    "There is no CostAlarm, because MiniStack has no metric math.": remove_cost_alarm,
+    "There is no CostAlarm or LoggedFailuresAlarm, because MiniStack has no metric math.": remove_query_alarms,
     "Policies get the ARN of RootToken with GetAtt, because Ref yields its name.": name_secret_by_arn,
     "RootToken lists the characters that it excludes, because MiniStack ignores ExcludePunctuation.": (
         write_out_punctuation
