@@ -33,7 +33,7 @@ groups:
         expr: sum by (job, instance) (increase(leat_request_failures_total{cause="memory"}[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: Server {{ $labels.instance }} refuses requests, because its memory budget is used up
+          summary: Server {{ $labels.instance }} refuses or delays requests, because its memory budget is used up
           runbook_url: docs/monitor.md#leatmemoryfull
 
       - alert: LeatExpiredTokenInUse

@@ -26,7 +26,7 @@ use crate::types::{error::describe, overload};
 /// A longer path is logged in part.
 const PATH_BYTES_MAX: usize = 1_024;
 const STORE_FAILED: &str = "the object store failed";
-const NO_MEMORY: &str = "the memory budget is full: set a higher --memory-mib";
+pub(crate) const NO_MEMORY: &str = "the memory budget is full: set a higher --memory-mib";
 
 tokio::task_local! {
     static SCOPE: RequestScope;

@@ -10,6 +10,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::{body::Body, response::Response};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -22,12 +23,14 @@ use crate::api::http::{
     audit::Audit,
     compression::Coding,
     error::HttpError,
+    failure::{self, Cause, RequestScope},
     streamed::StreamedBody,
 };
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::{frame, proto, proto::EncodedAppend};
 use crate::api::state::{Api, drained};
 use crate::api::v1::error::{Code, Error, Result};
+use crate::runtime::memory::{Held, Share};
 use crate::runtime::task::keep_polling;
 use crate::service::ServiceResult;
 use crate::service::s2::AppendSession;
@@ -41,6 +44,8 @@ const SESSION_INPUTS_MAX: usize = 4_096;
 const ACKS_BYTES_TARGET: usize = 16 * 1024;
 /// Memory that an input needs besides its records.
 const INPUT_OVERHEAD_BYTES: usize = 256;
+/// How often an input that waits for memory is reported. An ordinary request fails after the same time.
+const MEMORY_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A pending acknowledgement.
 type Ack = BoxFuture<'static, InputOutcome>;
@@ -118,7 +123,7 @@ impl Submitter {
     /// Decodes an input as soon as there is memory for it, encrypts it if the stream needs that, and submits it.
     async fn submit(self: Arc<Self>, encoded: EncodedAppend) -> Result<SubmittedInput> {
         let bytes = encoded.decoded_bytes() + INPUT_OVERHEAD_BYTES;
-        let held = self.session.memory().take(bytes).await;
+        let held = wait_for_memory(self.session.memory(), bytes).await;
         let input = encoded.decode()?;
         content::check_records(&self.access, &input)?;
         let trim_point = input.trim_point();
@@ -133,6 +138,16 @@ impl Submitter {
             None => outcome.map(with_bytes).boxed(),
         };
         Ok(SubmittedInput { ack, bytes })
+    }
+}
+
+/// Waits without a limit, but reports a long wait, because a session that hangs would otherwise raise no alert.
+async fn wait_for_memory(share: &Share, bytes: usize) -> Held {
+    loop {
+        if let Ok(held) = share.take_within(bytes, MEMORY_REPORT_INTERVAL).await {
+            return held;
+        }
+        failure::report(Cause::Memory, failure::NO_MEMORY);
     }
 }
 
@@ -259,7 +274,8 @@ impl Exchange {
 
     /// Submits an input. One that has to wait goes on even if the client stops reading, because it holds memory.
     fn admit(&mut self, encoded: EncodedAppend) {
-        let mut waiting = keep_polling(self.submitter.clone().submit(encoded)).boxed();
+        let submission = RequestScope::current().run(self.submitter.clone().submit(encoded));
+        let mut waiting = keep_polling(submission).boxed();
         match (&mut waiting).now_or_never() {
             Some(submitted) => self.expect_ack_or_end(submitted),
             None => self.waiting = Some(waiting),
@@ -297,5 +313,29 @@ async fn ready(waiting: &mut Option<PendingInput>) -> Result<SubmittedInput> {
     match waiting {
         Some(waiting) => waiting.await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_exporter_prometheus::PrometheusBuilder;
+
+    use super::*;
+    use crate::runtime::memory::Budget;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_input_that_waits_long_for_memory_is_counted_and_goes_on() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let _recording = metrics::set_default_local_recorder(&recorder);
+        let share = Budget::new(100).share();
+        let all = share.take(100).await;
+        let release = async {
+            tokio::time::sleep(MEMORY_REPORT_INTERVAL * 5 / 2).await;
+            drop(all);
+        };
+        let (held, ()) = tokio::join!(wait_for_memory(&share, 10), release);
+        assert_eq!(held.bytes(), 10);
+        let text = recorder.handle().render();
+        assert!(text.contains(r#"{cause="memory"} 2"#), "{text}");
     }
 }
