@@ -138,6 +138,10 @@ async fn visit_subscriptions(subscriptions: &Subscriptions, lookahead: Duration)
             )
             .await;
             found.unwrap_or_else(|error| {
+                let former = subscriptions.shared.worst.lock();
+                for (entry, _) in entries {
+                    worst.lock().carry_over(entry, &former);
+                }
                 SweepSummary::failure(&error, &format!("the subscriptions of {container}"))
             })
         }));
@@ -207,6 +211,8 @@ async fn visit_topic(
                 worst.lock().add(entry, found.lag_ms, found.parked_events);
             }
             found.unwrap_or_else(|error| {
+                let former = subscriptions.shared.worst.lock();
+                worst.lock().carry_over(entry, &former);
                 let what = format!("subscription `{}` of {container}", entry.name);
                 SweepSummary::failure(&error, &what)
             })

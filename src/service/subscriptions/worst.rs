@@ -24,6 +24,13 @@ impl WorstSubscriptions {
         self.parked_events.add(entry, parked_events as u64);
     }
 
+    /// Keeps the former values of a subscription whose visit has failed, so that its alerts do not end.
+    pub(super) fn carry_over(&mut self, entry: &Entry, former: &Self) {
+        self.lag_ms.add(entry, former.lag_ms.value_of(entry));
+        self.parked_events
+            .add(entry, former.parked_events.value_of(entry));
+    }
+
     /// Logs the subscriptions that raise an alarm. The AWS template derives metrics from all fields that are called
     /// `lag_seconds` or `parked_events`, so these lines use other names.
     pub(super) fn log(&self) {
@@ -62,6 +69,11 @@ fn set_gauge(name: &'static str, entry: &Entry, value: u64) {
 struct Ranking(Vec<(Entry, u64)>);
 
 impl Ranking {
+    fn value_of(&self, entry: &Entry) -> u64 {
+        let found = self.0.iter().find(|(other, _)| other == entry);
+        found.map_or(0, |(_, value)| *value)
+    }
+
     fn add(&mut self, entry: &Entry, value: u64) {
         if value == 0 {
             return;
@@ -80,16 +92,19 @@ mod tests {
     use super::*;
     use crate::types::id::Incarnation;
 
+    fn entry(number: u64) -> Entry {
+        Entry {
+            container: "orders-eu".try_into().unwrap(),
+            name: number.to_string().as_str().try_into().unwrap(),
+            incarnation: Incarnation::fresh(),
+            stream: None,
+        }
+    }
+
     fn ranked(numbers: impl Iterator<Item = u64>) -> Vec<String> {
         let mut ranking = Ranking::default();
         for number in numbers {
-            let entry = Entry {
-                container: "orders-eu".try_into().unwrap(),
-                name: number.to_string().as_str().try_into().unwrap(),
-                incarnation: Incarnation::fresh(),
-                stream: None,
-            };
-            ranking.add(&entry, number / 20);
+            ranking.add(&entry(number), number / 20);
         }
         ranking
             .0
@@ -104,5 +119,18 @@ mod tests {
         assert_eq!(ranked(0..62), worst);
         assert_eq!(ranked((0..62).rev()), worst);
         assert!(ranked(0..20).is_empty());
+    }
+
+    #[test]
+    fn only_a_subscription_whose_visit_has_failed_keeps_its_values() {
+        let failed = entry(1);
+        let mut former = WorstSubscriptions::default();
+        former.add(&failed, 5_000, 2);
+        former.add(&entry(2), 9_000, 3);
+        let mut next = WorstSubscriptions::default();
+        next.carry_over(&failed, &former);
+        next.carry_over(&entry(3), &former);
+        assert_eq!(next.lag_ms.0, [(failed.clone(), 5_000)]);
+        assert_eq!(next.parked_events.0, [(failed, 2)]);
     }
 }
