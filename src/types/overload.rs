@@ -10,6 +10,7 @@ pub(crate) const NO_MEMORY_FOR_ERASURE: &str = "the server has no memory left fo
 pub(crate) const SLOW_APPEND: &str = "the store was too slow to send the append in time";
 pub(crate) const SLOW_UPLOAD: &str = "the store did not accept an upload in time";
 pub(crate) const SLOW_COPY: &str = "the store did not copy a chunk in time";
+/// This also happens on a healthy store, behind a writer that loses races. If the store fails, the earlier appends report it.
 pub(crate) const SLOW_QUEUE: &str =
     "the append waited too long behind earlier ones, or for the store";
 
@@ -21,5 +22,5 @@ pub(crate) fn is_lack_of_memory(why: &str) -> bool {
 }
 
 pub(crate) fn is_slow_store(why: &str) -> bool {
-    matches!(why, SLOW_APPEND | SLOW_UPLOAD | SLOW_COPY | SLOW_QUEUE)
+    matches!(why, SLOW_APPEND | SLOW_UPLOAD | SLOW_COPY)
 }

@@ -214,6 +214,7 @@ mod tests {
             for why in [
                 overload::NO_MEMORY_FOR_READ,
                 overload::SLOW_UPLOAD,
+                overload::SLOW_QUEUE,
                 "other writers came first",
             ] {
                 report_service_error(&ServiceError::RateLimited(why.to_owned()));
