@@ -144,7 +144,9 @@ impl HttpError {
             .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
             .unwrap_or("no message");
         let error = Box::<dyn std::error::Error>::from(message);
-        failure::report_error(Cause::Internal, "a request handler panicked", &*error);
+        // Searches that were written for earlier releases expect both texts in the field `message`.
+        let message = format!("a request handler panicked: {message}");
+        failure::report_error(Cause::Internal, &message, &*error);
         Self::internal()
     }
 

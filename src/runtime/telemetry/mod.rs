@@ -100,10 +100,6 @@ const QUIET_LIBRARIES: [(&str, LevelFilter); 2] = [
 
 /// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
 const MOVED_MODULES: &[(&str, &str)] = &[
-    ("leat::api::durable::error", "leat::api::http::failure"),
-    ("leat::api::http::error", "leat::api::http::failure"),
-    ("leat::api::s2::error", "leat::api::http::failure"),
-    ("leat::api::v1::error", "leat::api::http::failure"),
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),
@@ -125,6 +121,18 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::timeout", "leat::runtime::timeout"),
     ("leat::tools::backup", "leat::backup"),
     ("leat::transfer", "leat::tools::transfer"),
+];
+
+/// The module that logs the failures of all requests.
+const FAILURE_MODULE: &str = "leat::api::http::failure";
+/// The modules that each logged some of those failures in earlier releases.
+const EARLIER_FAILURE_MODULES: [&str; 6] = [
+    "leat::api::durable::error",
+    "leat::api::http::auth",
+    "leat::api::http::error",
+    "leat::api::http::response_compression",
+    "leat::api::s2::error",
+    "leat::api::v1::error",
 ];
 
 /// Whether `filter` is a valid value of `--log`.
@@ -167,7 +175,18 @@ fn parse_filter(filter: &str) -> Option<Targets> {
         .with_default(default)
         .with_targets(quiet)
         .with_targets(modules);
-    Some(filter.with_target(traces::TARGET, LevelFilter::OFF))
+    Some(with_failures(filter).with_target(traces::TARGET, LevelFilter::OFF))
+}
+
+/// Enables the failures of requests if a filter selects any of their earlier modules. Such a module cannot disable them,
+/// because that would hide the failures of the other modules, too.
+fn with_failures(filter: Targets) -> Targets {
+    let is_named = filter.iter().any(|(module, _)| module == FAILURE_MODULE);
+    let logs = |module: &str| filter.would_enable(module, &tracing::Level::ERROR);
+    if is_named || logs(FAILURE_MODULE) || !EARLIER_FAILURE_MODULES.into_iter().any(logs) {
+        return filter;
+    }
+    filter.with_target(FAILURE_MODULE, LevelFilter::ERROR)
 }
 
 /// Adds the current paths of the moved modules that a filter selects by their earlier paths.
@@ -325,5 +344,21 @@ mod tests {
         );
         assert!(logs("debug", "aws_config") && logs("info,aws_config=info", "aws_config"));
         assert!(!logs("off", "object_store"));
+    }
+
+    #[test]
+    fn an_earlier_module_can_enable_the_failures_of_requests_but_not_disable_them() {
+        for (text, expected) in [
+            ("warn,leat::api::durable::error=off", true),
+            ("off,leat::api::http::auth=error", true),
+            ("leat::api::v1=warn", true),
+            ("warn,leat::api::http::failure=off", false),
+            ("warn,leat::api=off", false),
+            ("off", false),
+        ] {
+            let filter = parse_filter(text).expect("the filter is valid");
+            let is_logged = filter.would_enable(FAILURE_MODULE, &Level::ERROR);
+            assert_eq!(is_logged, expected, "{text}");
+        }
     }
 }
