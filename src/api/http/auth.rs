@@ -30,6 +30,7 @@ use crate::api::http::{
 };
 use crate::runtime::task::keep_polling;
 use crate::types::access::StoredToken;
+use crate::types::error::describe;
 use crate::types::name::TokenId;
 use crate::types::secret::{PublicKey, SigningKey, token_id};
 use crate::types::time::Clock;
@@ -194,7 +195,7 @@ impl Grant<'_> {
             }
         };
         // The client may stop reading while the token is being loaded.
-        let ended = Box::pin(keep_polling(RequestScope::current().run(invalid)));
+        let ended = Box::pin(keep_polling(invalid));
         response.map(|body| Body::new(Revocable { body, ended }))
     }
 }
@@ -381,17 +382,25 @@ impl Authentication {
         }
     }
 
+    /// Checks the token of a running request again.
+    async fn is_revoked(&self, issued: &StoredToken) -> bool {
+        let id = &issued.token.id;
+        match self.service.access_token(id, self.token_age_max).await {
+            Ok(found) => found.is_none_or(|found| found.public_key != issued.public_key),
+            // The request goes on until the next check decides, so it does not count as failed.
+            Err(error) => {
+                tracing::error!(error = describe(&error), token = %id, "an access token cannot be checked");
+                false
+            }
+        }
+    }
+
     async fn wait_until_revoked(&self, root: &RootToken, credential: Credential) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let is_revoked = match &credential {
                 Credential::Root(token) => root.current().await.iter().all(|valid| valid != token),
-                // If the store does not answer, the next check decides.
-                Credential::Issued(token) => {
-                    self.look_up(&token.token.id).await.is_ok_and(|found| {
-                        found.is_none_or(|found| found.public_key != token.public_key)
-                    })
-                }
+                Credential::Issued(issued) => self.is_revoked(issued).await,
             };
             if is_revoked {
                 return;
