@@ -275,7 +275,7 @@ async fn one_faulty_session(
     failure.is_some()
 }
 
-#[tokio::test]
+#[apply(simulated_test!)]
 async fn an_input_refused_by_a_full_queue_fails_the_later_inputs_only() {
     let process = Cluster::new().process_with_basin().await;
     process.append("s", &["first"]).await.expect("created");
