@@ -115,7 +115,13 @@ public final class Commands {
         var backoff = new Backoff();
         while (true) {
             var matches = read(items, tag, erased);
-            var events = decision.apply(matches.events());
+            List<EventAppendEventsInner> events;
+            try {
+                events = decision.apply(matches.events());
+            } catch (RuntimeException error) {
+                if (matches.hasCommand()) throw cannotCompare(error);
+                throw error;
+            }
             if (events.isEmpty()) {
                 if (matches.hasCommand()) throw idInUse(id);
                 return false;
@@ -138,6 +144,10 @@ public final class Commands {
         return new Failure("id_in_use", 0, "the command " + id + " is already stored, with other events", null);
     }
 
+    private static Failure cannotCompare(Exception cause) {
+        return new Failure("id_in_use", 0, "a command with this id is already stored, and cannot be decided again", cause);
+    }
+
     /** Copies the events with the tag of their command, which is also the id of the first one unless that has its own. */
     private static List<EventAppendEventsInner> tagged(List<EventAppendEventsInner> events, String tag) {
         var copies = new ArrayList<EventAppendEventsInner>();
@@ -155,21 +165,28 @@ public final class Commands {
     private Matches read(List<EventQueryInner> query, String tag, ErasedEvents erased)
         throws Failure, InterruptedException {
         var events = new ArrayList<Event>();
+        // The read continues after a lost or erased event, to find out whether the command is stored.
+        Failure unreadable = null;
         var page = readPage(query, "after=" + START);
         while (true) {
             for (var event : page.getEvents()) {
                 long position = event.getPosition();
-                if (Boolean.TRUE.equals(event.getLost())) {
-                    throw new Failure("event_lost", 0, "the event at " + position + " is lost, and may have matched", null);
-                }
-                if (event.getTags().contains(tag)) return new Matches(events, position - 1, page.getHistory(), true);
-                if (Boolean.TRUE.equals(event.getErased()) && erased == ErasedEvents.FAIL) {
-                    throw new Failure("event_erased", 0, "the data of the event at " + position + " was erased", null);
+                if (unreadable != null) {
+                    if (event.getTags().contains(tag)) throw cannotCompare(unreadable);
+                } else if (Boolean.TRUE.equals(event.getLost())) {
+                    unreadable = new Failure("event_lost", 0, "the event at " + position + " is lost, and may have matched", null);
+                } else if (event.getTags().contains(tag)) {
+                    return new Matches(events, position - 1, page.getHistory(), true);
+                } else if (Boolean.TRUE.equals(event.getErased()) && erased == ErasedEvents.FAIL) {
+                    unreadable = new Failure("event_erased", 0, "the data of the event at " + position + " was erased", null);
                 }
                 events.add(event);
             }
             // A page can be empty although more follow.
-            if (!page.getHasMore()) return new Matches(events, page.getHead(), page.getHistory(), false);
+            if (!page.getHasMore()) {
+                if (unreadable != null) throw unreadable;
+                return new Matches(events, page.getHead(), page.getHistory(), false);
+            }
             page = readPage(query, "after=" + page.getNext() + "&history=" + page.getHistory());
         }
     }

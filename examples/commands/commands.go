@@ -91,6 +91,9 @@ func (c Commands) Decide(ctx context.Context, query []EventQueryInner, id string
 		}
 		events, err := decision(found.events)
 		if err != nil {
+			if found.hasCommand {
+				return false, cannotCompare(err)
+			}
 			return false, err
 		}
 		if len(events) == 0 {
@@ -119,6 +122,11 @@ func idInUse(id string) error {
 	return commandError("id_in_use", "the command %s is already stored, with other events", id)
 }
 
+// cannotCompare does not wrap its reason, because errors.Is would then take a stored command for a refused one.
+func cannotCompare(reason error) error {
+	return commandError("id_in_use", "a command with this id is already stored, and cannot be decided again: %v", reason)
+}
+
 // tagged copies the events with the tag of their command, which is also the id of the first one unless that has its own.
 func tagged(events []EventAppendEventsInner, tag string) []EventAppendEventsInner {
 	copies := slices.Clone(events)
@@ -141,6 +149,8 @@ type commandMatches struct {
 
 func (c Commands) read(ctx context.Context, query []EventQueryInner, tag string) (*commandMatches, error) {
 	found := &commandMatches{head: startPosition}
+	// The read continues after a lost or erased event, to find out whether the command is stored.
+	var unreadable error
 	for {
 		page, err := c.readPage(ctx, query, found.head, found.history.Get())
 		if err != nil {
@@ -150,20 +160,24 @@ func (c Commands) read(ctx context.Context, query []EventQueryInner, tag string)
 		found.history = page.History
 		for _, event := range page.Events {
 			switch {
+			case unreadable != nil:
+				if slices.Contains(event.Tags, tag) {
+					return nil, cannotCompare(unreadable)
+				}
 			case event.GetLost():
-				return nil, commandError("event_lost", "the event at %d is lost, and may have matched", event.Position)
+				unreadable = commandError("event_lost", "the event at %d is lost, and may have matched", event.Position)
 			case slices.Contains(event.Tags, tag):
 				found.head = event.Position - 1
 				found.hasCommand = true
 				return found, nil
 			case event.GetErased() && !c.DeliverErased:
-				return nil, commandError("event_erased", "the data of the event at %d was erased", event.Position)
+				unreadable = commandError("event_erased", "the data of the event at %d was erased", event.Position)
 			}
 			found.events = append(found.events, event)
 		}
 		// A page can be empty although more follow.
 		if !page.GetHasMore() {
-			return found, nil
+			return found, unreadable
 		}
 	}
 }

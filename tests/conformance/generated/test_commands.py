@@ -222,6 +222,18 @@ class Scenarios(unittest.TestCase):
         self.append_record([["type", "other"], ["tag", "command:b"]], "")
         self.expect("b", 50, "id_in_use")
 
+    def test_a_stored_command_that_cannot_be_decided_again_reports_its_id(self) -> None:
+        self.append_record([["type", "booked"], ["tag", ACCOUNT]], '"no amount, so the decision fails"')
+        self.expect("a", "copy", "true")
+        self.expect("a", 100, "id_in_use")
+        self.erase(0)
+        self.expect("a", 100, "id_in_use")
+        self.append_record([["leat-lost", "true"]], "")
+        self.expect("b", 100, "event_erased")
+        self.expect("b", "copy", "event_lost")
+        self.append_record([["type", "other"], ["tag", "command:b"]], "")
+        self.expect("b", "copy", "id_in_use")
+
     def test_a_command_does_not_append_to_another_history(self) -> None:
         def create_again() -> None:
             call("DELETE", self.path)
