@@ -23,7 +23,7 @@ use crate::types::time::{Clock, Deadline, http_date_ms, monotonic};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server may stay silent. This is far longer than a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_UNIT: Duration = Duration::from_millis(100);
+pub(super) const RETRY_UNIT: Duration = Duration::from_millis(100);
 const REDIRECTS_MAX: usize = 5;
 
 /// The pooled connections to one address, with the token for its requests.

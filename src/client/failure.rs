@@ -56,6 +56,17 @@ impl Failure {
         }
     }
 
+    pub(super) fn of_stalled_erasure(searched: u64) -> Self {
+        Self {
+            message: format!(
+                "the erasure stays at {searched} searched positions: call `erase` again"
+            ),
+            status: Some(StatusCode::OK),
+            body: Box::default(),
+            is_indefinite: true,
+        }
+    }
+
     /// The failure for a response that is an error, or lacks the expected JSON. `token` is left out of the message.
     pub(super) fn of_response(
         address: &Address,
@@ -63,7 +74,9 @@ impl Failure {
         text: &str,
         token: Option<&str>,
     ) -> Self {
-        let body: Box<ErrorBody> = serde_json::from_str(text).unwrap_or_default();
+        let mut body: Box<ErrorBody> = serde_json::from_str(text).unwrap_or_default();
+        // The error of a gateway can have the same fields as that of Leat.
+        body.message = redact(&body.message, token);
         let message = if status.is_redirection() {
             format!(
                 "{address} has answered {status}, which this request cannot follow: use the address of Leat itself"
@@ -162,10 +175,33 @@ fn quote(text: &str, token: Option<&str>) -> String {
     let title = text
         .split_once("<title>")
         .and_then(|(_, rest)| rest.split_once("</title>"));
-    let mut text = title.map_or(text, |(title, _)| title).trim().to_owned();
-    // Redact the token, because some gateways echo a header that they refuse.
-    if let Some(token) = token {
-        text = text.replace(token, "$LEAT_TOKEN");
+    let text = title.map_or(text, |(title, _)| title).trim();
+    redact(text, token).chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+/// Replaces the token, because some gateways echo a header that they refuse.
+fn redact(text: &str, token: Option<&str>) -> String {
+    match token {
+        Some(token) if !token.is_empty() => text.replace(token, "$LEAT_TOKEN"),
+        _ => text.to_owned(),
     }
-    text.chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_that_a_gateway_echoes_is_redacted() {
+        let address = Address::parse("http://127.0.0.1").unwrap();
+        for text in [
+            "bad header secret/1",
+            r#"{"code":"Unauthorized","message":"bad header secret\/1"}"#,
+        ] {
+            let failure =
+                Failure::of_response(&address, StatusCode::UNAUTHORIZED, text, Some("secret/1"));
+            assert!(failure.to_string().contains("bad header $LEAT_TOKEN"));
+            assert!(!format!("{failure:?}").contains("secret"));
+        }
+    }
 }

@@ -19,6 +19,9 @@ use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::state::StateName;
 use crate::types::time::monotonic;
 
+/// The time for asking where a stream ends, which a read can do without.
+const LAST_POSITION_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The counterpart of the service's reader.
 #[derive(Debug)]
 pub(crate) struct RemoteReader {
@@ -53,7 +56,7 @@ impl RemoteReader {
         self.limit = limit;
         let page = match self.polled.take() {
             Some(page) => page,
-            None => match self.fetch(&self.read, limit).await? {
+            None => match self.fetch(limit).await? {
                 Ok(page) => page,
                 Err(declined) => return Ok(Err(declined)),
             },
@@ -112,15 +115,26 @@ impl RemoteReader {
     }
 
     /// Asks for the last position of the stream; `None` if the stream is empty, or has another history by now.
+    ///
+    /// A temporary failure also gives `None`, because a feed responds only after it has collected its whole backlog.
     pub(crate) async fn last_position(&self) -> Result<Option<u64>, Failure> {
         let read = EventRead::default()
             .backwards()
             .in_history(self.read.history);
-        let page = self.fetch(&read, 1).await?;
-        Ok(page.ok().and_then(|page| page.head))
+        let request = self
+            .request(&read, 1, None)
+            .with_timeout(LAST_POSITION_TIMEOUT);
+        match self.stream.connection.send_once::<Page>(&request).await {
+            Ok(response) => Ok(response.body.0.head),
+            Err(failure) if failure.is_temporary() || failure.declined().is_some() => Ok(None),
+            Err(mut failure) => {
+                failure.is_indefinite = false;
+                Err(failure)
+            }
+        }
     }
 
-    /// Ends a forward read at the present end of the stream.
+    /// Ends a forward read at the present end of the stream, if that is known.
     pub(crate) async fn exclude_later_events(&mut self) -> Result<(), Failure> {
         if self.read.direction == Direction::Forwards
             && let Some(last) = self.last_position().await?
@@ -145,11 +159,8 @@ impl RemoteReader {
             || self.read.before.is_some_and(|before| next >= before)
     }
 
-    async fn fetch(
-        &self,
-        read: &EventRead,
-        limit: usize,
-    ) -> Result<Result<EventPage, Declined>, Failure> {
+    async fn fetch(&self, limit: usize) -> Result<Result<EventPage, Declined>, Failure> {
+        let read = &self.read;
         // With a limit, but without a history or a wait, the server would accept a position beyond the end.
         let wait_secs = (read.after.is_some() && read.history.is_none()).then_some(0);
         match self

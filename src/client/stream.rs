@@ -1,7 +1,7 @@
 //! The operations on one stream of events, as requests to a server or function.
 //!
 //! Each request may reach another server. So no read passes on its `max_age`, with which that server could miss what the
-//! previous response has shown. The timeouts are those of the TypeScript client.
+//! previous response has shown. Most timeouts are those of the TypeScript client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +13,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::client::connection::{Connection, Response};
+use crate::client::connection::{Connection, RETRY_UNIT, Response};
 use crate::client::failure::Failure;
 use crate::client::request::{Request, encode, stream_path};
 use crate::client::wait::WaitLimit;
 use crate::client::wire::{Page, Receipt, append_json, reads_json, state_json};
+use crate::storage::cas::backoff::Backoff;
 use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::event::{Appended, Condition, EventPage, EventRead, IndexStatus, NewEvent};
 use crate::types::id::random_hex;
@@ -30,6 +31,8 @@ use crate::types::time::Deadline;
 const RETRY_TIME: Duration = Duration::from_secs(30);
 /// The time for one attempt, without the wait of a long poll.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for one step of an erasure. The server can take 20 seconds just to read the records at given positions.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for saving a state, which no caller needs.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request is retried without a warning.
@@ -166,8 +169,28 @@ impl RemoteStream {
         Ok(())
     }
 
-    /// Begins or continues an erasure.
+    /// Repeats the request of an erasure until that is complete. A dry run has only one request.
     pub(crate) async fn erase(&self, erase: &Erase) -> Result<Erased, Failure> {
+        let mut erased = self.advance_erasure(erase).await?;
+        let new_backoff = || Backoff::new(RETRY_UNIT, Deadline::after(RETRY_TIME));
+        let mut backoff = new_backoff();
+        while !erased.is_complete && !erase.is_dry_run {
+            let searched = erased.searched;
+            erased = self.advance_erasure(erase).await.map_err(|mut failure| {
+                // The erasure has begun, and sweeps continue it.
+                failure.is_indefinite = true;
+                failure
+            })?;
+            if erased.is_complete || erased.searched != searched {
+                backoff = new_backoff();
+            } else if !backoff.may_retry().await {
+                return Err(Failure::of_stalled_erasure(searched));
+            }
+        }
+        Ok(erased)
+    }
+
+    async fn advance_erasure(&self, erase: &Erase) -> Result<Erased, Failure> {
         #[derive(Deserialize)]
         struct Body {
             records: u64,
@@ -187,7 +210,8 @@ impl RemoteStream {
             "confirm_all": erase.confirms_all,
             "history": erase.history.map(|history| history.to_string()),
         });
-        let request = Request::new(self.path("erase"), Some(json.to_string()));
+        let request =
+            Request::new(self.path("erase"), Some(json.to_string())).with_timeout(ERASE_TIMEOUT);
         let body: Body = if erase.is_dry_run {
             self.fetch(request).await?
         } else {
@@ -323,7 +347,8 @@ impl RemoteStream {
         &self,
         request: Request,
     ) -> Result<Response<T>, Failure> {
-        let request = request.with_timeout(ATTEMPT_TIMEOUT);
+        let timeout = request.timeout.unwrap_or(ATTEMPT_TIMEOUT);
+        let request = request.with_timeout(timeout);
         let silence = Deadline::after(SILENT_TIME);
         let should_retry = |failure: &Failure, _: Duration| {
             if failure.is_temporary()

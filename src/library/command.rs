@@ -163,7 +163,7 @@ impl<'a, S> Command<'a, S> {
             // A stale state is safe, because the append condition then fails. That does not hold if the model has
             // narrowed its condition.
             let may_be_old = turn.has_waited && !needs_current_state && !self.model.is_narrowed;
-            let max_age = if may_be_old {
+            let max_age = if may_be_old && self.stream.backend.has_cached_reads() {
                 AGE_AFTER_WAIT
             } else {
                 Duration::ZERO

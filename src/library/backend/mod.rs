@@ -73,6 +73,12 @@ impl Backend {
         }
     }
 
+    /// Whether a read with a `max_age` can use a cached version of the stream. A remote read is always a request for the
+    /// current one.
+    pub(super) fn has_cached_reads(&self) -> bool {
+        matches!(self, Self::Embedded(_))
+    }
+
     /// Whether the program has closed its store. A remote stream is never closed.
     pub(super) fn is_closed(&self) -> bool {
         matches!(self, Self::Embedded(leat) if *leat.draining().borrow())

@@ -13,7 +13,8 @@ use futures::TryStreamExt;
 use leat::reactions::{FailureKind, Handler, ReactionError, Subscription};
 use leat::typed::{CommandError, EventDraft, EventError, EventModel};
 use leat::{
-    CommandInput, Condition, Declined, Error, Leat, Query, QueryItem, Record, StreamConfigLayer,
+    CommandInput, Condition, Declined, Erase, Error, Leat, Query, QueryItem, Record,
+    StreamConfigLayer,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -32,6 +33,8 @@ enum Fault {
     None,
     /// Leat does not get the request. A redirect leads to the same URL.
     Refuse(u16),
+    /// Leat does not get the request, and the response has the status 200 and this body.
+    Respond(&'static str),
     /// Leat runs the request, and the response has this status and no body.
     Lose(u16),
     /// Leat runs the request, and the response lacks its last byte.
@@ -70,6 +73,7 @@ async fn pass(State(gateway): State<Arc<Gateway>>, request: Request) -> Response
     let status_of = |status: u16| StatusCode::from_u16(status).expect("a status");
     match fault {
         Fault::Refuse(status) => return (status_of(status), [("location", url)]).into_response(),
+        Fault::Respond(body) => return body.into_response(),
         Fault::Delay(time) => sleep(time).await,
         _ => {}
     }
@@ -304,6 +308,68 @@ async fn a_catch_up_asks_for_the_end_once_and_a_select_needs_one_request() {
         assert_eq!(payments.select(&shop).await.unwrap().len(), 2_100);
         assert_eq!(gateway.take_requests().len(), requests);
     }
+}
+
+#[apply(simulated_test!)]
+async fn long_reads_continue_if_the_end_of_the_stream_is_unknown() {
+    let (shop, gateway, embedded) = connect().await;
+    for _ in 0..2 {
+        embedded.append(vec![paid(1); 600]).await.unwrap();
+    }
+    gateway.plan([Fault::None, Fault::Swallow]);
+    assert_eq!(events_of(&shop, Query::tag("order:1")).await.len(), 1_200);
+    assert_eq!(gateway.take_requests().len(), 3);
+
+    gateway.plan([Fault::None, Fault::Swallow]);
+    assert_eq!(Payments::new().select(&shop).await.unwrap().len(), 1_200);
+    assert_eq!(gateway.take_requests().len(), 3);
+}
+
+#[apply(simulated_test!)]
+async fn a_read_model_waits_while_only_other_events_arrive() {
+    let (shop, gateway, embedded) = connect().await;
+    gateway.plan([Fault::Delay(SECOND); 9]);
+    let payments = Payments::new();
+    let write = async {
+        for _ in 0..20 {
+            embedded.append([ShopEvent::Closed]).await.unwrap();
+            sleep(SECOND / 4).await;
+        }
+    };
+    let (kept, ()) = tokio::join!(timeout(5 * SECOND, shop.keep_current(&payments)), write);
+    assert!(kept.is_err());
+    let requests = gateway.take_requests();
+    assert!(requests[2].contains("wait=20"), "{requests:?}");
+}
+
+#[apply(simulated_test!)]
+async fn a_refused_command_reads_once_also_after_a_wait_for_its_turn() {
+    let (shop, gateway, _) = connect().await;
+    gateway.plan([Fault::Delay(SECOND / 100)]);
+    let stock = stock_of(1, 0);
+    let refuse = |_: &u64| Ok::<Vec<ShopEvent>, Infallible>(Vec::new());
+    let decided = tokio::join!(shop.decide(&stock, refuse), shop.decide(&stock, refuse));
+    assert!(matches!(decided, (Ok(None), Ok(None))));
+    assert_eq!(gateway.take_requests().len(), 2);
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_may_be_slow_but_is_indefinite_if_it_stalls_or_fails_halfway() {
+    let (shop, gateway, embedded) = connect().await;
+    embedded.append([paid(1)]).await.unwrap();
+    let request = || Erase::matching(Query::tag("order:1"));
+    let incomplete = Fault::Respond(r#"{"records":0,"copies":0,"searched":1,"is_complete":false}"#);
+    for (faults, is_indefinite) in [
+        (vec![Fault::Refuse(403)], false),
+        (vec![incomplete, Fault::Refuse(403)], true),
+        (vec![incomplete; 999], true),
+    ] {
+        gateway.plan(faults);
+        let error = shop.erase(request()).await.unwrap_err();
+        assert_eq!(error.is_indefinite(), is_indefinite, "{error}");
+    }
+    gateway.plan([Fault::Delay(25 * SECOND); 9]);
+    assert!(shop.erase(request()).await.unwrap().is_complete);
 }
 
 #[apply(simulated_test!)]

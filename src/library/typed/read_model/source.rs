@@ -245,7 +245,11 @@ impl<E: DomainEvent> Source<E> {
     ) -> EventResult<()> {
         let wait = async {
             let (mut reader, page) = self.page_after(from, RECENT, 1).await?;
-            if progress_after(&page)? == from.progress {
+            let reached = progress_after(&page)?;
+            let mark = from.progress.map(|progress| progress.mark);
+            let has_news = !page.events.is_empty() || page.has_more || page.mark != mark;
+            // Without a cache, each read of a busy stream has a later head, so the caller would never wait.
+            if reached == from.progress || !(has_news || self.backend().has_cached_reads()) {
                 reader.wait().await?;
                 *follower = Some(reader);
             }
