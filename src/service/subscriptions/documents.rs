@@ -356,10 +356,12 @@ impl Documents<'_> {
         self.announce(topic).await;
     }
 
-    /// Makes all processes list and load the subscriptions of a container again, in their next rounds.
-    pub(super) async fn invalidate_caches(self, container: &ContainerName) {
-        self.touch(&revised_key(container)).await;
-        self.touch(&changed_key(container)).await;
+    /// Makes all processes list and load the subscriptions of a container again, in their next rounds. Returns whether
+    /// both objects were written.
+    pub(super) async fn invalidate_caches(self, container: &ContainerName) -> bool {
+        let is_revised = self.touch(&revised_key(container)).await;
+        let is_changed = self.touch(&changed_key(container)).await;
+        is_revised && is_changed
     }
 
     /// The store's time of the last revision that was announced completely, or 0 if that is unknown.
@@ -372,8 +374,8 @@ impl Documents<'_> {
         Ok(earliest_ms)
     }
 
-    /// Overwrites an announcement object with random bytes, so that its ETag changes.
-    async fn touch(self, key: &str) {
+    /// Overwrites an announcement object with random bytes, so that its ETag changes. Returns whether it was written.
+    async fn touch(self, key: &str) -> bool {
         if let Err(error) = self.0.context.store().put(key, random_hex().into()).await {
             let error = describe(&error);
             tracing::warn!(
@@ -381,7 +383,9 @@ impl Documents<'_> {
                 key,
                 "a change of a subscription may take effect with the next sweep only"
             );
+            return false;
         }
+        true
     }
 }
 

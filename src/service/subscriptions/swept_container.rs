@@ -49,7 +49,13 @@ impl<'a> SweptContainer<'a> {
 
     /// Makes all processes list and load the subscriptions again, unless this sweep has done so.
     pub(super) async fn announce(&self) {
-        let announce = || self.documents.invalidate_caches(self.name);
+        let announce = || async {
+            // All topics depend on this announcement, so it gets a second attempt. An attempt for each topic would make
+            // the visits wait for a failing store one after another.
+            if !self.documents.invalidate_caches(self.name).await {
+                self.documents.invalidate_caches(self.name).await;
+            }
+        };
         self.announcement.get_or_init(announce).await;
     }
 

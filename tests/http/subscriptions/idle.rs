@@ -148,12 +148,14 @@ async fn kept_scans_take_at_most_a_quarter_of_the_memory_budget() {
 
 #[apply(simulated_test!)]
 async fn a_sweep_repairs_a_lost_announcement_before_an_event_needs_it() {
-    for lost in [CHANGED, REVISED] {
+    // A second refusal hits the sweep's own announcement.
+    for (lost, refusals) in [(CHANGED, 1), (REVISED, 1), (CHANGED, 2), (REVISED, 2)] {
         let function = Function::new(Budget::default()).await;
         let leat = &function.timers.leat;
         leat.sweep().await;
         function.invoke().await;
-        leat.faults.inject(Operation::Put, lost, 1, Fault::Refused);
+        leat.faults
+            .inject(Operation::Put, lost, refusals, Fault::Refused);
         function
             .change("t0", json!({"query": [{"types": ["new"]}]}))
             .await;
