@@ -19,6 +19,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use crate::runtime::concurrent::each;
 use crate::runtime::freeze::Stopwatch;
+use crate::runtime::timeout::until;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::storage::{self, key};
@@ -246,14 +247,15 @@ impl AccessTokens {
         let deadline = Deadline::after(REMOVAL_STEP_MAX);
         // In a task, because a client that left between the two requests would block the id until the claim lapses.
         let removal = self.context.tasks.spawn(async move {
-            match context.store().replace(&key, claimed, &etag).await {
+            match until(deadline, context.store().replace(&key, claimed, &etag)).await {
                 // After a freeze, the claim may be too old to hold a new token back.
-                Ok(_) if deadline.has_passed() => {}
-                Ok(_) => {
+                Some(Ok(_)) if deadline.has_passed() => {}
+                Some(Ok(_)) => {
                     let _ =
                         tokio::time::timeout(REMOVAL_STEP_MAX, context.remove_unused(&key)).await;
                 }
-                Err(error) => tracing::debug!(%error, "an expired token was not claimed"),
+                Some(Err(error)) => tracing::debug!(%error, "an expired token was not claimed"),
+                None => tracing::debug!("the claim of an expired token timed out"),
             }
         });
         let _ = removal.await;

@@ -294,7 +294,7 @@ impl Sweeper {
         report.more_is_due |= is_interrupted || work.has_next() || work.has_more;
         report.markers = work.found() as u64;
         if !self.options.dry_run && !report.more_is_due {
-            self.do_daily_work(now_ms, deadline, &mut report)
+            self.do_daily_work(now_ms, deadline, cutoff, &mut report)
                 .boxed()
                 .await;
         }
@@ -307,12 +307,28 @@ impl Sweeper {
 
     /// Completes the list of basins and removes expired access tokens, unless some process has done so within a day. The
     /// stored time of the first task stands for both.
-    async fn do_daily_work(&self, now_ms: u64, deadline: Option<Deadline>, report: &mut Report) {
+    async fn do_daily_work(
+        &self,
+        now_ms: u64,
+        deadline: Option<Deadline>,
+        cutoff: Option<Deadline>,
+        report: &mut Report,
+    ) {
         let since_ms = now_ms.saturating_sub(DAILY_WORK_EVERY_MS);
         match self.service.basins().complete_basin_catalog(since_ms).await {
             Ok(Comparison::NotDue) => {}
             Ok(Comparison::Made) => {
-                if let Err(error) = self.service.tokens().sweep(deadline).await {
+                let removal = self.service.tokens().sweep(deadline).boxed();
+                let finished = match cutoff {
+                    Some(cutoff) => until(cutoff, removal).await,
+                    None => Some(removal.await),
+                };
+                if deadline.is_some_and(|deadline| deadline.has_passed()) {
+                    tracing::warn!(
+                        "the sweep ran out of time, so expired access tokens may remain; a listing of all tokens removes them"
+                    );
+                }
+                if let Some(Err(error)) = finished {
                     report.failures += 1;
                     tracing::error!(error = %describe(&error), "the removal of expired access tokens failed");
                 }

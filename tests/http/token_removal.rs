@@ -151,3 +151,11 @@ async fn a_sweep_sends_no_delete_after_its_claim_has_lapsed() {
     let ((), issued) = tokio::join!(sweep(&store), renew);
     assert_works(&root, issued).await;
 }
+
+#[apply(simulated_test!)]
+async fn a_sweep_gives_up_a_claim_that_hangs() {
+    let (store, _root) = with_expired_token(DAY).await;
+    store.inject(Operation::Replace, "tokens/", 1, Fault::Hang);
+    let swept = timeout(60 * SECOND, Box::pin(sweep(&store))).await;
+    assert!(swept.is_ok());
+}

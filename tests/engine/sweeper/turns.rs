@@ -16,7 +16,7 @@ use crate::helpers::journals::{eager, streams, with_journal};
 use crate::helpers::objects::{count, keys, manifests};
 use crate::helpers::sweeps::{
     CHUNK_BYTES, DAY, HOUR, SECOND, add_stream_to_copy, cluster, command, create, fill, keep_for,
-    kept_for,
+    kept_for, sweep_for,
 };
 
 /// Sweeps while `checks` runs, and then releases the held requests.
@@ -243,4 +243,16 @@ async fn copies_wait_at_most_ten_seconds_for_feeds_and_subscriptions() {
         // The same sweep removes the trimmed chunk, once the feed has its record.
         assert_eq!(count(&cluster, "data/32d/").await, 2, "{prefix}");
     }
+}
+
+#[apply(simulated_test!)]
+async fn the_removal_of_tokens_ends_with_the_time_of_the_sweep() {
+    let cluster = cluster();
+    let sweeper = cluster.process();
+    sweeper.faults.hold(Operation::List, "tokens/");
+    let sweep = Box::pin(sweep_for(&sweeper, 2 * SECOND));
+    tokio::time::timeout(4 * SECOND, sweep)
+        .await
+        .expect("ended");
+    assert!(sweeper.faults.count(Operation::List, "tokens/") > 0);
 }
