@@ -34,9 +34,16 @@ async fn write(store: &dyn Store, key: &str, content: Bytes) {
 }
 
 /// The last history that a stream has begun, if its note was written at `since_ms` or later.
-pub(crate) async fn noted_history(store: &dyn Store, stream: &Manifest, since_ms: u64) -> store::Result<Option<History>> {
+pub(crate) async fn noted_history(
+    store: &dyn Store,
+    stream: &Manifest,
+    since_ms: u64,
+) -> store::Result<Option<History>> {
     let key = key::history_note(&stream.hash, stream.header.incarnation);
-    let note = store.get(&key).await?.filter(|note| note.last_modified_ms >= since_ms);
+    let note = store
+        .get(&key)
+        .await?
+        .filter(|note| note.last_modified_ms >= since_ms);
     // A damaged note still shows that the history has changed, so it stands for one that no backup has.
     let parse = |bytes: &[u8]| String::from_utf8_lossy(bytes).parse().unwrap_or(History(0));
     Ok(note.map(|note| parse(&note.bytes)))

@@ -433,7 +433,11 @@ async fn a_wrong_note_does_not_overrule_a_later_backup() {
     assert!(note.ends_with("/history"), "{note}");
     harm(&cluster, &note, Harm::Overwritten).await;
     cluster.clock.advance_ms(3_600_000);
-    cluster.process().append("s", &["1"]).await.expect("appended");
+    cluster
+        .process()
+        .append("s", &["1"])
+        .await
+        .expect("appended");
     cluster.process().save().await;
     lose_manifest(&cluster, "s").await;
     heal(&cluster).await;
