@@ -135,6 +135,10 @@ LOG_LEAT = 322 + 26
 FUNCTION_METRICS, LOG_METRICS = 4, 1030 + 26
 # GETs a second to follow a stream: with constant changes, the same for an express stream, and without changes.
 FOLLOW_BUSY, FOLLOW_EXPRESS, FOLLOW_IDLE = 10, 50, 1
+# The same without changes in the express store, and the limit for all such streams of a process.
+FOLLOW_EXPRESS_IDLE, FOLLOW_EXPRESS_IDLE_MAX = 13, 500
+# The same for the manifest of a stream whose owner sends hints.
+FOLLOW_HINTED = 0.1
 
 # Assumptions about Web Functions: the memory that an environment uses, and CPU time for each request and each second.
 WEB_MEMORY_GB, WEB_CPU_MS = 0.2, 1
@@ -273,6 +277,19 @@ def bills():
         messages * function(FOREIGN),
         SERVER_MONTH + messages * JOURNAL[1][2],
     )
+
+
+def second_server() -> dict[str, float]:
+    """Dollars a month that a second server adds to the 2,000 chats. Half of them are followed on the other server."""
+    million_seconds = SECONDS / 3 / MILLION
+    # Each server reads each entry of the other, and looks for the end after each entry and at each poll.
+    journal_gets = 2 * (2 * JOURNAL_FOLLOWED[0] + FOLLOW_BUSY)
+    return {
+        "the server and its public address": SERVER["server with 0.5 CPU and 1 GB"] + HOURS * ADDRESS_HOUR,
+        "its journal": million_seconds * store(JOURNAL_FOLLOWED),
+        "both servers read each other's journal": million_seconds * store((0, journal_gets)),
+        "manifests of 1,000 chats": million_seconds * store((0, 1000 * FOLLOW_HINTED)),
+    }
 
 
 def web_month(requests, environment_seconds=WEB_ENVIRONMENTS * SECONDS):
@@ -437,7 +454,8 @@ def tables():
                 ("standard stream without changes", FOLLOW_IDLE, STANDARD["get"]),
                 ("express stream with constant changes", FOLLOW_EXPRESS, express((0, 0, 0, 1))),
                 ("the same without an express store", FOLLOW_EXPRESS, STANDARD["get"]),
-                ("express stream without changes", FOLLOW_IDLE, EXPRESS["get"]),
+                ("express stream without changes", FOLLOW_EXPRESS_IDLE, EXPRESS["get"]),
+                ("39 to 500 such streams in one process, together", FOLLOW_EXPRESS_IDLE_MAX, EXPRESS["get"]),
             ]
         ],
     )
@@ -445,6 +463,8 @@ def tables():
     yield "tenants", table([f"$ a month for {TENANTS:,} tenants", "Requests", "Time of functions", "Together"], idle_tenants())
 
     yield "idle", sum_table(IDLE)
+
+    yield "second-server", sum_table(second_server())
 
     yield "bills", table(
         ["$ a month", "Functions", "One server"],
