@@ -329,6 +329,13 @@ pub(super) async fn list_again(
     identity: &Identity,
     incarnation: Incarnation,
 ) -> Result<()> {
+    // A damaged tombstone looks the same until the sweeper has removed the chunks, and only the operator can tell.
+    if work.backup.is_some() {
+        return Err(Error::Impossible(format!(
+            "the stream {:?} may just have been deleted: if so, delete it once more; if not, repair without --from",
+            identity.name.as_str()
+        )));
+    }
     let mut cipher = None;
     for name in Container::names(work.store()).await? {
         if let Some(Container::Basin(basin)) = Container::load(work.store(), &name).await?

@@ -596,6 +596,13 @@ async fn a_deleted_stream_that_waits_for_its_feed_stays_deleted() {
         process.save().await;
         delete(&process).await;
         harm(&cluster, &key, how).await;
+        if how == Harm::Overwritten {
+            let repairer = healer(&cluster, cluster.store.clone());
+            let plan = repairer.plan(None, None).await.expect("planned");
+            assert!(plan.to_string().contains("delete it once more"), "{plan}");
+            repairer.apply(&plan).await;
+            delete(&cluster.process()).await;
+        }
         let shown = heal(&cluster).await;
         let tail = cluster.process().tail("s").await;
         assert!(
