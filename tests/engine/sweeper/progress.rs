@@ -330,7 +330,7 @@ async fn sweep_in_short_steps(cluster: &Cluster) -> usize {
 #[apply(simulated_test!)]
 async fn the_deletion_of_a_basin_stops_at_the_deadline_and_is_continued() {
     let (cluster, process) = with_chunks(30, 0).await;
-    for number in 0..400 {
+    for number in 0..3_200 {
         create(&process, &format!("s{number}"), kept_for(86_400)).await;
     }
     process.faults.hold(Operation::List, "catalog/");
