@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::clients::{Node, items, number};
 use super::pace::stop_at;
-use crate::simulation::plan::{Incident, SKEW_MS_MAX, millis};
+use crate::simulation::plan::{Incident, Role, SKEW_MS_MAX, millis};
 use crate::simulation::site::Site;
 use crate::simulation::world::START_MS;
 use crate::simulation::{HOUR, MINUTE, SECOND, bucket, one_in, pick};
@@ -61,6 +61,8 @@ pub(super) struct Timers {
     /// The end of an outage of the receiver.
     down_until_ms: u64,
     is_pausing: bool,
+    /// Whether a function has ended the last pause, of which the servers then learn nothing.
+    is_resumed_by_function: bool,
     /// The last complete backup, with what was appended before its start and received before its end.
     saved: Option<(Arc<dyn Store>, Account)>,
     violations: Vec<String>,
@@ -275,6 +277,7 @@ async fn erase_during_pause(node: &Node) -> Option<()> {
     }
     change(node, json!({"paused": false})).await?;
     node.seen().timers.is_pausing = false;
+    node.seen().timers.is_resumed_by_function = node.client.host.role == Role::Function;
     Some(())
 }
 
@@ -381,9 +384,21 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
 
 /// Follows the end of the faults. Checks the subscription, and then what a restore makes of it.
 pub(super) fn check(site: &mut Site) {
-    let (_, shown) = site.complete(0, async |client| Node::new(client).get(PATH).await);
-    let is_served = shown["status"] == "paused" || number(&shown["lag_ms"]) < 3 * SKEW_MS_MAX;
-    assert!(is_served, "nobody delivers: {shown}");
+    let status = |site: &mut Site| {
+        site.complete(0, async |client| Node::new(client).get(PATH).await)
+            .1
+    };
+    let is_served =
+        |shown: &Value| shown["status"] == "paused" || number(&shown["lag_ms"]) < 3 * SKEW_MS_MAX;
+    let mut shown = status(site);
+    // The simulation loses the distant reminders of functions. If no server watches the timers, only a sweep replaces them.
+    let may_need_sweep = site.history.lock().deliveries.timers.is_resumed_by_function;
+    if may_need_sweep && !is_served(&shown) {
+        site.disturb(0, Incident::Sweep, 0);
+        site.advance(MINUTE);
+        shown = status(site);
+    }
+    assert!(is_served(&shown), "nobody delivers: {shown}");
     site.complete(0, async |client| check_quotes(&Node::new(client)).await);
     check_all_come(site);
     check_restore(site);
