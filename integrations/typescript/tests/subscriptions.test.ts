@@ -15,7 +15,7 @@ import type { Added } from "./support.js";
 const HOUR_MS = 3_600_000;
 
 /**
- * A stream, and a server that has a handler only during `deliverUntil`. At other times it answers that it is unavailable,
+ * A stream, and a server that has a handler only during `deliverUntil`. At other times it answers with 503,
  * because a former handler would acknowledge events for which the next one then waits forever.
  */
 async function setUpReceiver(context: TestContext) {
