@@ -47,7 +47,7 @@ enum Transport {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Redirects {
     None,
-    /// Those that keep the method and the scheme, and take no token to another origin.
+    /// Redirects that keep the method and the scheme, and take no token to another origin.
     Safe,
 }
 

@@ -130,7 +130,7 @@ impl CommandId {
 
     /// The first append with the tag. A later one can have it too, if an earlier release has copied the tags of an event.
     /// `items` are those of all queries of the current call. `fetched` is the first page of a read of [`Self::item`], if the
-    /// caller has one.
+    /// caller has read that page.
     pub(super) async fn find(
         &self,
         stream: &Stream,

@@ -93,7 +93,7 @@ def overtaken_by(rival: Callable[[], object]) -> Fault:
 
 
 class Gateway(ThreadingHTTPServer):
-    """Its lists have the faults of the next reads and appends."""
+    """A proxy with lists of the faults for the next reads and appends."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Exchange)

@@ -30,7 +30,7 @@ async fn subscribed(subscription: Subscription) -> (TestClock, Shop) {
     (clock, shop)
 }
 
-/// The same on one side, and an embedded handle, which a handler under a test clock needs.
+/// A subscribed shop on one side, with its clock and an embedded handle, which a handler under a test clock needs.
 async fn subscribed_on(side: Side, subscription: Subscription) -> (TestClock, Shop, Shop) {
     let clock = TestClock::at(START_MS);
     let leat = Leat::builder("memory:").test_clock(&clock).open().await;
