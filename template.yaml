@@ -110,6 +110,12 @@ Parameters:
     Default: 10
     Description: Estimated cost of requests, in US dollars a day, above which an alarm is raised
     MinValue: 0
+  PermissionsBoundary:
+    Type: String
+    Default: ''
+    Description: ARN of an IAM policy that becomes the permissions boundary of every role; empty for none
+    AllowedPattern: '(arn:[a-z-]+:iam::([0-9]{12}|aws):policy/.+)?'
+    ConstraintDescription: must be empty, or the ARN of an IAM policy
 
 Rules:
   # Otherwise, the function would have no address in the regions of LacksFunctionUrls.
@@ -179,6 +185,7 @@ Conditions:
   HasSubscriptionQueues: !And [!Condition HasSubscriptions, !Not [!Equals [!Ref SubscriptionQueues, '']]]
   HasReservedConcurrency: !Not [!Equals [!Ref ReservedConcurrency, -1]]
   HasAlarmEmail: !Not [!Equals [!Ref AlarmEmail, '']]
+  HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
 
 Globals:
   Function:
@@ -408,6 +415,7 @@ Resources:
             # Otherwise, the schedules of two stacks have the same name.
             OmitName: true
             ScheduleExpression: rate(10 minutes)
+            PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
             RetryPolicy:
               MaximumRetryAttempts: 0
 
@@ -415,6 +423,7 @@ Resources:
   ApiRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
@@ -434,6 +443,7 @@ Resources:
   SweeperRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
@@ -774,6 +784,7 @@ Resources:
           Properties:
             OmitName: true
             ScheduleExpression: rate(15 minutes)
+            PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
             RetryPolicy:
               MaximumRetryAttempts: 0
 
@@ -782,6 +793,7 @@ Resources:
     Type: AWS::IAM::Role
     Condition: HasBackup
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
@@ -899,6 +911,7 @@ Resources:
     Type: AWS::IAM::Role
     Condition: HasSubscriptions
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:

@@ -46,11 +46,18 @@ Parameters:
     Default: ''
     Description: SNS topic for alarms about the servers, such as the output AlarmTopicArn of the main stack; empty for no alarms
     AllowedPattern: '(arn:[a-z-]+:sns:[a-z0-9-]+:[0-9]{12}:[A-Za-z0-9_-]+)?'
+  PermissionsBoundary:
+    Type: String
+    Default: ''
+    Description: ARN of an IAM policy that becomes the permissions boundary of every role; empty for none
+    AllowedPattern: '(arn:[a-z-]+:iam::([0-9]{12}|aws):policy/.+)?'
+    ConstraintDescription: must be empty, or the ARN of an IAM policy
 
 Conditions:
   HasAlarms: !Not [!Equals [!Ref AlarmTopicArn, '']]
   HasExpressBucket: !Not [!Equals [!Ref ExpressBucketName, '']]
   HasSubscriptionQueues: !Not [!Equals [!Ref SubscriptionQueues, '']]
+  HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
 
 Resources:
   LoadBalancer:
@@ -194,6 +201,7 @@ Resources:
   TaskRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
@@ -232,6 +240,7 @@ Resources:
   ExecutionRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:

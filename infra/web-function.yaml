@@ -64,12 +64,19 @@ Parameters:
     Default: 10
     Description: Estimated cost of the Web Function and its requests, in US dollars a day, above which an alarm is raised
     MinValue: 0
+  PermissionsBoundary:
+    Type: String
+    Default: ''
+    Description: ARN of an IAM policy that becomes the permissions boundary of every role; empty for none
+    AllowedPattern: '(arn:[a-z-]+:iam::([0-9]{12}|aws):policy/.+)?'
+    ConstraintDescription: must be empty, or the ARN of an IAM policy
 
 Conditions:
   HasExpressBucket: !Not [!Equals [!Ref ExpressBucketName, '']]
   HasSubscriptions: !Not [!Equals [!Ref DeliveryQueueArn, '']]
   HasSubscriptionQueues: !And [!Condition HasSubscriptions, !Not [!Equals [!Ref SubscriptionQueues, '']]]
   HasMaxEnvironments: !Not [!Equals [!Ref MaxEnvironments, '']]
+  HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
 
 Resources:
   Api:
@@ -121,6 +128,7 @@ Resources:
   ApiRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:

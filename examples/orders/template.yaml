@@ -14,6 +14,15 @@ Parameters:
     Description: ARN of a secret in AWS Secrets Manager that contains an access token of Leat
     AllowedPattern: 'arn:[^:]+:secretsmanager:.+'
     ConstraintDescription: the complete ARN of a secret
+  PermissionsBoundary:
+    Type: String
+    Default: ''
+    Description: ARN of an IAM policy that becomes the permissions boundary of every role; empty for none
+    AllowedPattern: '(arn:[a-z-]+:iam::([0-9]{12}|aws):policy/.+)?'
+    ConstraintDescription: must be empty, or the ARN of an IAM policy
+
+Conditions:
+  HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
 
 Globals:
   Function:
@@ -23,6 +32,7 @@ Globals:
     Architectures: [arm64]
     MemorySize: 512
     Timeout: 30
+    PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
     Environment:
       Variables:
         LEAT_URL: !Ref LeatEndpoint

@@ -29,6 +29,12 @@ Parameters:
     Type: String
     Default: ''
     Description: Output BackupBucketName of that stack. Without it, no later erasure reaches the old backup
+  PermissionsBoundary:
+    Type: String
+    Default: ''
+    Description: ARN of an IAM policy that becomes the permissions boundary of every role; empty for none
+    AllowedPattern: '(arn:[a-z-]+:iam::([0-9]{12}|aws):policy/.+)?'
+    ConstraintDescription: must be empty, or the ARN of an IAM policy
 
 Rules:
   # With another key, each address could be registered a second time.
@@ -41,6 +47,7 @@ Rules:
 Conditions:
   CreateHashKey: !Equals [!Ref ExistingHashKey, '']
   HasBackup: !Not [!Equals [!Ref BackupIntervalHours, 0]]
+  HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
 
 Globals:
   Function:
@@ -49,6 +56,7 @@ Globals:
     # Some new accounts refuse more.
     MemorySize: 512
     Timeout: 60
+    PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
     LoggingConfig:
       LogGroup: !Ref Logs
     Environment:
@@ -71,6 +79,7 @@ Resources:
         BackupMemorySize: 512
         ExistingBucket: !Ref ExistingBucket
         ExistingBackupBucket: !Ref ExistingBackupBucket
+        PermissionsBoundary: !Ref PermissionsBoundary
 
   Web:
     Type: AWS::Serverless::Function
@@ -123,6 +132,7 @@ Resources:
   ReactionsRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:

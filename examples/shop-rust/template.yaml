@@ -29,6 +29,12 @@ Parameters:
     Type: String
     Default: ''
     Description: Output BackupBucketName of that stack. Without it, no later erasure reaches the old backup
+  PermissionsBoundary:
+    Type: String
+    Default: ''
+    Description: ARN of an IAM policy that becomes the permissions boundary of every role; empty for none
+    AllowedPattern: '(arn:[a-z-]+:iam::([0-9]{12}|aws):policy/.+)?'
+    ConstraintDescription: must be empty, or the ARN of an IAM policy
 
 Rules:
   # With another key, each address could be registered a second time.
@@ -41,6 +47,7 @@ Rules:
 Conditions:
   CreateHashKey: !Equals [!Ref ExistingHashKey, '']
   HasBackup: !Not [!Equals [!Ref BackupIntervalHours, 0]]
+  HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
 
 Globals:
   Function:
@@ -74,6 +81,7 @@ Resources:
         BackupMemorySize: 512
         ExistingBucket: !Ref ExistingBucket
         ExistingBackupBucket: !Ref ExistingBackupBucket
+        PermissionsBoundary: !Ref PermissionsBoundary
 
   Api:
     Type: AWS::Serverless::Function
@@ -203,6 +211,7 @@ Resources:
   ApiRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
@@ -222,6 +231,7 @@ Resources:
   ReactionsRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
@@ -242,6 +252,7 @@ Resources:
   SetupRole:
     Type: AWS::IAM::Role
     Properties:
+      PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
         Statement:
