@@ -78,8 +78,10 @@ def assemble(architecture: str, binary: Path, folder: Path) -> None:
         archive.write(ROOT / "infra/web-function/index.js", "index.js")
     (folder / "template.yaml").write_text(packaged_template(architecture), encoding="utf-8")
     write_default_settings(folder / "samconfig.toml")
-    for source in [ROOT / "LICENSE", ROOT / "infra/smoke", *ROOT.glob("infra/*.yaml")]:
-        shutil.copy(source, folder / source.relative_to(ROOT))
+    templates = [f"infra/{path.name}" for path in ROOT.glob("infra/*.yaml") if path.name != "kubernetes.yaml"]
+    for name in ["LICENSE", "infra/smoke", "infra/cdk/leat.ts", "infra/terraform/main.tf", *templates]:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, folder / name)
     # AWS would deploy a Web Function with code for another processor, and then fail at each start.
     if architecture != "arm64":
         (folder / "infra/web-function.yaml").unlink()

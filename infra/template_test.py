@@ -34,7 +34,7 @@ def transformed(path: Path) -> Any:
     for resource in template["Resources"].values():
         if resource["Type"] == "AWS::Serverless::Application":
             resource["Properties"]["Location"] = "https://code.s3.amazonaws.com/template.yaml"
-    return transform(template) if "Transform" in template else template
+    return transform(template) if "Transform" in template else template  # type: ignore[no-untyped-call]
 
 
 def properties_of(resource_type: str, template: Any) -> dict[str, Any]:
