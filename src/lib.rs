@@ -132,6 +132,8 @@ pub mod storage;
 pub mod store;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod sweeper;
+#[cfg(test)]
+mod tests;
 mod tools;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod types;

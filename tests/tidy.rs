@@ -85,15 +85,17 @@ fn sources(folder: &str) -> Vec<Source> {
     without_tests(sources)
 }
 
-/// Removes files that are compiled for tests only.
+/// Removes files that are compiled for tests only: the modules that are declared as tests, and all modules in them.
 fn without_tests(sources: Vec<Source>) -> Vec<Source> {
     let tests: Vec<_> = sources
         .iter()
         .flat_map(|source| source.test_files.clone())
         .collect();
+    let folders: Vec<_> = tests.iter().map(|file| file.replace(".rs", "/")).collect();
     sources
         .into_iter()
         .filter(|source| !tests.contains(&source.path))
+        .filter(|source| !folders.iter().any(|folder| source.path.starts_with(folder)))
         .collect()
 }
 
@@ -298,11 +300,21 @@ fn test_files_are_not_checked() {
         source("src/api/s2_tests.rs", ""),
         source("src/api/s2/more.rs", ""),
         source("src/api/other_tests.rs", ""),
+        source("src/lib.rs", "#[cfg(test)]\nmod tests;\n"),
+        source("src/tests/mod.rs", "mod fuzz;\n"),
+        source("src/tests/fuzz/tree.rs", ""),
+        source("src/tests_of_stores.rs", ""),
     ]);
     let kept: Vec<_> = kept.iter().map(|source| source.path.as_str()).collect();
     assert_eq!(
         kept,
-        ["src/api/mod.rs", "src/api/s2.rs", "src/api/other_tests.rs"]
+        [
+            "src/api/mod.rs",
+            "src/api/s2.rs",
+            "src/api/other_tests.rs",
+            "src/lib.rs",
+            "src/tests_of_stores.rs"
+        ]
     );
 }
 

@@ -20,15 +20,10 @@ mod feed;
 mod folding;
 #[cfg(test)]
 mod full_disk;
-#[cfg(test)]
-#[path = "fuzz/mod.rs"]
-mod fuzz;
 mod matches;
 mod model;
 pub mod reactions;
 mod read_stream;
-#[cfg(test)]
-mod recovery;
 mod stream;
 mod subscription;
 mod subscription_status;

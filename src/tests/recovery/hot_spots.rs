@@ -6,10 +6,10 @@
 
 use crate::api::Auth;
 use crate::engine::JournalOptions;
-use crate::library::recovery::clients::{Clients, Kind, Responses};
-use crate::library::recovery::server::{SERVER, Server};
-use crate::library::recovery::{scenario::assert_truthful, simulated_time};
 use crate::store::{Fault, SimulatedBucket};
+use crate::tests::recovery::clients::{Clients, Kind, Responses};
+use crate::tests::recovery::server::{SERVER, Server};
+use crate::tests::recovery::{scenario::assert_truthful, simulated_time};
 use crate::types::id::random_below;
 
 const HEALTHY_SECS: u32 = 3;

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::library::fuzz::bucket::{Bucket, Objects};
-use crate::library::fuzz::decoders::manifests;
-use crate::library::fuzz::process::small_options;
-use crate::library::fuzz::scene::{MutatedStore, Scene};
-use crate::library::fuzz::tree::{Envelope, Node};
-use crate::library::fuzz::uses::{self, Outcomes, Use};
-use crate::library::fuzz::{sandbox, scene_named, written};
 use crate::storage::cas::header::{Document, State};
 use crate::storage::format::index::{self, Page, Ref};
 use crate::storage::format::manifest::{Manifest, PendingTrim};
 use crate::storage::format::{salvage, subscription::Subscription};
 use crate::storage::{frame::Damaged, key};
+use crate::tests::fuzz::bucket::{Bucket, Objects};
+use crate::tests::fuzz::decoders::manifests;
+use crate::tests::fuzz::process::small_options;
+use crate::tests::fuzz::scene::{MutatedStore, Scene};
+use crate::tests::fuzz::tree::{Envelope, Node};
+use crate::tests::fuzz::uses::{self, Outcomes, Use};
+use crate::tests::fuzz::{sandbox, scene_named, written};
 use crate::tools::repair::Repairer;
 use crate::types::{config::RetentionPolicy, time::Clock};
 

@@ -2,8 +2,8 @@
 
 use fastrand::Rng;
 
-use crate::library::fuzz::tree::{Envelope, Node, block_length_index};
 use crate::storage::ranges::{METERED_BYTES_MAX, NUMBER_MAX};
+use crate::tests::fuzz::tree::{Envelope, Node, block_length_index};
 
 /// Makes one change, and returns a description of it.
 pub(super) fn mutate(node: &mut Node, rng: &mut Rng) -> String {

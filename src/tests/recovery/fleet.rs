@@ -4,9 +4,9 @@
 
 use crate::api::Auth;
 use crate::library::Process;
-use crate::library::recovery::clients::{Clients, Kind, Responses};
-use crate::library::recovery::{scenario::assert_truthful, server::Server, simulated_time};
 use crate::store::{Fault, SimulatedBucket};
+use crate::tests::recovery::clients::{Clients, Kind, Responses};
+use crate::tests::recovery::{scenario::assert_truthful, server::Server, simulated_time};
 
 /// Percentage of the usual store requests that the bucket allows.
 const ALLOWED_PERCENT: u32 = 70;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use tokio::task::JoinHandle;
 
-use crate::library::recovery::server::{LARGE_RECORD_BYTES, Server};
+use crate::tests::recovery::server::{LARGE_RECORD_BYTES, Server};
 use crate::types::{id::random_below, time::monotonic};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 use crate::api::{Auth, RootToken};
 use crate::engine::JournalOptions;
 use crate::library::Process;
-use crate::library::recovery::server::{BASIN, LARGE_RECORD_BYTES, SERVER, Server};
-use crate::library::recovery::table::reply::{Reply, SESSION_TYPE};
-use crate::library::recovery::table::rows::TABLE;
 use crate::store::SimulatedBucket;
+use crate::tests::recovery::server::{BASIN, LARGE_RECORD_BYTES, SERVER, Server};
+use crate::tests::recovery::table::reply::{Reply, SESSION_TYPE};
+use crate::tests::recovery::table::rows::TABLE;
 
 const ROOT_TOKEN: &str = "root-token-of-the-table-test";
 /// Ends a request that hangs, so that the other trials still run.

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::library::recovery::table::rows::TABLE;
+use crate::tests::recovery::table::rows::TABLE;
 
 pub(super) const SESSION_TYPE: &str = "s2s/proto";
 const TERMINAL_FLAG: u8 = 0x80;

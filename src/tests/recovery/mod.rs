@@ -4,26 +4,18 @@
 //! time. Each function states the goal during one fault, and [`Scenario::run`] checks the recovery from it. See
 //! `docs/design/progress-tests.md`.
 
-#[cfg(test)]
 mod clients;
-#[cfg(test)]
 mod fleet;
-#[cfg(test)]
 mod hot_spots;
-#[cfg(test)]
 mod scenario;
-#[cfg(test)]
 mod server;
-#[cfg(test)]
 mod simulated_time;
-#[cfg(test)]
-#[path = "table/mod.rs"]
 mod table;
 
 use std::time::Duration;
 
-use crate::library::recovery::{clients::Kind, scenario::Scenario};
 use crate::store::Fault;
+use crate::tests::recovery::{clients::Kind, scenario::Scenario};
 
 /// A short scenario. It allows less time for the recovery than the 30 s of the manual, which saves CPU time.
 const SHORT: Scenario = Scenario {

@@ -19,37 +19,25 @@
 //! and `LEAT_FUZZ_ROUNDS` their number. `LEAT_FUZZ_CASE` runs only the case that a failure names, or one subject.
 //! A failed allocation aborts the process, and `--nocapture` then shows its case.
 
-#[cfg(test)]
 mod bucket;
-#[cfg(test)]
 mod decoders;
-#[cfg(test)]
 mod frozen;
-#[cfg(test)]
 mod inputs;
-#[cfg(test)]
 mod mutation;
-#[cfg(test)]
 mod process;
-#[cfg(test)]
 mod regressions;
-#[cfg(test)]
 mod sandbox;
-#[cfg(test)]
 mod scene;
-#[cfg(test)]
 mod tree;
-#[cfg(test)]
 mod uses;
-#[cfg(test)]
 mod written;
 
 use std::sync::Arc;
 
 use fastrand::Rng;
 
-use crate::library::fuzz::{inputs::Input, scene::Scene};
 use crate::storage::key::short_hash;
+use crate::tests::fuzz::{inputs::Input, scene::Scene};
 
 const ROUNDS: u64 = 2;
 

@@ -10,11 +10,11 @@ use prost::Message;
 
 use crate::api::{Coding, compress};
 use crate::config::tools::transfer::{ImportConfig, Scope};
-use crate::library::fuzz::mutation::{mutate, other_bytes, other_number};
-use crate::library::fuzz::process::{BASIN, Process, small_options};
-use crate::library::fuzz::tree::{Envelope, Node};
-use crate::library::fuzz::{Tally, written};
 use crate::runtime::progress::Progress;
+use crate::tests::fuzz::mutation::{mutate, other_bytes, other_number};
+use crate::tests::fuzz::process::{BASIN, Process, small_options};
+use crate::tests::fuzz::tree::{Envelope, Node};
+use crate::tests::fuzz::{Tally, written};
 use crate::tools::transfer::import;
 use crate::types::{name::ContainerName, record::Record};
 

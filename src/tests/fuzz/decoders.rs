@@ -2,8 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::library::fuzz::bucket::Objects;
-use crate::library::fuzz::tree::{BACKUP, CHUNK, directory_of};
 use crate::service::walk::Container;
 use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Generation, Pack};
@@ -17,6 +15,8 @@ use crate::storage::format::{
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, DataClass};
 use crate::storage::placement::Pointer;
+use crate::tests::fuzz::bucket::Objects;
+use crate::tests::fuzz::tree::{BACKUP, CHUNK, directory_of};
 use crate::types::access::StoredToken;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::ContainerName;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::engine::{self, JournalOptions};
-use crate::library::fuzz::bucket::{Bucket, Objects};
-use crate::library::fuzz::decoders::manifests;
-use crate::library::fuzz::process::{BASIN, Process, small_options};
-use crate::library::fuzz::sandbox;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::submission::{self, SubmittedBatch};
 use crate::storage::key;
+use crate::tests::fuzz::bucket::{Bucket, Objects};
+use crate::tests::fuzz::decoders::manifests;
+use crate::tests::fuzz::process::{BASIN, Process, small_options};
+use crate::tests::fuzz::sandbox;
 use crate::types::durable::{AppendConditions, Producer};
 use crate::types::query::{Guard, QueryItem};
 use crate::types::record::{AppendInput, Record};

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::engine::JournalOptions;
-use crate::library::recovery::clients::{Clients, Kind, Response, Responses};
-use crate::library::recovery::server::{
-    CHUNKS_PER_SWEPT_STREAM, FEED_RECEIVER, ORDERS_RECEIVER, SWEPT_STREAMS, Server,
-};
-use crate::library::recovery::simulated_time;
 use crate::store::{Fault, SimulatedBucket, Traffic};
 use crate::sweeper::{self, Report};
+use crate::tests::recovery::clients::{Clients, Kind, Response, Responses};
+use crate::tests::recovery::server::{
+    CHUNKS_PER_SWEPT_STREAM, FEED_RECEIVER, ORDERS_RECEIVER, SWEPT_STREAMS, Server,
+};
+use crate::tests::recovery::simulated_time;
 
 /// Length of the warm-up, and of the measurements before and after the fault.
 const MEASURED_SECS: u32 = 2;

@@ -11,11 +11,6 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::library::fuzz::bucket::Objects;
-use crate::library::fuzz::decoders::{decoder, manifests};
-use crate::library::fuzz::sandbox::{self, START_MS};
-use crate::library::fuzz::scene::{Scene, Target, replace};
-use crate::library::fuzz::{process::BASIN, tree::Node, written};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::format::backup::{self, Pack, Row};
@@ -37,6 +32,11 @@ use crate::storage::format::{
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::storage::placement::Pointer;
+use crate::tests::fuzz::bucket::Objects;
+use crate::tests::fuzz::decoders::{decoder, manifests};
+use crate::tests::fuzz::sandbox::{self, START_MS};
+use crate::tests::fuzz::scene::{Scene, Target, replace};
+use crate::tests::fuzz::{process::BASIN, tree::Node, written};
 use crate::types::access::StoredToken;
 use crate::types::id::ObjectId;
 

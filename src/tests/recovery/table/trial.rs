@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::library::Process;
-use crate::library::recovery::table::client::{Client, Variables, require_success};
-use crate::library::recovery::table::{reply::Reply, rows::Row};
-use crate::library::recovery::{server::SERVER, simulated_time};
 use crate::storage::startup;
 use crate::store::{RequestFault, SimulatedBucket, StoreRequest};
+use crate::tests::recovery::table::client::{Client, Variables, require_success};
+use crate::tests::recovery::table::{reply::Reply, rows::Row};
+use crate::tests::recovery::{server::SERVER, simulated_time};
 use crate::types::time::{Clock, monotonic, wall_ms};
 
 const OPERATION_TIME_MAX: Duration = Duration::from_secs(10);

@@ -15,10 +15,10 @@ use tower::ServiceExt;
 
 use crate::api::{self, ApiOptions};
 use crate::engine;
-use crate::library::fuzz::bucket::Bucket;
 use crate::service::subscriptions::{Answer, Call, Remaining, Webhooks, deliver};
 use crate::service::{DurableResult, Options, Service};
 use crate::storage::format::manifest_limits::ManifestLimits;
+use crate::tests::fuzz::bucket::Bucket;
 use crate::types::{name::ContainerName, secret::SigningKey, time::Deadline};
 
 pub(super) const BASIN: &str = "test-basin";

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
 
-use crate::library::fuzz::bucket::Objects;
-use crate::library::fuzz::decoders::{Decoder, decoder_of, manifests};
-use crate::library::fuzz::mutation::{mutate, mutate_equal_numbers};
-use crate::library::fuzz::tree::{BACKUP, CHUNK, Envelope, Node, directory_of, footer_of, varints};
-use crate::library::fuzz::{Tally, sandbox::START_MS};
 use crate::storage::format::backup::{self, PackRef};
+use crate::tests::fuzz::bucket::Objects;
+use crate::tests::fuzz::decoders::{Decoder, decoder_of, manifests};
+use crate::tests::fuzz::mutation::{mutate, mutate_equal_numbers};
+use crate::tests::fuzz::tree::{BACKUP, CHUNK, Envelope, Node, directory_of, footer_of, varints};
+use crate::tests::fuzz::{Tally, sandbox::START_MS};
 
 /// Mutants that a case decodes. That is cheap, but only one of them is used.
 const MUTANTS_PER_CASE: u64 = 24;

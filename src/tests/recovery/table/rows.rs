@@ -9,7 +9,7 @@ use crate::store::{RequestFault, StoreRequest};
 
 /// The file is read at run time, so that a new row needs no build.
 pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
-    let text = std::fs::read_to_string("src/library/recovery/table/operations.yaml").unwrap();
+    let text = std::fs::read_to_string("src/tests/recovery/table/operations.yaml").unwrap();
     serde_saphyr::from_str(&text).unwrap_or_else(|error| panic!("{error}"))
 });
 

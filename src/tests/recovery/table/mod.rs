@@ -3,20 +3,16 @@
 //! `LEAT_OPERATIONS` selects operations or rows, separated by commas, and prints their runs without a fault. See
 //! `docs/design/progress-tests.md`.
 
-#[cfg(test)]
 mod client;
-#[cfg(test)]
 mod reply;
-#[cfg(test)]
 mod rows;
-#[cfg(test)]
 mod trial;
 
 use std::collections::BTreeSet;
 
-use crate::library::recovery::table::rows::{Row, TABLE, operation_of};
-use crate::library::recovery::table::trial::{Caches, Fixture, Reference};
 use crate::store::RequestFault;
+use crate::tests::recovery::table::rows::{Row, TABLE, operation_of};
+use crate::tests::recovery::table::trial::{Caches, Fixture, Reference};
 
 const FAULTS: [RequestFault; 3] = [
     RequestFault::Refused,

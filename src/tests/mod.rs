@@ -1,0 +1,4 @@
+//! Tests of the whole crate that need its private items. The others are in the top-level folder `tests`.
+
+mod fuzz;
+mod recovery;
