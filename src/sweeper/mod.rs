@@ -11,6 +11,7 @@
 //! | `turns` | limits the visits that need much memory |
 //! | `due_stream` | the stream of a due marker, and commits to it |
 //! | `visit` | visit of one stream: the order of its steps |
+//! | `purge` | removes what a deleted stream or an interrupted creation has left |
 //! | `catalog` | finds interrupted creations of streams that have no due marker |
 //! | `plan` | decisions: what to remove, merge and copy, and when to visit again (*pure*) |
 //! | `compaction` | drops old chunks, and commits copies and merges |
@@ -32,6 +33,7 @@ mod garbage;
 mod index_edit;
 mod orphans;
 mod plan;
+mod purge;
 mod report;
 mod rewrites;
 mod search;

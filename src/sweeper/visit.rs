@@ -1,8 +1,7 @@
 //! Visits one stream: deletes, trims or compacts it, and reschedules it.
 //!
-//! A visit loads the stream that a due marker names. If that incarnation has ended, the visit removes its objects, and
-//! comes back once more for late uploads. If its creation was interrupted, a tombstone keeps it from completing. If its
-//! manifest was lost, the visit fails and keeps everything for a repair. A live stream gets these steps:
+//! A visit loads the stream that a due marker names. If that incarnation has ended or has no manifest, a [`Purge`] takes
+//! over. A live stream gets these steps:
 //!
 //! 1. End the stream if it has expired, or was empty for too long.
 //! 2. Compact it: first drop its old chunks, then copy or merge others.
@@ -20,7 +19,6 @@
 use std::sync::Arc;
 
 use crate::engine::ManifestVersion;
-use crate::service::EntryState;
 use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
@@ -29,14 +27,15 @@ use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::{manifest_limits::ManifestLimits, spare_chunks};
 use crate::storage::frame::Place;
-use crate::storage::key::{self, CatalogEntry};
+use crate::storage::key;
 use crate::storage::placement::OUTDATED_MS;
 use crate::sweeper::compaction::Compaction;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
 use crate::sweeper::event_index::IndexWork;
-use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
+use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::plan::{Progress, has_pending_copies};
+use crate::sweeper::purge::Purge;
 use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
 use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
@@ -45,8 +44,6 @@ use crate::types::error::describe;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Time between two searches for orphans in a stream without chunks.
 const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
-/// Number of objects of a deleted stream after which a visit leaves its place to other streams.
-const PURGED_OBJECTS_MAX: usize = 20_000;
 /// Shortest time until a visit for versions in the express store, so that it can remove several.
 const LEFTOVERS_MS_MIN: u64 = 60 * 60 * 1_000;
 
@@ -122,7 +119,11 @@ impl Sweeper {
                     Attempt::Changed
                 })
             }
-            None => self.end_interrupted_creation(due, report).await,
+            None => {
+                Purge::new(self, due, report)
+                    .end_interrupted_creation()
+                    .await
+            }
             Some(found)
                 if found.doc.header.incarnation == due.incarnation
                     && found.doc.header.is_live() =>
@@ -138,140 +139,8 @@ impl Sweeper {
                 }
                 Ok(attempt)
             }
-            Some(found) => self.purge(due, &found.doc, report).await,
+            Some(found) => Purge::new(self, due, report).run(&found.doc).await,
         }
-    }
-
-    /// Handles a creation that was interrupted before it wrote the manifest. A tombstone prevents that it is completed later.
-    async fn end_interrupted_creation(
-        &self,
-        due: &DueStream,
-        report: &mut Report,
-    ) -> Result<Attempt> {
-        if self.options.dry_run {
-            due.check_not_lost().await?;
-            report.streams_purged += 1;
-            return Ok(Attempt::Finished);
-        }
-        let listed = due.catalog_entries().await?.into_iter().next();
-        // Without chunks, a lost manifest looks like an interrupted creation, unless a feed still waits for changes of
-        // the stream. The creation may also have completed meanwhile.
-        if listed.is_some()
-            && self
-                .service
-                .feeds()
-                .markers()
-                .is_awaited_by_feed(due.stream.identity.hash())
-                .await
-                .map_err(|error| due.failed(error))?
-            && due.reload().await?.is_none()
-        {
-            return Err(due.failed(
-                "its manifest was lost, and a feed waits for its changes: run `leat repair`",
-            ));
-        }
-        let entry = listed.unwrap_or_else(|| {
-            CatalogEntry::unknown(due.stream.identity.name.clone(), due.incarnation)
-        });
-        match self
-            .service
-            .lifecycle()
-            .resolve_entry(&due.stream, &entry, 0)
-            .await
-            .map_err(|error| due.failed(error))?
-        {
-            EntryState::Lost(lost) => Err(due.failed(lost)),
-            EntryState::Live(_) | EntryState::BeingCreated | EntryState::Ended => {
-                Ok(Attempt::Changed)
-            }
-        }
-    }
-
-    /// Removes all objects of a deleted incarnation. `current` is the tombstone or the manifest of a later incarnation.
-    async fn purge(
-        &self,
-        due: &DueStream,
-        current: &Manifest,
-        report: &mut Report,
-    ) -> Result<Attempt> {
-        let is_own_tombstone = current.header.incarnation == due.incarnation;
-        let named = current.catalog_entry(&due.stream.identity.name);
-        let entries = if is_own_tombstone && named.is_known() {
-            vec![named]
-        } else {
-            due.catalog_entries().await?
-        };
-        if !is_own_tombstone && !entries.is_empty() {
-            if !current.header.is_live() {
-                // Fence off the interrupted creation, whose late write could still replace the tombstone of an earlier
-                // incarnation.
-                return self.end_interrupted_creation(due, report).await;
-            }
-            due.check_not_lost().await?;
-        }
-        if self.options.dry_run {
-            self.try_purge_objects(due, current, report).await?;
-            return Ok(Attempt::Finished);
-        }
-        for entry in entries {
-            due.store
-                .delete(&key::catalog_entry(due.stream.identity.container, &entry))
-                .await?;
-        }
-        if !self.try_purge_objects(due, current, report).await? {
-            let now_ms = self.clock.now_ms();
-            due.stream.schedule_visit(due.incarnation, now_ms).await?;
-            due.store.delete(&due.key).await?;
-            return Ok(Attempt::Finished);
-        }
-        due.stream.remove_outdated_versions(current).await?;
-        if !due.is_final {
-            // Uploads that were running when the stream was deleted may arrive after this visit.
-            due.stream.schedule_final_visit(due.incarnation).await?;
-            // The marker that the tombstone names would only repeat this visit.
-            if is_own_tombstone && current.due != due.key {
-                due.store.delete(&current.due).await?;
-            }
-        }
-        due.store.delete(&due.key).await?;
-        Ok(Attempt::Finished)
-    }
-
-    /// Removes the objects of a deleted incarnation, page by page. Returns `false` if another visit must continue.
-    async fn try_purge_objects(
-        &self,
-        due: &DueStream,
-        current: &Manifest,
-        report: &mut Report,
-    ) -> Result<bool> {
-        let mut removed = 0;
-        for prefix in garbage::prefixes(current, due.incarnation) {
-            let mut pages = garbage::pages(prefix);
-            while let Some(page) = pages.next(&*due.store).await? {
-                let objects: Vec<_> = page.into_iter().map(UnusedObject::from).collect();
-                self.remove(due, &objects, report).await?;
-                removed += objects.len();
-                if removed >= PURGED_OBJECTS_MAX && !self.options.dry_run {
-                    return Ok(false);
-                }
-            }
-        }
-        report.streams_purged += 1;
-        Ok(true)
-    }
-
-    /// Removes objects, or only counts them in a dry run.
-    async fn remove(
-        &self,
-        due: &DueStream,
-        objects: &[UnusedObject],
-        report: &mut Report,
-    ) -> Result<()> {
-        if self.options.dry_run {
-            garbage::count(objects, report);
-            return Ok(());
-        }
-        garbage::remove(&*due.store, objects, report).await
     }
 
     pub(super) fn manifest_limits(&self) -> &ManifestLimits {
@@ -427,7 +296,11 @@ impl Sweeper {
         );
         if progress.collected_ms.is_some() || states::may_lose_events(base) {
             while let Some(outdated) = states.next_outdated(&*due.store).await? {
-                self.remove(due, &outdated, report).await?;
+                if self.options.dry_run {
+                    garbage::count(&outdated, report);
+                } else {
+                    garbage::remove(&*due.store, &outdated, report).await?;
+                }
             }
         }
         if self.options.dry_run {
