@@ -12,6 +12,7 @@
 mod checks;
 pub(crate) mod erasure;
 mod missing;
+mod open_stream;
 mod reader;
 mod states;
 
@@ -29,7 +30,7 @@ use crate::engine::{
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::checks::{check_no_stream, check_queryable, check_until, encrypted};
-use crate::service::events::reader::OpenStream;
+use crate::service::events::open_stream::OpenStream;
 use crate::service::events::states::SavedStates;
 use crate::service::feed::FeedReading;
 use crate::service::lifecycle::absence::check_nothing_lost;

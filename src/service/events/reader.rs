@@ -8,53 +8,33 @@
 //!
 //! An erasure can commit during a search. A page therefore has the [`Mark`] and the [`Edition`] of the version with
 //! which it began, so the next page reports that erasure. The first page can start from a saved state (a snapshot) of
-//! the same edition. A feed is collected only when the stored events do not fill the page. See `docs/design/events.md`
-//! and `docs/design/positions.md`.
+//! the same edition. See `docs/design/events.md` and `docs/design/positions.md`.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::engine::{self, Effort, Limit, MatchPage, Reader, States, wait_with_records};
+use crate::engine::{self, Effort, Limit, MatchPage, States};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::Events;
 use crate::service::events::missing::MissingStream;
-use crate::service::feed::{FeedReading, WaitKind};
+use crate::service::events::open_stream::OpenStream;
+use crate::service::feed::WaitKind;
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::StreamRef;
-use crate::storage::format::{erased::Form, feed_position::is_complete, state};
+use crate::storage::format::{feed_position::is_complete, state};
 use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
-use crate::types::feed::is_shown_again;
-use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, PAGE_HEADERS_MAX};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::mark::Mark;
-use crate::types::query::{Pattern, Query, Source};
-use crate::types::record::{
-    BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord, count_headers,
-};
 use crate::types::state::{Edition, Fold, StateName};
 use crate::types::time::Deadline;
 
-/// Time after which a page of a feed is returned although changes are still being collected.
-const COLLECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// Pages of a feed, and time, after which a read with a filter returns what it has selected.
-const SELECT_PAGES_MAX: usize = 16;
-const SELECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Largest saved state in a response, as a multiple of the page size. A gateway needs up to eight bytes for each byte
 /// of an event, but only two for each byte of a state's JSON.
 const STATE_PAGES_MAX: u64 = 4;
 /// Extra time that a wait may spend on checking whether events have expired meanwhile.
 const EDITION_TIME_MAX: Duration = Duration::from_millis(500);
-
-#[derive(Debug)]
-pub(super) struct OpenStream {
-    /// Has the version that is searched, and follows the stream.
-    pub(super) reader: Reader,
-    pub(super) feed: Option<Box<FeedReading>>,
-    /// Whether the caller may see all events of a feed.
-    pub(super) sees_all: bool,
-    pub(super) effort: Effort,
-}
 
 /// A read of events. Its futures may be dropped at any time.
 #[derive(Debug)]
@@ -243,7 +223,7 @@ impl EventReader {
             })
     }
 
-    /// Calls [`Reader::adopt_recent_version`]. The inner error says why the read cannot continue in that version.
+    /// Calls [`engine::Reader::adopt_recent_version`]. The inner error says why the read cannot continue in that version.
     pub(crate) async fn adopt_recent_version(
         &mut self,
     ) -> Result<std::result::Result<(), Declined>> {
@@ -526,178 +506,5 @@ impl EventReader {
         }
         self.missing = None;
         Ok(())
-    }
-}
-
-impl OpenStream {
-    /// Position of the first event that the stream has ever had. A feed that was built again begins far above 0.
-    fn first_position(&self) -> u64 {
-        self.feed.as_ref().map_or(0, |feed| feed.first_position())
-    }
-
-    /// Timestamp of the last event, if the stream has ever had one.
-    pub(super) fn last_timestamp(&self) -> Option<u64> {
-        let log = &self.reader.manifest().log;
-        (log.next_seq_num > 0).then_some(log.last_timestamp)
-    }
-
-    /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
-    pub(super) async fn first_position_from(&self, timestamp: u64) -> Result<u64> {
-        if self.feed.is_some() {
-            return Err(Error::Invalid(
-                "a feed cannot be read `until` a time, because its timestamps say when it has collected the events: \
-                 read their streams, or use `before`"
-                    .to_owned(),
-            ));
-        }
-        let request = ReadRequest {
-            start: ReadStart::Timestamp(timestamp),
-            beyond_tail: BeyondTail::Clamp,
-            limits: ReadLimits::default(),
-            wait_secs: None,
-        };
-        let stream = self.reader.stream();
-        let position = stream.resolve_start(self.reader.version(), &request).await;
-        position.map_err(|error| stream_error(&stream.identity.name, error))
-    }
-
-    /// Searches a range. For a feed, it collects the changes that the page needs, and also returns whether some are still missing.
-    async fn search(
-        &mut self,
-        read: &EventRead,
-        range: &Range<u64>,
-        limit: Limit,
-    ) -> Result<(MatchPage, bool)> {
-        let deadline = Deadline::after(COLLECT_TIME_MAX);
-        loop {
-            let tail = self.reader.tail().seq_num;
-            let stored = range.start..range.end.min(tail);
-            let page = Box::pin(self.search_stored(read, &stored, limit)).await;
-            let reader = &mut self.reader;
-            let mut page =
-                page.map_err(|error| stream_error(&reader.stream().identity.name, error))?;
-            let Some(feed) = self
-                .feed
-                .as_mut()
-                .filter(|feed| feed.is_behind() && range.end > tail)
-            else {
-                return Ok((page, false));
-            };
-            let is_forwards = read.direction == Direction::Forwards;
-            if is_forwards
-                && (!page.rest.is_empty()
-                    || page.records.len() >= limit.count
-                    || deadline.has_passed())
-            {
-                return Ok((page, true));
-            }
-            // A backward read begins at the end, so it needs all changes.
-            reader.advance_to(if is_forwards { tail } else { u64::MAX });
-            let advance = Box::pin(feed.advance(reader, ReadLimits::default()));
-            let (records, advanced) = wait_with_records(page.records, advance).await;
-            page.records = records;
-            match advanced {
-                Err(_) if is_forwards && !page.records.is_empty() => return Ok((page, true)),
-                Err(error) => return Err(error),
-                Ok(()) if !feed.is_behind() && reader.tail().seq_num == tail => {
-                    return Ok((page, false));
-                }
-                Ok(()) => {}
-            }
-        }
-    }
-
-    /// Searches the version of the reader. In a feed, only the events that the caller has selected and may see count.
-    async fn search_stored(
-        &self,
-        read: &EventRead,
-        range: &Range<u64>,
-        limit: Limit,
-    ) -> engine::Result<MatchPage> {
-        let events = engine::StreamEvents(self.reader.stream());
-        let version = self.reader.version();
-        let all = Query::all();
-        let selection = match &self.feed {
-            Some(feed) if limit.count > 0 => feed.selection(),
-            _ => None,
-        };
-        if selection.is_none() {
-            let pattern = Pattern::Query(&read.query);
-            let page = events
-                .read_with(
-                    version,
-                    pattern,
-                    read.direction,
-                    range.clone(),
-                    limit,
-                    self.effort,
-                )
-                .await?;
-            // A feed repeats the records of a restored stream. If the page has any, the search below filters them out,
-            // so that they do not use up the limit.
-            if !page.records.iter().any(is_shown_again) || !Form::of(&version.doc).has_copies() {
-                return Ok(page);
-            }
-        }
-        // If the query may match hidden events, read all events and filter afterwards. An indexed search would reveal
-        // the hidden matches by where its pages end.
-        let sees_matches = selection.is_none_or(|it| it.includes_streams_of(&read.query));
-        let query = if self.sees_all || sees_matches {
-            &read.query
-        } else {
-            &all
-        };
-        let mut page = MatchPage {
-            records: Vec::new(),
-            rest: range.clone(),
-            oldest: 0,
-        };
-        let mut bytes = 0;
-        let deadline = Deadline::after(SELECT_TIME_MAX);
-        for _ in 0..SELECT_PAGES_MAX {
-            let whole = Limit {
-                count: BATCH_RECORDS_MAX,
-                bytes: BATCH_METERED_BYTES_MAX,
-            };
-            let found = events
-                .read(
-                    version,
-                    Pattern::Query(query),
-                    read.direction,
-                    page.rest.clone(),
-                    whole,
-                )
-                .await?;
-            page.rest = found.rest;
-            page.oldest = found.oldest;
-            let matches = |record: &SequencedRecord| {
-                !is_shown_again(record)
-                    && Header::terms(&record.headers, Source::Feed)
-                        .is_some_and(|terms| read.query.matches(&terms))
-            };
-            let select = |record: SequencedRecord| match selection {
-                Some(selection) => selection.select(record),
-                None => Some(record),
-            };
-            for record in found.records.into_iter().filter(matches).filter_map(select) {
-                bytes += record.metered_bytes();
-                if page.records.len() == limit.count
-                    || bytes > limit.bytes && !page.records.is_empty()
-                {
-                    match read.direction {
-                        Direction::Forwards => page.rest.start = record.seq_num,
-                        Direction::Backwards => page.rest.end = record.seq_num + 1,
-                    }
-                    return Ok(page);
-                }
-                page.records.push(record);
-            }
-            let is_full = page.records.len() == limit.count
-                || count_headers(&page.records) >= PAGE_HEADERS_MAX;
-            if page.rest.is_empty() || is_full || deadline.has_passed() {
-                break;
-            }
-        }
-        Ok(page)
     }
 }
