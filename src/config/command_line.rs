@@ -6,11 +6,12 @@
 
 use std::ffi::OsString;
 
-use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::args::{
     HealthArgs, InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs,
 };
+use crate::config::short_help::with_short_help;
 use crate::config::tools::{ToolArgs, events};
 
 const SERVE_EXAMPLES: &str = "\
@@ -91,29 +92,11 @@ impl CommandLine {
     /// Parses the arguments of a process, which begin with the name of the program.
     pub(crate) fn from_arguments(arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         let mut command = Self::command();
-        // The short help of clap has the variables and headings of the long one, and so would not fit on a screen.
         if arguments.iter().any(|argument| argument == "-h") {
             command = with_short_help(command);
         }
         Self::from_arg_matches(&command.try_get_matches_from(arguments)?)
     }
-}
-
-/// Reduces the help of `leat` itself to its commands and the flags of a first start. Subcommands keep their help.
-fn with_short_help(command: Command) -> Command {
-    let summarise = |flag: Arg| {
-        let summary = match flag.get_long() {
-            Some("store") => "Folder, s3://bucket or memory: [default: leat-data]",
-            Some("listen") => "Address and port",
-            Some("log") => "Log level, such as warn or debug",
-            _ => return flag.hide(true),
-        };
-        flag.help(summary).help_heading(None).hide_env(true)
-    };
-    command
-        .mut_args(summarise)
-        .next_line_help(false)
-        .after_help("`leat --help` shows all flags, their variables, and examples.")
 }
 
 #[derive(Debug, Subcommand)]
@@ -134,9 +117,6 @@ pub(crate) enum RoleArgs {
     Sweep(SweepArgs),
     #[command(skip)]
     SweepFunction(SweepArgs),
-    /// Restore streams whose newest records were lost with the express store
-    #[command(after_help = RECOVER_EXAMPLES)]
-    Recover(RecoverArgs),
     /// Show what the store contains
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(InspectArgs),
@@ -145,6 +125,9 @@ pub(crate) enum RoleArgs {
     Events(events::EventsArgs),
     #[command(flatten)]
     Tool(ToolArgs),
+    /// After the loss of the express store: continue its streams from the main store
+    #[command(after_help = RECOVER_EXAMPLES)]
+    Recover(RecoverArgs),
     /// Print a script that completes commands and flags in a shell
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {

@@ -16,6 +16,7 @@ mod command_line;
 pub(crate) mod environment;
 pub(crate) mod library;
 pub mod root_token;
+mod short_help;
 pub(crate) mod stores;
 pub(crate) mod subscriptions;
 pub(crate) mod tools;

@@ -14,6 +14,7 @@ mod backup;
 mod completions;
 mod credentials;
 mod events;
+mod help;
 mod migration;
 mod owners;
 mod places;

@@ -38,39 +38,6 @@ async fn version(client: &reqwest::Client, server: &Server) -> reqwest::Version 
 }
 
 #[test]
-fn help_and_version_are_printed_to_stdout() {
-    let help = leat(&["--help"], &[]);
-    assert_eq!(help.status.code(), Some(0));
-    for word in [
-        "LEAT_STORE",
-        "LEAT_LISTEN",
-        "127.0.0.1:4437",
-        "Examples:",
-        "AWS_ENDPOINT_URL",
-    ] {
-        assert!(stdout(&help).contains(word), "{word}");
-    }
-    let version = leat(&["--version"], &[]);
-    assert_eq!(version.status.code(), Some(0));
-    let expected = option_env!("LEAT_VERSION").unwrap_or(env!("CARGO_PKG_VERSION"));
-    assert_eq!(stdout(&version), format!("leat {expected}\n"));
-}
-
-#[test]
-fn the_short_help_has_the_commands_and_the_flags_of_a_first_start_on_one_screen() {
-    let output = leat(&["-h"], &[]);
-    let help = stdout(&output);
-    assert_eq!(output.status.code(), Some(0));
-    assert!(help.lines().count() <= 35, "{help}");
-    for word in ["serve", "restore", "--store", "--listen", "leat --help"] {
-        assert!(help.contains(word), "{word} in {help}");
-    }
-    assert!(!help.contains("--tls-cert"), "{help}");
-    assert!(stdout(&leat(&["--help"], &[])).contains("--tls-cert"));
-    assert!(stdout(&leat(&["sweep", "-h"], &[])).contains("--dry-run"));
-}
-
-#[test]
 fn invalid_flags_and_variables_are_reported_together() {
     let output = leat(
         &["--store", "gs://x"],

@@ -15,17 +15,6 @@ use crate::config::{InspectConfig, SweepConfig, args::CommonArgs, check::Checker
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ToolArgs {
-    /// Save the store as a new generation of a backup
-    #[command(after_help = backup::BACKUP_EXAMPLES)]
-    Backup(backup::BackupArgs),
-    /// List, verify or prune the generations of a backup
-    #[command(after_help = backup::GENERATIONS_EXAMPLES)]
-    Generations(backup::GenerationsArgs),
-    /// Restore a store, a basin or a stream from a backup
-    #[command(after_help = backup::RESTORE_EXAMPLES)]
-    Restore(backup::RestoreArgs),
-    #[command(skip)]
-    BackupFunction(backup::FunctionArgs),
     /// Write records as JSON Lines
     #[command(after_help = transfer::EXPORT_EXAMPLES)]
     Export(transfer::ExportArgs),
@@ -35,7 +24,18 @@ pub(crate) enum ToolArgs {
     /// Change the retention of all streams of a basin, of its feed and of its new streams
     #[command(after_help = retention::EXAMPLES)]
     Retention(retention::RetentionArgs),
-    /// Make a damaged store usable again
+    /// Save the store as a new generation of a backup
+    #[command(after_help = backup::BACKUP_EXAMPLES)]
+    Backup(backup::BackupArgs),
+    /// List, verify or prune the generations of a backup
+    #[command(after_help = backup::GENERATIONS_EXAMPLES)]
+    Generations(backup::GenerationsArgs),
+    /// After a deletion, or the loss of the store: copy whole streams back from a backup
+    #[command(after_help = backup::RESTORE_EXAMPLES)]
+    Restore(backup::RestoreArgs),
+    #[command(skip)]
+    BackupFunction(backup::FunctionArgs),
+    /// After damage to objects: fix streams in place, with or without a backup
     #[command(after_help = repair::EXAMPLES)]
     Repair(repair::RepairArgs),
 }
