@@ -261,7 +261,7 @@ impl<'a> Committer<'a> {
             admission: &admission,
             group,
         };
-        let mut next = beside(pin!(next.build()), preparer.fill_window()).await?;
+        let mut next = beside(pin!(next.build()), preparer.during_upload()).await?;
         let now_ms = versions.shared.clock.now_ms();
         if !decided.is_empty() {
             // A writer that takes turns does not list the inbox again unless it is asked to.

@@ -113,13 +113,12 @@ impl BatchGroup {
 
     /// Whether a batch of at most `bytes_max` does not belong to the session of the largest batch.
     pub(super) fn has_small_append_of_other_caller(&self, bytes_max: usize) -> bool {
-        let session_of = |batch: &QueuedBatch| batch.session.as_ref().map(Arc::as_ptr);
         let largest = self.batches.iter().max_by_key(|batch| batch.encoded_bytes);
-        let main_session = largest.and_then(session_of);
+        let main_session = largest.and_then(QueuedBatch::session_id);
         self.batches
             .iter()
             .filter(|batch| batch.encoded_bytes <= bytes_max)
-            .any(|batch| main_session.is_none() || session_of(batch) != main_session)
+            .any(|batch| main_session.is_none() || batch.session_id() != main_session)
     }
 
     /// Encoded size of all records.

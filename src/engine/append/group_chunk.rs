@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
+use tokio::task::AbortHandle;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
@@ -26,7 +27,13 @@ use crate::types::time::monotonic;
 
 /// The upload of a group's records, if it has begun. It survives a lost race if it still fits.
 #[derive(Default)]
-pub(super) struct GroupChunk(Option<SharedFuture<BoxFuture<'static, Result<Arc<UploadedChunk>>>>>);
+pub(super) struct GroupChunk(Option<Upload>);
+
+/// A running or finished upload.
+struct Upload {
+    task: AbortHandle,
+    result: SharedFuture<BoxFuture<'static, Result<Arc<UploadedChunk>>>>,
+}
 
 /// A chunk with the records of a group, or of some of its batches.
 struct UploadedChunk {
@@ -94,19 +101,24 @@ impl GroupChunk {
                 speed,
             }))
         });
-        self.0 = Some(finish(uploading).boxed().shared());
+        self.0 = Some(Upload {
+            task: uploading.abort_handle(),
+            result: finish(uploading).boxed().shared(),
+        });
     }
 
     /// The speed of the upload, if it is known to have succeeded.
     pub(super) fn speed(&self) -> Option<UploadSpeed> {
-        let uploaded = self.0.as_ref()?.peek()?.as_ref().ok()?;
+        let uploaded = self.0.as_ref()?.result.peek()?.as_ref().ok()?;
         Some(uploaded.speed)
     }
 
     /// Gives up the uploaded chunk. Removes it unless it is named by the manifest that was, or may have been, just committed.
     /// No commit that names it may be under way.
     pub(super) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
-        let Some(chunk) = self.0.take() else { return };
+        let Some(Upload { result: chunk, .. }) = self.0.take() else {
+            return;
+        };
         let newest = committed
             .and_then(|manifest| manifest.levels.first()?.last())
             .map(|chunk| chunk.id);
@@ -129,6 +141,14 @@ impl GroupChunk {
         });
     }
 
+    /// Cancels the upload if it is still running, so that the group's commit uploads again. If the cancelled PUT arrives
+    /// nevertheless, the sweeper removes its chunk.
+    pub(super) fn cancel_if_running(&mut self) {
+        if let Some(upload) = self.0.take_if(|upload| !upload.task.is_finished()) {
+            upload.task.abort();
+        }
+    }
+
     /// Leaves the uploaded chunk to the sweeper, because nobody knows whether a commit names it.
     pub(super) fn forget(&mut self) {
         self.0 = None;
@@ -143,7 +163,7 @@ impl GroupChunk {
         admission: &Admission,
         now_ms: u64,
     ) -> Result<Option<Ref>> {
-        let Some(chunk) = self.0.clone() else {
+        let Some(chunk) = self.0.as_ref().map(|upload| upload.result.clone()) else {
             return Ok(None);
         };
         // A failed upload is forgotten, so that the next attempt uploads again instead of repeating the error.

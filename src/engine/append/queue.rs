@@ -65,7 +65,7 @@ impl Submitted {
                 Ok(Err(_)) => break "the writer ended without an answer",
                 Err(_) => {}
             }
-            // Only the inputs before this one can restart its timeout, so the loop ends.
+            // Only a commit restarts the timeout, and at least every second commit is of earlier inputs, so the loop ends.
             match window.as_ref().map(|window| window.deadline(deadline)) {
                 Some(restarted) if !restarted.has_passed() => deadline = restarted,
                 _ => break "there was no outcome before the deadline",
@@ -192,6 +192,20 @@ impl QueuedBatch {
         }
     }
 
+    /// Whether the batch was queued within a grown write window.
+    pub(super) fn is_extra(&self) -> bool {
+        self.permit.as_ref().is_some_and(|permit| permit.is_extra)
+    }
+
+    /// Whether the batch may go before the extra inputs of other callers. A large input of a session shares the window instead.
+    pub(super) fn may_overtake(&self) -> bool {
+        self.permit.is_none() || self.encoded_bytes <= INLINE_BYTES_MAX
+    }
+
+    pub(super) fn session_id(&self) -> Option<SessionId> {
+        self.session.as_ref().map(|session| session.id)
+    }
+
     pub(super) fn producer(&self) -> Option<&Producer> {
         producer_of(&self.input)
     }
@@ -235,7 +249,7 @@ impl QueuedBatch {
         if let Some(permit) = self.permit.take()
             && outcome.is_ok()
         {
-            permit.acknowledge(self.deadline);
+            permit.window.restart_timeouts(self.deadline);
         }
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(outcome);
@@ -290,6 +304,8 @@ struct QueueState {
     batches: VecDeque<QueuedBatch>,
     /// Encoded size of all batches.
     bytes: usize,
+    /// The session of the batch that was queued last.
+    last_session: Option<SessionId>,
     /// Whether a writer is at work.
     has_writer: bool,
     /// What the writer has last waited for.
@@ -305,7 +321,7 @@ impl QueueState {
         let extra_sizes = self
             .batches
             .iter()
-            .filter(|batch| batch.permit.as_ref().is_some_and(|permit| permit.is_extra))
+            .filter(|batch| batch.is_extra())
             .map(|batch| batch.encoded_bytes);
         excess == 0 || excess <= extra_sizes.sum::<usize>()
     }
@@ -363,12 +379,17 @@ impl Queue {
         let deadline = batch.deadline;
         let session = batch.session.clone();
         let window = batch.permit.as_ref().map(|permit| permit.window.clone());
-        // Otherwise the window could still grow before the commit of this small append.
-        if batch.permit.is_none() && encoded_bytes <= INLINE_BYTES_MAX && self.window.has_inputs() {
-            self.window.yield_to_others();
-        }
         let (reply, outcome) = oneshot::channel();
         let mut state = self.lock();
+        let last_session = std::mem::replace(&mut state.last_session, batch.session_id());
+        let is_of_other_caller = || match batch.permit {
+            None => self.window.has_inputs(),
+            Some(_) => last_session != batch.session_id() && self.window.chunks() > 1,
+        };
+        // Otherwise this batch could join a prepared group at the end of the window.
+        if batch.may_overtake() && is_of_other_caller() {
+            self.window.yield_to_others();
+        }
         if !state.has_room_for(encoded_bytes) {
             if let Some(session) = session {
                 session.close();
@@ -443,6 +464,18 @@ impl Queue {
         }
         state.bytes -= bytes;
         taken
+    }
+
+    /// Takes the batches that `select` accepts. It sees each batch once, oldest first.
+    pub(super) fn take_selected(
+        &self,
+        select: impl FnMut(&QueuedBatch) -> bool,
+    ) -> Vec<QueuedBatch> {
+        let mut state = self.lock();
+        let (taken, left): (VecDeque<_>, _) = state.batches.drain(..).partition(select);
+        state.batches = left;
+        state.bytes -= taken.iter().map(|batch| batch.encoded_bytes).sum::<usize>();
+        taken.into()
     }
 
     /// Whether a writer has claimed the queue, which means that batches are queued or being committed.

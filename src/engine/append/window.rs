@@ -5,10 +5,14 @@
 //! [`WriteWindow`] starts at one chunk, and grows only to what the last upload has shown the network to carry.
 //!
 //! An input that is queued within a grown window is called *extra*, because it might otherwise still wait at its client.
-//! Two rules keep extra inputs from causing failures. They do not count against the limit of the queue. And the
-//! acknowledgement of one restarts the timeout of the stream's other inputs, in case the store has become slow since.
+//! Extra inputs must not cause failures, even if the store or the network has become slow since:
 //!
-//! The window only decides when work begins. The order of batches and the outcome of a commit never depend on it.
+//! - They do not count against the limit of the queue.
+//! - While there are any, each commit restarts the timeout of the stream's inputs.
+//! - Their uploads are cancelled if the upload for the next commit is late (`prepared.rs`).
+//! - Single appends and the small inputs of other sessions overtake them (`overtaking.rs`).
+//!
+//! The window never changes the order of one caller's batches, or the checks that a commit makes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +60,12 @@ struct WindowState {
     yields_until: Option<Deadline>,
     /// Memory of the unanswered inputs of all sessions.
     input_bytes: usize,
+    /// The number of extra inputs among those.
+    extra_inputs: usize,
     write_timeout: Duration,
-    /// The end of the timeout that began when the last extra input was acknowledged.
+    /// See [`WriteWindow::upload_time_max`].
+    upload_time_max: Duration,
+    /// The end of the timeout that began with the last commit beside extra inputs.
     restarted: Option<Deadline>,
 }
 
@@ -71,12 +79,24 @@ impl WindowState {
         self.grown_chunks()
             .is_some_and(|chunks| self.input_bytes < chunks * CHUNK_BYTES_MAX)
     }
+
+    fn deadline(&self, original: Deadline) -> Deadline {
+        self.restarted
+            .map_or(original, |restarted| original.max(restarted))
+    }
 }
 
 impl WriteWindow {
     /// The size of the window in chunks.
     pub(super) fn chunks(&self) -> usize {
         self.0.lock().grown_chunks().unwrap_or(1)
+    }
+
+    /// The time in which the uploads of the window should end, even if they share one connection's bandwidth. It is `None`
+    /// unless the window has grown, or still has extra inputs.
+    pub(super) fn upload_time_max(&self) -> Option<Duration> {
+        let state = self.0.lock();
+        (state.extra_inputs > 0 || state.grown_chunks().is_some()).then_some(state.upload_time_max)
     }
 
     /// Whether the window has grown, and the inputs of sessions do not fill it.
@@ -105,6 +125,8 @@ impl WriteWindow {
         }
         state.grown = (chunks > 1).then(|| (chunks, Deadline::after(time)));
         state.write_timeout = options.write_timeout;
+        // The lower bound tolerates the jitter of a fast store.
+        state.upload_time_max = upload.took.mul_f64(CHUNKS_MAX as f64).clamp(time / 4, time);
     }
 
     /// Shrinks the window to one chunk.
@@ -130,6 +152,7 @@ impl WriteWindow {
         let mut state = self.0.lock();
         let is_extra = state.has_room();
         state.input_bytes += memory.bytes();
+        state.extra_inputs += usize::from(is_extra);
         WindowPermit {
             window: self.clone(),
             memory,
@@ -137,10 +160,18 @@ impl WriteWindow {
         }
     }
 
+    /// Restarts the timeout of all inputs after a commit, if there are extra ones. Once the deadline of the oldest input
+    /// has passed, as in a process that was frozen, nothing restarts.
+    pub(super) fn restart_timeouts(&self, oldest: Deadline) {
+        let mut state = self.0.lock();
+        if state.extra_inputs > 0 && !state.deadline(oldest).has_passed() {
+            state.restarted = Some(Deadline::after(state.write_timeout));
+        }
+    }
+
     /// The present deadline of an input that was queued with the `original` one.
     pub(super) fn deadline(&self, original: Deadline) -> Deadline {
-        let restarted = self.0.lock().restarted;
-        restarted.map_or(original, |restarted| original.max(restarted))
+        self.0.lock().deadline(original)
     }
 }
 
@@ -153,18 +184,10 @@ pub(super) struct WindowPermit {
     pub(super) is_extra: bool,
 }
 
-impl WindowPermit {
-    /// Notes that the input is committed. After its deadline, as in a process that was frozen, that restarts no timeout.
-    pub(super) fn acknowledge(self, original: Deadline) {
-        if self.is_extra && !self.window.deadline(original).has_passed() {
-            let mut state = self.window.0.lock();
-            state.restarted = Some(Deadline::after(state.write_timeout));
-        }
-    }
-}
-
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        self.window.0.lock().input_bytes -= self.memory.bytes();
+        let mut state = self.window.0.lock();
+        state.input_bytes -= self.memory.bytes();
+        state.extra_inputs -= usize::from(self.is_extra);
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
 
 use crate::helpers::backups::keeping;
-use crate::helpers::cluster::{Cluster, Process, basin, target};
+use crate::helpers::cluster::{Cluster, Process, basin, batch, record, target};
 use crate::helpers::faulty_store::Fault;
 use crate::helpers::simulated_s3::{OF_COSTS, Simulated, Uplink};
 
@@ -47,9 +47,9 @@ async fn start(cluster: &Cluster) -> Process {
 }
 
 /// A frame with one record, whose bytes all are this number.
-fn frame(number: u8) -> Bytes {
+fn frame(number: u8, bytes: usize) -> Bytes {
     let record = AppendRecord {
-        body: vec![number; INPUT_BYTES].into(),
+        body: vec![number; bytes].into(),
         ..AppendRecord::default()
     };
     let input = AppendInput {
@@ -65,7 +65,18 @@ fn frame(number: u8) -> Bytes {
 
 /// Sends inputs as fast as the server reads them. Returns their acknowledged positions, and the status of a failure.
 async fn try_session(process: &Process, name: &str, inputs: u8) -> (Vec<u64>, Option<u16>) {
-    let frames = stream::iter(0..inputs).map(frame).map(Ok::<_, Infallible>);
+    try_session_of(process, name, inputs, |_| INPUT_BYTES).await
+}
+
+async fn try_session_of(
+    process: &Process,
+    name: &str,
+    inputs: u8,
+    size_of_input: fn(u8) -> usize,
+) -> (Vec<u64>, Option<u16>) {
+    let frames = stream::iter(0..inputs)
+        .map(move |number| frame(number, size_of_input(number)))
+        .map(Ok::<_, Infallible>);
     let request = Request::post(format!("/v1/streams/{name}/records"))
         .version(http::Version::HTTP_2)
         .header("content-type", "s2s/proto")
@@ -172,6 +183,97 @@ async fn a_full_window_shrinks_after_a_small_append_of_another_caller() {
     }
 }
 
+/// The latency of the first small append to the stream of a fast session, which arrives after this time.
+async fn first_latency(budget: Budget, arrival: Duration, way: Way) -> Duration {
+    let mut cluster = cluster(FAST);
+    cluster.options.memory = budget;
+    let process = start(&cluster).await;
+    let append = async {
+        sleep(arrival).await;
+        let began = Instant::now();
+        match way {
+            Way::Single => assert!(process.append("s", &["small"]).await.is_ok()),
+            Way::InSession => assert_eq!(try_session_of(&process, "s", 1, |_| 5).await.0.len(), 1),
+        }
+        began.elapsed()
+    };
+    // The test needs no more than the small append, so the session is dropped unfinished.
+    tokio::select! {
+        _ = session(&process, "s", 200) => panic!("the small append has waited for the whole session"),
+        latency = append => latency,
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Single,
+    InSession,
+}
+
+#[apply(simulated_test!)]
+async fn the_first_small_append_is_not_slower_behind_a_full_window() {
+    for way in [Way::Single, Way::InSession] {
+        let mut without_window = Duration::ZERO;
+        let mut with_window = Duration::ZERO;
+        for phase in 0..4 {
+            let arrival = GROWN + phase * Duration::from_millis(45);
+            without_window += first_latency(Budget::new(SMALL_BUDGET_BYTES), arrival, way).await;
+            with_window += first_latency(Budget::default(), arrival, way).await;
+        }
+        println!(
+            "{way:?}: {:?}, not {:?}",
+            with_window / 4,
+            without_window / 4
+        );
+        assert!(with_window <= without_window, "{way:?}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn appends_that_overtake_a_window_keep_the_order_of_each_caller() {
+    let process = start(&cluster(FAST)).await;
+    let append = async |number: u32| {
+        sleep(GROWN + number * Duration::from_millis(10)).await;
+        let bytes = if number % 10 == 9 { 100_000 } else { 10 };
+        let input = batch(vec![record(&vec![u8::MAX; bytes])]);
+        let ack = process.append_input("s", input).await.expect("appended");
+        ack.start.seq_num
+    };
+    let singles = join_all((0..60).map(append));
+    // The small inputs must not overtake the large ones of their own session.
+    let size_of_input = |number| if number % 2 == 0 { INPUT_BYTES } else { 10 };
+    let session = try_session_of(&process, "s", 180, size_of_input);
+    let ((inputs, failure), singles) = tokio::join!(session, singles);
+    assert_eq!((inputs.len(), failure), (180, None));
+    assert!(inputs.is_sorted() && singles.is_sorted(), "{singles:?}");
+
+    let stored = process.read_all("s", 0).await.expect("readable");
+    assert_eq!(stored.len(), 1 + 180 + 60);
+    assert!(stored.is_sorted_by_key(|record| record.timestamp));
+    let first_byte = |position: &u64| stored[*position as usize].body[0];
+    assert!(inputs.iter().map(first_byte).eq(0..180));
+    assert!(singles.iter().map(first_byte).all(|byte| byte == u8::MAX));
+}
+
+#[apply(simulated_test!)]
+async fn a_session_and_single_appends_survive_a_sudden_fall_of_the_bandwidth() {
+    for after_mib in [4, 9, 16, 40] {
+        let uplink = Uplink::Falling {
+            after_mib,
+            shared: 3,
+        };
+        let process = start(&cluster(uplink)).await;
+        let appends = async {
+            sleep(Duration::from_secs(1)).await;
+            for _ in 0..3 {
+                let appended = process.append("s", &["small"]).await;
+                assert!(appended.is_ok(), "{after_mib} MiB: {appended:?}");
+            }
+        };
+        tokio::join!(session(&process, "s", 70), appends);
+    }
+}
+
 #[apply(simulated_test!)]
 async fn a_session_succeeds_on_a_slow_uplink() {
     for rate in [3, 8, 15] {
@@ -190,7 +292,11 @@ async fn a_session_survives_if_the_store_becomes_slow_while_its_window_is_full()
         process
             .faults
             .inject(Operation::Replace, "manifest/", usize::MAX, delay);
-        sleep(Duration::from_secs(8)).await;
+        // Without the window, this append would wait for one commit, and share the next one.
+        sleep(Duration::from_millis(300)).await;
+        let input = batch(vec![record(&[0; 40_000])]);
+        process.append_input("s", input).await.expect("appended");
+        sleep(Duration::from_secs(7)).await;
         assert!(held_bytes(&process, "s").await < 10 * MIB);
     };
     tokio::join!(session(&process, "s", 90), slow_down);

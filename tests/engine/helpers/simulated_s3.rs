@@ -3,6 +3,7 @@
 //! With the clock of tokio paused, a minute of requests takes a second, and a busy machine does not change the result.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,6 +29,11 @@ pub(crate) enum Uplink {
     Unlimited,
     PerConnection(u32),
     Shared(u32),
+    /// 80 MiB a second for each connection until `after_mib` are sent, and then `shared` for all together.
+    Falling {
+        after_mib: usize,
+        shared: u32,
+    },
 }
 
 pub(crate) const STANDARD: Class = Class {
@@ -126,6 +132,7 @@ pub(crate) struct Simulated {
     distance: Duration,
     /// Held by the upload that is using a shared uplink.
     sending: tokio::sync::Mutex<()>,
+    sent_bytes: AtomicUsize,
 }
 
 impl Simulated {
@@ -137,6 +144,7 @@ impl Simulated {
             random: Mutex::new(7),
             distance,
             sending: tokio::sync::Mutex::default(),
+            sent_bytes: AtomicUsize::new(0),
         })
     }
 
@@ -159,6 +167,16 @@ impl Simulated {
                 for piece in body.chunks(256 * 1024) {
                     let _turn = self.sending.lock().await;
                     tokio::time::sleep(time(piece, rate)).await;
+                }
+            }
+            Uplink::Falling { after_mib, shared } => {
+                for piece in body.chunks(256 * 1024) {
+                    if self.sent_bytes.fetch_add(piece.len(), Ordering::Relaxed) < after_mib << 20 {
+                        tokio::time::sleep(time(piece, 80)).await;
+                    } else {
+                        let _turn = self.sending.lock().await;
+                        tokio::time::sleep(time(piece, shared)).await;
+                    }
                 }
             }
         }
