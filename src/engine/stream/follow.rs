@@ -163,7 +163,14 @@ async fn poll(stream: Weak<Stream>, mut registration: Registration, mut hints: H
         polled = poll_once(&stream, pause / 2).await;
         let idle = registration.update_idle_interval(&stream);
         pause = match polled {
-            Polled::Journal => interval(&stream, idle),
+            // The shared read of the journal may be as old as the shortest interval. The next poll is that much earlier,
+            // so that the append of a third process arrives no later than without hints.
+            Polled::Journal => {
+                let shortest = shortest_interval(&stream);
+                interval(&stream, idle)
+                    .saturating_sub(shortest)
+                    .max(shortest)
+            }
             Polled::Stream { pause_min } => interval(&stream, idle).max(pause_min),
             // A failed poll may have lasted a whole timeout. A pause in proportion to that would delay followers once
             // the store is back. A failure in the express store also costs a GET in the main store.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
@@ -196,6 +197,33 @@ async fn commits_of_a_third_process_arrive_although_the_owner_misses_them() {
     fleet.assert_arrives(&third, 0, SECOND * 11).await;
     append(&third, &fleet.streams[1], 1).await;
     fleet.assert_arrives(&third, 1, SECOND + AT_ONCE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn hints_do_not_delay_the_append_of_a_third_process_beyond_the_idle_interval() {
+    let (mut fleet, _network) = Fleet::with_hints(40).await;
+    // Pollers that run at different times share reads of different ages.
+    fleet.follows.clear();
+    for identity in &fleet.streams {
+        sleep(Duration::from_millis(23)).await;
+        fleet.follows.push(fleet.reader.stream(identity).follow());
+    }
+    sleep(SECOND * 3).await;
+    let third = Engine::new(
+        fleet.store.clone(),
+        Clock::manual(NOW_MS),
+        Options::default(),
+    );
+    // Each append comes at another time between two polls of its stream.
+    let arrivals = (0..40_u8).map(|number| {
+        let (fleet, third) = (&fleet, &third);
+        async move {
+            sleep(Duration::from_millis(37) * u32::from(number)).await;
+            append(third, &fleet.streams[usize::from(number)], 1).await;
+            fleet.assert_arrives(third, number.into(), SECOND).await;
+        }
+    });
+    join_all(arrivals).await;
 }
 
 #[tokio::test(start_paused = true)]
