@@ -30,7 +30,11 @@ use crate::types::{error::describe, id::Incarnation, name::ContainerName};
 /// Time after which an invocation begins no further delivery attempt, so that other basins get their turn.
 const TURN: Duration = Duration::from_secs(20);
 /// Pause after the store has not answered.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
+const OUTAGE_PAUSE_SECS: u16 = 5;
+/// Longest time for which an announcement delays the other messages of its batch.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Retries of an announcement. Together they last ten minutes, after which a sweep has made it.
+const ANNOUNCEMENT_RETRIES_MAX: u8 = 7;
 /// Longest time for which a request or a sweep waits for the queue. It leaves time for the hedged request of [`send_message`].
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Basins and buckets that are loaded at the same time.
@@ -55,7 +59,12 @@ pub(crate) struct Queue(pub(crate) Option<String>);
 #[async_trait]
 impl DeliveryQueue for Queue {
     async fn request(&self, topic: &Topic) {
-        self.send(topic, 0).await;
+        self.send(topic, Message::encode(topic, 0), 0).await;
+    }
+
+    async fn request_announcement(&self, topic: &Topic) {
+        let body = Message::encode_announcement(topic, 0);
+        self.send(topic, body, 0).await;
     }
 
     async fn request_after_append(&self, topic: &Topic) {
@@ -63,7 +72,8 @@ impl DeliveryQueue for Queue {
         let Some(delay_secs) = ANNOUNCED.lock().delay_secs(topic, now_ms) else {
             return;
         };
-        if self.send(topic, delay_secs).await.is_some() {
+        let body = Message::encode(topic, 0);
+        if self.send(topic, body, delay_secs).await.is_some() {
             ANNOUNCED.lock().add(topic, now_ms, delay_secs);
         }
     }
@@ -71,7 +81,7 @@ impl DeliveryQueue for Queue {
 
 impl Queue {
     /// Sends a message that asks for a delivery. After a failure, it logs the error and returns `None`.
-    async fn send(&self, topic: &Topic, delay_secs: u16) -> Option<()> {
+    async fn send(&self, topic: &Topic, body: String, delay_secs: u16) -> Option<()> {
         let container = &topic.container;
         let Some(queue) = &self.0 else {
             tracing::warn!(
@@ -80,7 +90,7 @@ impl Queue {
             );
             return None;
         };
-        let send = send_message(queue, Message::encode(topic, 0), delay_secs);
+        let send = send_message(queue, body, delay_secs);
         let sent = tokio::time::timeout(REQUEST_TIMEOUT, send).await;
         if let Err(error) = sent.unwrap_or_else(|_| Err("SQS does not answer".into())) {
             let error = describe(&*error);
@@ -168,6 +178,10 @@ impl Delivery {
                 self.reminders.lock().remove(&topic, due_ms);
                 return Ok(Some(topic).filter(is_open));
             }
+            Message::Announcement { topic, retries } => {
+                self.announce(&topic, retries).await?;
+                return Ok(Some(topic));
+            }
         };
         let Some(topic) = self
             .container_of(feed)
@@ -186,6 +200,19 @@ impl Delivery {
         }
         self.markers.lock().add(&topic, now_ms, delay_secs);
         Ok((delay_secs == 0).then_some(topic))
+    }
+
+    /// Announces a change of a subscription for the request that has failed to do so. If the store still fails, delayed
+    /// messages retry with exponential backoff.
+    async fn announce(&self, topic: &Topic, retries: u8) -> Result<(), Source> {
+        let subscriptions = self.service.subscriptions();
+        let announce = subscriptions.announce_change(&topic.container);
+        let announced = tokio::time::timeout(ANNOUNCEMENT_TIMEOUT, announce).await;
+        if !matches!(announced, Ok(Ok(()))) && retries < ANNOUNCEMENT_RETRIES_MAX {
+            let body = Message::encode_announcement(topic, retries + 1);
+            send_message(&self.queue, body, OUTAGE_PAUSE_SECS << retries).await?;
+        }
+        Ok(())
     }
 
     async fn container_of(&self, id: Incarnation) -> Result<Option<ContainerName>, Source> {
@@ -230,7 +257,8 @@ impl Delivery {
             deliver_topic(self.service.subscriptions(), topic, turn, Some(end)).await.unwrap_or_else(|error| {
                 tracing::error!(error = describe(&error), %container, "delivering subscriptions failed");
                 // Retry only after an outage. Other errors would recur, and are left to the next sweep.
-                Remaining { due: error.is_outage().then_some(OUTAGE_PAUSE), needs_poll: false }
+                let pause = Duration::from_secs(OUTAGE_PAUSE_SECS.into());
+                Remaining { due: error.is_outage().then_some(pause), needs_poll: false }
             });
         let pause = if remaining.needs_poll {
             let feed = self

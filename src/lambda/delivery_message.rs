@@ -37,6 +37,9 @@ pub(super) enum Message {
     Marker(Incarnation),
     /// Leat has asked for a delivery. `due_ms` identifies a reminder, and is 0 in other requests.
     Request { topic: Topic, due_ms: u64 },
+    /// A subscription has changed, but the announcement in the store has failed. Release 0.1.10 and earlier ones keep no
+    /// scans, and read this message as a request.
+    Announcement { topic: Topic, retries: u8 },
 }
 
 impl Batch {
@@ -75,6 +78,13 @@ impl Message {
             .to_string()
     }
 
+    /// Body of a [`Message::Announcement`].
+    pub(super) fn encode_announcement(Topic { container, stream }: &Topic, retries: u8) -> String {
+        let stream = stream.map(|hash| hash.to_string());
+        json!({ container.kind(): container.as_str(), "stream": stream, "announce": retries })
+            .to_string()
+    }
+
     fn request(body: &Value) -> Option<Self> {
         let container = match body.get("basin") {
             Some(name) => ContainerName::Basin(BasinName::try_from(name.as_str()?).ok()?),
@@ -86,8 +96,13 @@ impl Message {
             .get("stream")
             .and_then(Value::as_str)
             .and_then(StreamHash::parse);
+        let topic = Topic { container, stream };
+        if let Some(retries) = body.get("announce").and_then(Value::as_u64) {
+            let retries = u8::try_from(retries).unwrap_or(u8::MAX);
+            return Some(Self::Announcement { topic, retries });
+        }
         Some(Self::Request {
-            topic: Topic { container, stream },
+            topic,
             due_ms: body.get("due_ms").and_then(Value::as_u64).unwrap_or(0),
         })
     }

@@ -17,6 +17,7 @@ mod backup;
 mod calls;
 mod commands;
 mod deadlines;
+mod deliveries;
 mod durable;
 mod empty_responses;
 mod events;

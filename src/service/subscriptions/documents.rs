@@ -346,22 +346,27 @@ impl Documents<'_> {
     /// Makes all processes list the subscriptions of a container again, and asks for a delivery.
     pub(super) async fn announce(self, topic: &Topic) {
         self.try_mark_stream(topic).await;
-        self.touch(&changed_key(&topic.container)).await;
+        let _ = self.touch(&changed_key(&topic.container)).await;
         self.0.request_delivery(topic).await;
     }
 
     /// Makes all processes list and load the subscriptions of a container again, and asks for a delivery.
     pub(super) async fn announce_revision(self, topic: &Topic) {
-        self.touch(&revised_key(&topic.container)).await;
-        self.announce(topic).await;
+        let invalidated = self.invalidate_caches(&topic.container).await;
+        self.try_mark_stream(topic).await;
+        match (invalidated, self.0.shared.queue.get()) {
+            (_, None) => {}
+            (Ok(()), Some(queue)) => queue.request(topic).await,
+            (Err(_), Some(queue)) => queue.request_announcement(topic).await,
+        }
     }
 
-    /// Makes all processes list and load the subscriptions of a container again, in their next rounds. Returns whether
-    /// both objects were written.
-    pub(super) async fn invalidate_caches(self, container: &ContainerName) -> bool {
-        let is_revised = self.touch(&revised_key(container)).await;
-        let is_changed = self.touch(&changed_key(container)).await;
-        is_revised && is_changed
+    /// Makes all processes list and load the subscriptions of a container again, in their next rounds. A failure is
+    /// already logged.
+    pub(super) async fn invalidate_caches(self, container: &ContainerName) -> Result<()> {
+        let revised = self.touch(&revised_key(container)).await;
+        let changed = self.touch(&changed_key(container)).await;
+        revised.and(changed)
     }
 
     /// The store's time of the last revision that was announced completely, or 0 if that is unknown.
@@ -374,18 +379,17 @@ impl Documents<'_> {
         Ok(earliest_ms)
     }
 
-    /// Overwrites an announcement object with random bytes, so that its ETag changes. Returns whether it was written.
-    async fn touch(self, key: &str) -> bool {
+    /// Overwrites an announcement object with random bytes, so that its ETag changes. A failure is already logged.
+    async fn touch(self, key: &str) -> Result<()> {
         if let Err(error) = self.0.context.store().put(key, random_hex().into()).await {
-            let error = describe(&error);
             tracing::warn!(
-                error,
+                error = describe(&error),
                 key,
                 "a change of a subscription may take effect with the next sweep only"
             );
-            return false;
+            return Err(error.into());
         }
-        true
+        Ok(())
     }
 }
 

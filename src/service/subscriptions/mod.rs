@@ -102,7 +102,7 @@ use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
 use crate::service::subscriptions::announcements::Announcements;
-use crate::service::subscriptions::documents::Listing;
+use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::idle_scans::IdleScans;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
@@ -138,6 +138,12 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
 
     /// Asks for a delivery after an append. The appends of a busy stream may share a request.
     async fn request_after_append(&self, topic: &Topic) {
+        self.request(topic).await;
+    }
+
+    /// Asks for a delivery after a change of a subscription that could not be announced in the store. The delivery
+    /// function announces it first, because warm functions would otherwise go on with their idle scans.
+    async fn request_announcement(&self, topic: &Topic) {
         self.request(topic).await;
     }
 
@@ -330,6 +336,11 @@ impl Subscriptions {
             }
         };
         self.shared.announcements.announce(announce).await;
+    }
+
+    /// Makes all processes load the subscriptions of a container again: see [`DeliveryQueue::request_announcement`].
+    pub(crate) async fn announce_change(&self, container: &ContainerName) -> Result<()> {
+        Documents(self).invalidate_caches(container).await
     }
 
     /// The topic for the feed or a stream of the container with the incarnation `id`. `None` if no cache has the

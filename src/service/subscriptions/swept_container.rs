@@ -52,8 +52,8 @@ impl<'a> SweptContainer<'a> {
         let announce = || async {
             // All topics depend on this announcement, so it gets a second attempt. An attempt for each topic would make
             // the visits wait for a failing store one after another.
-            if !self.documents.invalidate_caches(self.name).await {
-                self.documents.invalidate_caches(self.name).await;
+            if self.documents.invalidate_caches(self.name).await.is_err() {
+                let _ = self.documents.invalidate_caches(self.name).await;
             }
         };
         self.announcement.get_or_init(announce).await;
