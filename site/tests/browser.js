@@ -77,7 +77,7 @@ async function assertFinds(page, path, queries) {
 
 browserTest("the search finds the remedy for each error code", async (page) => {
   const cells = read("docs/troubleshooting.html").match(/<tr>\s*<td>.*/g);
-  const codes = cells.join().match(/(?<=<code>)\w+/g);
+  const codes = cells.join().match(/(?<=<code>)\w+(?=<\/code>)/g);
   assert.ok(codes.includes("id_in_use"));
   await assertFinds(page, "docs/troubleshooting.html", codes);
 });
