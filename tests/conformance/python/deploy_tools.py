@@ -138,6 +138,12 @@ class Cdk(Project):
         nested = self.synthesize(version)
         # MiniStack does not apply the transform of SAM to a nested stack.
         nested.write_text(json.dumps(translate(self.adapted_to_emulator(load(nested)))))
+        # In MiniStack, Ref yields the name of a secret instead of its ARN.
+        parent = self.folder / "cdk.out/orders.template.json"
+        template = load(parent)
+        [grant] = (it for it in objects_with("Effect", template) if "secretsmanager:GetSecretValue" in it["Action"])
+        grant["Resource"] = {"Fn::GetAtt": [grant["Resource"]["Ref"], "Id"]}
+        parent.write_text(json.dumps(template))
         self.run("cdk deploy --app cdk.out --require-approval never --outputs-file outputs.json")
         return json.loads((self.folder / "outputs.json").read_text())["orders"]
 
