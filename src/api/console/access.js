@@ -41,7 +41,7 @@ async function list(place, show) {
     if (tokens.length === 0) {
       return place.replaceChildren(empty("No access tokens", "Issue one for each client, so that it can do only what it needs."))
     }
-    const columns = ["Id", "May use", "May", "Expires", ""]
+    const columns = ["Id", "Scope", "Permissions", "Expires", ""]
     place.replaceChildren(h("table", { class: "list tokens" }, h("thead", {}, h("tr", {}, columns.map((name) => h("th", { scope: "col" }, name || h("span", { class: "away" }, "Action"))))), h("tbody", {}, tokens.map((token) => row(token, show)))))
   } catch (error) {
     place.replaceChildren(refused(error))
@@ -69,7 +69,7 @@ function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }
     "tr",
     {},
     h("td", {}, visible(id)),
-    h("td", {}, `${names(scope.basins, "basins")} / ${names(scope.streams, "streams")}`, isPrefixed && badge("own names", "", "The prefix is added to the names of streams and removed in answers.")),
+    h("td", {}, `${names(scope.basins, "basins")} / ${names(scope.streams, "streams")}`, isPrefixed && badge("auto-prefix", "", "The prefix is added to the names of streams and removed in responses.")),
     h("td", {}, groups, limit("Read events", scope.read_events), operations, limit("Only events", scope.only_events)),
     h("td", { class: "soft" }, expires ? since(expires) : "never"),
     h("td", {}, button("Revoke", revoke, "danger quiet", { "aria-label": `Revoke ${id}` })),
@@ -78,7 +78,7 @@ function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }
 
 /** Which names a token permits. */
 function scope(name, label, what) {
-  const kind = select([["prefix", "that begin with"], ["exact", "with the name"], ["none", "none"]], { name: `${name}-kind`, "aria-label": label })
+  const kind = select([["prefix", "with the prefix"], ["exact", "with the name"], ["none", "none"]], { name: `${name}-kind`, "aria-label": label })
   const text = h("input", { name, autocomplete: "off", spellcheck: "false", placeholder: `all ${what}`, "aria-label": `Text for ${label}` })
   kind.addEventListener("change", () => {
     text.hidden = kind.value === "none"
@@ -102,7 +102,7 @@ function issue(done) {
     field("Id", id, "A name for the client, for example “web”"),
     scope("basins", "Basins and buckets", "basins"),
     scope("streams", "Streams", "streams"),
-    h("table", { class: "permissions" }, h("caption", {}, "The client may"), h("tbody", {}, permissions)),
+    h("table", { class: "permissions" }, h("caption", {}, "Permissions"), h("tbody", {}, permissions)),
     field("Only these events", query, queryHint),
     check("The client may erase records for good", { name: "erase" }),
     check("Hide the prefix: the client uses names without it", { name: "hide" }),
@@ -139,7 +139,7 @@ const showSecret = (title, text, secret) =>
 
 /** A form that signs links. */
 function links() {
-  const kind = select([["stream", "One stream"], ["prefix", "All that begin with"]], { name: "kind" })
+  const kind = select([["stream", "One stream"], ["prefix", "All with a prefix"]], { name: "kind" })
   const api = select([["s2", "Basin"], ["durable", "Bucket"]], { name: "api" })
   const hours = select([["1", "an hour"], ["24", "a day"], ["168", "a week"], ["720", "30 days"]], { name: "hours" })
   const input = (name, required) => h("input", { name, required, autocomplete: "off", spellcheck: "false" })

@@ -58,7 +58,7 @@ async function send(method, path, { query = {}, headers = {}, json, body, signal
     })
   } catch (error) {
     if (signal?.aborted) throw error
-    throw new Failure(0, "The server does not answer. Is it running?")
+    throw new Failure(0, "The server does not respond. Is it running?")
   }
   if (response.ok) return response
   const text = await response.text()
@@ -83,10 +83,10 @@ function explain({ status, headers }, answer, text) {
   }
   if (isPage(headers)) {
     const cause = headers.get("lambda-web-error-type")
-    return `A gateway answered with status ${status}${cause ? ` (${cause})` : ""}.`
+    return `A gateway responded with status ${status}${cause ? ` (${cause})` : ""}.`
   }
   const message = answer.message ?? text.slice(0, 300)
-  return message === "" ? `The server answered with status ${status}.` : message[0].toUpperCase() + message.slice(1)
+  return message === "" ? `The server responded with status ${status}.` : message[0].toUpperCase() + message.slice(1)
 }
 
 /** Sends a request and yields the JSON of its answer. */
@@ -98,9 +98,6 @@ export async function call(method, path, options) {
 
 /** Sends a request and yields the text of its answer. */
 export const text = async (path) => (await send("GET", path)).text()
-
-/** A random text, with which a repeated request takes effect only once. */
-export const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("")
 
 /** Sends a request and yields the headers of its answer. */
 export const head = async (method, path, options) => (await send(method, path, options)).headers
@@ -157,7 +154,7 @@ export async function appendEvents(stream, body) {
   const response = await send("POST", `${own(stream)}/events`, { body, headers: { ...inBasin(stream), "content-type": "application/json" } })
   const { first, warning } = parse(await response.text())
   // A function that ends early can leave an error of its platform, with the status 200.
-  if (first === undefined) throw new Failure(0, "The answer names no position.")
+  if (first === undefined) throw new Failure(0, "The response names no position.")
   return { first, warning, isRepeat: response.headers.get("leat-repeat") === "true" }
 }
 

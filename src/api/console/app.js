@@ -57,8 +57,8 @@ const logo = () =>
 /** Navigation. */
 function top() {
   const current = location.hash.startsWith("#/store") ? "#/store" : location.hash.startsWith("#/access") ? "#/access" : "#/"
-  const theme = select([["light dark", "System colours"], ["light", "Light"], ["dark", "Dark"]], {
-    "aria-label": "Colours",
+  const theme = select([["light dark", "System theme"], ["light", "Light"], ["dark", "Dark"]], {
+    "aria-label": "Theme",
     value: localStorage.getItem(THEME) ?? "light dark",
     onchange: () => {
       localStorage.setItem(THEME, theme.value)

@@ -1,7 +1,8 @@
 // Forms that append to a stream, trim it and fence it.
 
-import { Failure, appendEvents, call, head, inBasin, isDurable, isTemporary, own, randomId, readEvents, withKey } from "./api.js"
+import { Failure, appendEvents, call, head, inBasin, isDurable, isTemporary, own, readEvents, withKey } from "./api.js"
 import { button, check, count, dialog, field, h, select } from "./dom.js"
+import { randomId } from "./forms.js"
 import { parseJson, parseNames } from "./query.js"
 import { encode } from "./record.js"
 import { eventsBody, showAppend, showEventAppend } from "./snippets.js"
@@ -16,7 +17,7 @@ const range = (start, end) => (end - start === 1 ? `record ${start}` : `records 
 /** Whether a failed request may have taken effect. An error without a status comes from an answer that is incomplete. */
 const isIndefinite = ({ status }) => status === undefined || status === 0 || status === 408 || status >= 500
 
-const LOOK_FIRST = "Look at the stream before you send it again."
+const LOOK_FIRST = "Look at the stream before you retry."
 
 /** Waits for an append that was sent. If its outcome is unknown, the error says so, and gives the `advice`. */
 async function outcomeOf(sent, advice) {
@@ -24,7 +25,7 @@ async function outcomeOf(sent, advice) {
     return await sent
   } catch (error) {
     if (!isIndefinite(error)) throw error
-    const cause = error instanceof Failure ? error.message : "The answer is incomplete."
+    const cause = error instanceof Failure ? error.message : "The response is incomplete."
     throw new Error(`It is unknown whether this was stored. ${advice} The cause: ${cause}`, { cause: error })
   }
 }
@@ -95,10 +96,10 @@ function eventForm(stream, found) {
       field("Data as JSON", h("textarea", { name: "data", rows: 5, placeholder: '{"cents": 900}', class: "code", ...plain })),
       ...dueTime.content,
       field("Version", h("input", { name: "version", type: "number", min: 1, max: 1_000_000, placeholder: "1" }), "Clients upcast the data from this version."),
-      field("Id", h("input", { name: "id", required: true, value: randomId(), ...plain }), "An event with this id is stored only once, however often you send it."),
+      field("Id", h("input", { name: "id", required: true, value: randomId(), ...plain }), "The idempotency key: an event with this id is stored only once, however often you retry."),
       expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen its retention."),
     ],
-    repeatAdvice: "Press “Append” again: with the same id, the event is stored only once.",
+    repeatAdvice: "Press “Append” to retry: with the same id, the event is stored only once.",
     input,
     async verify(event) {
       const newest = await newestOfType(stream, event.type)

@@ -17,7 +17,11 @@ export class HeaderColumn {
   constructor({ kind, container }, onchange) {
     const key = `leat-column/${kind}/${container}`
     /** @type {HTMLSelectElement} */
-    this.element = select([["", "No column"]], { "aria-label": "Header column", class: "columns-choice", hidden: true })
+    this.element = select([["", "No column"]], {
+      "aria-label": "Header column",
+      class: "columns-choice extra",
+      hidden: true,
+    })
     this.element.addEventListener("change", () => {
       localStorage.setItem(key, this.element.value)
       onchange()

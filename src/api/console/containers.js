@@ -1,6 +1,6 @@
 // Pages: basins and buckets, and the streams of one of them.
 
-import { call, defaultRetention, details, inBasin, isDurable, own, protection } from "./api.js"
+import { call, defaultRetention, details, inBasin, protection } from "./api.js"
 import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, since, toast, visible } from "./dom.js"
 
 // Loaded when they are needed, so that the first page appears at once.
@@ -68,7 +68,7 @@ function listing({ noun, query, fixed = {}, load, columns, row, none, onshown = 
       first.disabled = !state.after
       previous.disabled = !state.after || !history.state?.page
       next.disabled = !more
-      const missing = state.prefix ? empty(`No ${noun} begin with “${visible(state.prefix)}”`) : none()
+      const missing = state.prefix ? empty(`No ${noun} have the prefix “${visible(state.prefix)}”`) : none()
       note.replaceChildren(...(items.length === 0 ? [missing] : []))
       onshown(items, body)
     } catch (error) {
@@ -292,7 +292,7 @@ async function describeContainer(row, kind) {
 
 /** How long a Durable Stream is kept. */
 const lifetime = ({ ttl_secs, expires_at }) =>
-  ttl_secs ? `${duration(Number(ttl_secs))} unused` : expires_at ? `ends ${ago(expires_at)}` : "until deleted"
+  ttl_secs ? `TTL of ${duration(Number(ttl_secs))}` : expires_at ? `expires ${ago(expires_at)}` : "until deleted"
 
 async function describe(row, stream) {
   const found = await call("GET", details(stream))
@@ -314,11 +314,3 @@ export function states({ durable, fencing_token, cipher }) {
     expires && expires < 86_400 && badge(`expires ${ago(durable.expires_at)}`, "warn", durable.ttl_secs ? `It is deleted ${duration(durable.ttl_secs)} after its last use.` : undefined),
   ].filter(Boolean)
 }
-
-/** Deletes a stream after its name was typed. */
-export const removeStream = (stream) =>
-  confirmName("Delete the stream", "All its records are deleted. You cannot undo this.", stream.name, async () => {
-    await call("DELETE", own(stream), { headers: isDurable(stream) ? {} : inBasin(stream) })
-    toast(`Deleted ${visible(stream.name)}`)
-    location.hash = link(stream.kind, stream.container)
-  })

@@ -12,6 +12,7 @@ import { retentionFields, retentionPolicy } from "./forms.js"
 import { Matches, PAGE_SIZE } from "./matches.js"
 import { ParkedMarks } from "./parked.js"
 import { queryIn, querySearch } from "./query.js"
+import { extrasToggle } from "./record.js"
 import { showQuery } from "./snippets.js"
 
 /**
@@ -50,15 +51,22 @@ export async function feedPage(kind, container, query) {
     ? watch(feed, query)
     : { element: h("div", { class: "card" }, inactive(feed, settings)), stop: undefined }
   const actions = isKnown && [
-    button("Change retention", () => configure(feed, settings)),
-    button("Remove the feed", () => remove(feed), "danger quiet"),
+    button("Change retention", () => configure(feed, settings), "extra"),
+    button("Remove the feed", () => remove(feed), "danger quiet extra"),
   ]
   return {
     title: `Feed of ${container}`,
     stop,
     content: [
       crumbs([KINDS[kind].many, "#/"]),
-      h("header", { class: "bar" }, h("h1", { class: "name" }, container), h("span", { class: "grow" }), actions),
+      h(
+        "header",
+        { class: "bar" },
+        h("h1", { class: "name" }, h("span", {}, container)),
+        h("span", { class: "grow" }),
+        isActive && extrasToggle(),
+        actions,
+      ),
       views(kind, container, "feed"),
       isKnown && describe(feed, settings),
       element,
@@ -77,7 +85,7 @@ function describe(feed, { bodies, retention_policy }) {
   const rest = `. They are kept ${keptFor(retention_policy)}, ${bodies ? "with" : "without"} copies of the records.`
   return h(
     "p",
-    { class: "soft" },
+    { class: "soft extra" },
     "Clients read these events as the stream ",
     h("a", { href: linkTo(feed) }, visible(feed.name)),
     rest,
@@ -112,7 +120,7 @@ function inactive(feed, settings) {
  */
 function watch(feed, query) {
   let running = new AbortController()
-  const label = "Prefix of the streams"
+  const label = "Stream prefix"
   const prefix = h("input", {
     type: "search",
     placeholder: label,
@@ -126,7 +134,7 @@ function watch(feed, query) {
   const types = select(choices, { value: chosen, "aria-label": "Kind of change", onchange: apply })
   const wanted = querySearch(feed.kind === "basins" ? queryIn(query) : "", apply)
   const column = new HeaderColumn(feed, apply)
-  const [controls, actions, place] = [h("span", { class: "bar" }), h("span", { class: "bar" }), h("div")]
+  const [controls, actions, place] = [h("span", { class: "bar" }), h("span", { class: "bar extra" }), h("div")]
 
   /** @param {Record<string, string>} selection */
   function addressWith(selection) {

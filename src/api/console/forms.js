@@ -1,6 +1,6 @@
 // Forms that create and configure basins, buckets and streams.
 
-import { call, defaultRetention, inBasin, own, randomId } from "./api.js"
+import { call, defaultRetention, inBasin, own } from "./api.js"
 import { check, dialog, field, h, kept, select, toast } from "./dom.js"
 
 const UNITS = [["1", "seconds"], ["60", "minutes"], ["3600", "hours"], ["86400", "days"]]
@@ -35,7 +35,7 @@ export function retentionFields(retention, inherits, infinite = "for ever, as an
   )
   const show = () => (age.hidden = kinds.value !== "age")
   show()
-  return [field("Keep records", kinds, "Records that outlive this time are deleted. For an event store, choose “for ever”."), age]
+  return [field("Retention", kinds, "Records that outlive this time are deleted. For an event store, choose “for ever”."), age]
 }
 
 /** The retention policy in a form, if it is set. */
@@ -82,6 +82,9 @@ function streamConfig(data, use) {
 }
 
 const NAME = { autocomplete: "off", spellcheck: "false", required: true, name: "name" }
+
+/** A random text, with which a repeated request takes effect only once. */
+export const randomId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("")
 
 /** A random token, with which a repeated request creates nothing twice. */
 const once = () => ({ "s2-request-token": randomId() })
@@ -176,7 +179,7 @@ const createDurable = (container, name, done) => {
       field("Name", name),
       field("Content type", h("input", { name: "type", value: types[0], list: "types", required: true }), "In JSON streams, each element of an array is a message."),
       list,
-      span("ttl", undefined, "Delete it when it was not used for", "Leave it empty to keep the stream."),
+      span("ttl", undefined, "Time to live (TTL)", "The stream is deleted when it was not used for this long. Leave it empty to keep the stream."),
     ],
     {
       label: "Create",

@@ -4,6 +4,10 @@ import { bytes, h, svg, time } from "./dom.js"
 
 const [WIDTH, HEIGHT] = [360, 120]
 const EDGE = { left: 4, right: 4, top: 14, bottom: 20 }
+const MINUTE_MS = 60_000
+const DAY_MS = 86_400_000
+/** The time axis covers at least this, so that its labels stand apart and differ even if there is only one point. */
+const SPAN_MS_MIN = MINUTE_MS
 
 /** The smallest round number that is not below a value, and whose half is round, too. */
 function roundUp(value) {
@@ -12,7 +16,18 @@ function roundUp(value) {
   return [1, 2, 4, 6, 10].find((factor) => factor * power >= value * 0.999) * power
 }
 
-const clock = (at, span) => (span > 2 * 86_400_000 ? time(at).slice(5, 10) : time(at).slice(11, span > 600_000 ? 16 : 19))
+/**
+ * The parts of a date and time that tell apart the labels of an axis with this span.
+ * @param {number} at
+ * @param {number} span
+ */
+function clock(at, span) {
+  const [day, timeOfDay] = time(at).slice("2000-".length).split(" ")
+  const minute = timeOfDay.slice(0, "00:00".length)
+  if (span > 3 * DAY_MS) return day
+  if (span > DAY_MS / 2) return `${day} ${minute}`
+  return span > 10 * MINUTE_MS ? minute : timeOfDay
+}
 
 /**
  * A figure. `series` is a list of `{ name, points }` with points `[ms, value]`; `shape` is `line` or `bars`, whose width is
@@ -22,15 +37,17 @@ export function plot({ title, about, value, series, format, shape = "line", inte
   const points = series.flatMap((one) => one.points)
   const head = [h("figcaption", {}, h("h3", {}, title), h("strong", { class: kind }, value), h("p", {}, about))]
   if (points.length === 0) return h("figure", { class: "card pad plot" }, head, h("p", { class: "none soft" }, "Nothing yet"))
-  from ??= Math.min(...points.map(([at]) => at))
   to ??= Math.max(...points.map(([at]) => at + interval))
+  from ??= Math.min(to - SPAN_MS_MIN, ...points.map(([at]) => at))
   const highest = Math.max(...points.map(([, amount]) => amount))
   const unit = format === bytes ? 1024 ** Math.max(Math.floor(Math.log(highest) / Math.log(1024)), 0) : 1
   const top = roundUp(highest / unit) * unit
-  const x = (at) => EDGE.left + ((at - from) / Math.max(to - from, 1)) * (WIDTH - EDGE.left - EDGE.right)
+  const x = (at) => EDGE.left + ((at - from) / (to - from)) * (WIDTH - EDGE.left - EDGE.right)
   const y = (amount) => HEIGHT - EDGE.bottom - (amount / top) * (HEIGHT - EDGE.top - EDGE.bottom)
   const grid = [0, top / 2, top].map((amount) => svg("line", { class: "grid", x1: EDGE.left, x2: WIDTH - EDGE.right, y1: y(amount), y2: y(amount) }))
-  const amounts = [top / 2, top].map((amount) => svg("text", { x: EDGE.left, y: y(amount) - 3 }, format(amount)))
+  // Rounding can give both lines the same label, such as 1 for half a request.
+  const labelled = format(top / 2) === format(top) ? [top] : [top / 2, top]
+  const amounts = labelled.map((amount) => svg("text", { x: EDGE.left, y: y(amount) - 3 }, format(amount)))
   const times = [from, (from + to) / 2, to].map((at, index) =>
     svg("text", { x: x(at), y: HEIGHT - 5, "text-anchor": ["start", "middle", "end"][index] }, clock(at, to - from)),
   )
@@ -38,6 +55,10 @@ export function plot({ title, about, value, series, format, shape = "line", inte
     shape === "bars"
       ? points.map(([at, amount]) => svg("rect", { class: `fill s${index}`, x: x(at) + 1, width: Math.max(x(at + interval) - x(at) - 2, 1), y: y(amount), height: y(0) - y(amount), rx: 1 }))
       : svg("polyline", { class: `line s${index}`, points: points.map(([at, amount]) => `${x(at).toFixed(1)},${y(amount).toFixed(1)}`).join(" ") }),
+  )
+  // A line through a single point would be invisible.
+  const dots = series.map(({ points }, index) =>
+    shape === "line" && points.length === 1 && svg("circle", { class: `fill s${index}`, cx: x(points[0][0]), cy: y(points[0][1]), r: 3 }),
   )
   const marker = svg("line", { class: "marker", y1: EDGE.top, y2: y(0), visibility: "hidden" })
   const readout = h("output", { class: "readout" })
@@ -67,6 +88,7 @@ export function plot({ title, about, value, series, format, shape = "line", inte
     grid,
     times,
     drawn,
+    dots,
     amounts,
     marker,
   )

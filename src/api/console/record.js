@@ -144,6 +144,17 @@ export function row(record, { format, ontoggle = undefined, column = undefined, 
   return item
 }
 
+/**
+ * The button that shows and hides the elements of a page with the class `extra`. Only small screens have it, so that
+ * their first screen has room for records.
+ * @returns {HTMLElement}
+ */
+export function extrasToggle() {
+  const flip = () => toggle.setAttribute("aria-expanded", String(toggle.getAttribute("aria-expanded") === "false"))
+  const toggle = button("More", flip, "extras-toggle", { "aria-expanded": "false" })
+  return toggle
+}
+
 /** Headers and body. */
 function content(record, format) {
   const { data, text, headers } = record

@@ -98,7 +98,7 @@ export function store() {
     } catch (error) {
       clearInterval(timer)
       const isFunction = error.status === 404
-      live.replaceChildren(isFunction ? empty("No figures of single processes", "Functions do not have them. The figures below cover all processes.") : empty("Your token does not show these figures", error.message))
+      live.replaceChildren(isFunction ? empty("No metrics of single processes", "Functions do not have them. The metrics below cover all processes.") : empty("Your token does not show these metrics", error.message))
     }
   }
 
@@ -134,7 +134,7 @@ export function store() {
       const lag = sum(now, "leat_sweep_lag_seconds")
       const failures = sum(now, "leat_sweep_failures_total")
       tiles.push(
-        ["Sweeper", lag < LATE_SECS ? "on time" : `${duration(Math.round(lag / 60) * 60)} late`, lag > 21_600 ? "bad" : lag < LATE_SECS ? "good" : "warn", "How long work was overdue at the last sweep of this server."],
+        ["Sweeper", lag < LATE_SECS ? "on time" : `${duration(Math.round(lag / 60) * 60)} late`, lag > 21_600 ? "bad" : lag < LATE_SECS ? "good" : "warn", "The sweeper is the garbage collector. This is its lag at the last sweep of this server."],
         ["Sweep failures", count(failures), failures > 0 ? "bad" : "good", "Streams that a sweep could not process. The log names them."],
         ["Objects removed", count(sum(now, "leat_sweep_objects_removed_total")), "", "By the sweeps of this server since its start."],
       )
@@ -187,11 +187,11 @@ function figures() {
   const shared = batches.map(([at, amount], index) => [at, groups[index][1] === 0 ? 0 : amount / groups[index][1]])
   return [
     plot({ title: "Requests to the store", about: "Each is billed. Writes cost twelve times as much as reads.", value: perSecond(last(reads) + last(writes)), format: perSecond, series: [{ name: "reads", points: reads }, { name: "writes", points: writes }] }),
-    plot({ title: "Cost per day", about: "If it went on like this, at the prices of S3 Standard, without storage.", value: usd(cost), format: precise, series: [{ name: "US dollars", points: costs }] }),
-    plot({ title: "Latency of the store", about: "Half of its answers come faster than the lower line, 99 of 100 faster than the upper one.", value: median.length ? ms(last(median)) : "–", format: ms, series: [{ name: "half", points: median }, { name: "99 of 100", points: slow }] }),
-    plot({ title: "Conflicts", about: "Commits that lost against another process and were repeated. Many are normal if several processes write one stream.", value: percent(last(share)), format: percent, series: [{ name: "share", points: share }] }),
+    plot({ title: "Cost per day", about: "Projected from the request rate, at the prices of S3 Standard, without storage.", value: usd(cost), format: precise, series: [{ name: "US dollars", points: costs }] }),
+    plot({ title: "Latency of the store", about: "Median (p50) and 99th percentile (p99) of its requests, over the last 30 seconds.", value: median.length ? `p50 ${ms(last(median))}` : "–", format: ms, series: [{ name: "p50", points: median }, { name: "p99", points: slow }] }),
+    plot({ title: "Conflicts", about: "Commits that lost against another process and were retried. Many are normal if several processes write one stream.", value: percent(last(share)), format: percent, series: [{ name: "conflict rate", points: share }] }),
     plot({ title: "Appends per commit", about: "A commit is one write to the store. The more appends share it, the less each costs.", value: one(last(shared)), format: one, series: [{ name: "appends", points: shared }] }),
-    plot({ title: "Requests of clients", about: "Errors are those that the server or the store has caused.", value: perSecond(last(answers)), format: perSecond, series: [{ name: "all", points: answers }, { name: "errors", points: errors }] }),
+    plot({ title: "Requests of clients", about: "Errors are 5xx responses, which the server or the store has caused.", value: perSecond(last(answers)), format: perSecond, series: [{ name: "all", points: answers }, { name: "errors", points: errors }] }),
   ]
 }
 
@@ -231,7 +231,7 @@ function costs(series, { name, interval, shown }) {
 }
 
 const noHistory = (error) => {
-  const text = error.status === 501 ? "This version of the server does not keep figures over time." : error.message
+  const text = error.status === 501 ? "This version of the server does not keep a history of its metrics." : error.message
   return h("div", { class: "card" }, empty(error.status === 403 ? "Your token does not permit this" : "No history", text))
 }
 

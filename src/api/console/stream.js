@@ -1,10 +1,10 @@
 // Page of a stream: its newest records, then new ones as they arrive, or those of a position, search or query.
 
-import { call, details, follow, head, isDurable, own, read, readEvents } from "./api.js"
+import { call, details, follow, head, inBasin, isDurable, own, read, readEvents } from "./api.js"
 import { appendTo, fence, trim } from "./append.js"
 import { HeaderColumn } from "./column.js"
-import { KINDS, crumbs, link, linkTo, refused, removeStream, states } from "./containers.js"
-import { button, bytes, count, dialog, duration, empty, field, h, select, since, toast, usd, visible } from "./dom.js"
+import { KINDS, crumbs, link, linkTo, refused, states } from "./containers.js"
+import { button, bytes, confirmName, count, dialog, duration, empty, field, h, select, since, toast, usd, visible } from "./dom.js"
 import { download, downloadEvents } from "./download.js"
 import { eraseRecords } from "./erase.js"
 import { EventList } from "./events.js"
@@ -12,7 +12,7 @@ import { configureStream } from "./forms.js"
 import { Matches } from "./matches.js"
 import { ParkedMarks } from "./parked.js"
 import { queryIn, querySearch } from "./query.js"
-import { FORMATS, hasType, open, row } from "./record.js"
+import { FORMATS, extrasToggle, hasType, open, row } from "./record.js"
 import { search } from "./search.js"
 import { showQuery, showRead } from "./snippets.js"
 
@@ -59,7 +59,7 @@ class StreamPage {
     const { target } = this
     const durable = isDurable(target)
     this.states = h("span", { class: "states" })
-    this.facts = h("dl", { class: "facts" })
+    this.facts = h("dl", { class: "facts extra" })
     this.list = h("ol", { class: "records", "aria-label": "Records" })
     this.status = h("span", { class: "live", role: "status" })
     this.controls = h("span", { class: "bar" })
@@ -74,7 +74,7 @@ class StreamPage {
     })
     this.at = h("span", { class: "pair" })
     this.from = from
-    const format = select(FORMATS, { value: this.format, "aria-label": "Format of the bodies", onchange: () => this.reformat(format.value) })
+    const format = select(FORMATS, { value: this.format, class: "extra", "aria-label": "Format of the bodies", onchange: () => this.reformat(format.value) })
     const bar = h(
       "form",
       { class: "bar tools", onsubmit: (event) => (event.preventDefault(), this.jump()) },
@@ -102,8 +102,8 @@ class StreamPage {
       !durable && this.queryForm,
       searchForm("find", this.text, "Search"),
       h("span", { class: "grow" }),
-      button("Download…", () => this.download()),
-      button("Copy as…", () => this.copyAs()),
+      button("Download…", () => this.download(), "extra"),
+      button("Copy as…", () => this.copyAs(), "extra"),
     )
     this.results = h("div")
     const limit = "Your token is limited to a query. This page shows only the events that it permits."
@@ -111,18 +111,19 @@ class StreamPage {
     this.related = h("div", { class: "related" })
     const actions = [
       button("Append", () => this.append(), "main"),
-      !durable && button("Trim", () => trim(target, this.found, this.key, () => this.refresh())),
-      !durable && button("Fence", () => fence(target, this.found, this.key, () => this.refresh())),
-      !durable && button("Configure", () => this.configure()),
-      durable && button("Close", () => this.close(), "", { "data-close": true }),
-      !durable && button("Erase…", () => eraseRecords(target, () => this.show(), this.query), "danger quiet"),
-      button("Delete", () => removeStream(target), "danger quiet"),
+      extrasToggle(),
+      !durable && button("Trim", () => trim(target, this.found, this.key, () => this.refresh()), "extra"),
+      !durable && button("Fence", () => fence(target, this.found, this.key, () => this.refresh()), "extra"),
+      !durable && button("Configure", () => this.configure(), "extra"),
+      durable && button("Close", () => this.close(), "extra", { "data-close": true }),
+      !durable && button("Erase…", () => eraseRecords(target, () => this.show(), this.query), "danger quiet extra"),
+      button("Delete", () => removeStream(target), "danger quiet extra"),
     ]
     this.element = h(
       "div",
       {},
       crumbs([KINDS[target.kind].many, "#/"], [target.container, link(target.kind, target.container)]),
-      h("header", { class: "bar" }, h("h1", { class: "name" }, visible(target.name), this.states), h("span", { class: "grow" }), actions),
+      h("header", { class: "bar" }, h("h1", { class: "name" }, h("span", {}, visible(target.name)), this.states), h("span", { class: "grow" }), actions),
       this.facts,
       this.limitNote,
       finder,
@@ -171,7 +172,7 @@ class StreamPage {
       ["Size", bytes(found.stored_bytes), "Bodies and headers, with 8 bytes for each record"],
       ["Monthly cost", usd((found.stored_bytes / 2 ** 30) * GB_MONTH_USD), "Of the storage in S3 Standard, without requests"],
       ["Last append", since(this.lastArrival ?? found.last_append_at)],
-      durable ? ["Content type", durable.content_type] : ["Kept", kept],
+      durable ? ["Content type", durable.content_type] : ["Retention", kept],
       durable ? ["Expires", durable.expires_at ? since(durable.expires_at) : "never"] : ["Storage class", config.storage_class],
     ]
     this.facts.replaceChildren(...facts.map(([name, value, title]) => h("div", { title }, h("dt", {}, name), h("dd", {}, value))))
@@ -230,7 +231,7 @@ class StreamPage {
           h(
             "table",
             {},
-            h("thead", {}, h("tr", {}, ["Id", "Epoch", "Last number", "Last append"].map((name) => h("th", { scope: "col" }, name)))),
+            h("thead", {}, h("tr", {}, ["Id", "Epoch", "Sequence number", "Last append"].map((name) => h("th", { scope: "col" }, name)))),
             h("tbody", {}, producers.toReversed().map(({ id, epoch, seq, last_append_at: last }) => h("tr", {}, h("td", {}, id), h("td", {}, epoch), h("td", {}, seq), h("td", {}, since(last))))),
           ),
           hasOlder && h("p", { class: "soft pad" }, "There are older producers."),
@@ -517,7 +518,7 @@ class StreamPage {
       key.type = "text"
       key.value = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32))))
     }
-    dialog("Key of the stream", field("Key", key, "Base64 of 32 bytes. It is sent with each read and append, and forgotten when you leave this page. Nobody can read the records without it, so keep it."), {
+    dialog("Encryption key of the stream", field("Key", key, "Base64 of 32 bytes. It is sent with each read and append, and forgotten when you leave this page. Nobody can read the records without it, so keep it."), {
       label: "Use this key",
       extra: button("Make a new key", make),
       submit: () => {
@@ -567,6 +568,14 @@ class StreamPage {
     })
   }
 }
+
+/** Deletes a stream after its name was typed. */
+const removeStream = (stream) =>
+  confirmName("Delete the stream", "All its records are deleted. You cannot undo this.", stream.name, async () => {
+    await call("DELETE", own(stream), { headers: isDurable(stream) ? {} : inBasin(stream) })
+    toast(`Deleted ${visible(stream.name)}`)
+    location.hash = link(stream.kind, stream.container)
+  })
 
 /** The position in an address. */
 function position(query) {

@@ -177,7 +177,7 @@ function create(path) {
     field(
       "Park an event after",
       input("park_after", { type: "number", min: 1 }),
-      "Failed attempts. Without it, a bad event blocks the later ones.",
+      "Failed attempts until the event is parked (dead-lettered). Without a limit, a bad event blocks the later ones.",
     ),
     check("Timers: send each event at its due time", { name: "timers" }),
     check("Begin with the oldest event", { name: "oldest" }),
@@ -257,7 +257,7 @@ class Card {
     this.parked = button("Parked events", () => this.showParked().catch(report))
     this.remedies = h("footer", { class: "bar" }, this.retry, this.ofEvent, this.skip, this.parked)
     const remove = () =>
-      confirmName("Delete the subscription", "Its receiver gets no more calls, and its position is lost.", name, () =>
+      confirmName("Delete the subscription", "Its receiver gets no more events, and its position is lost.", name, () =>
         call("DELETE", path).then(reload),
       )
     this.timers = button("Waiting timers", () =>
@@ -321,7 +321,7 @@ class Card {
     const positionsOf = ({ events, first, last }) => (events === 1 ? count(first) : `${count(first)} to ${count(last)}`)
     const facts = [
       ["Position", count(shown.position)],
-      [shown.stream ? "End of the stream" : "End of the feed", count(shown.tail)],
+      [shown.stream ? "Tail of the stream" : "Tail of the feed", count(shown.tail)],
       ["Lag", lag(shown.lag_ms)],
       shown.delay_ms > 0 && ["Delay", delayOf(shown.delay_ms)],
       shown.when === "due" && ["Sends", "at the due time"],
@@ -355,7 +355,7 @@ class Card {
             error.message,
           )
         : "",
-      batch?.answer ? h("p", { class: "soft" }, "The answer began with: ", h("code", {}, batch.answer)) : "",
+      batch?.answer ? h("p", { class: "soft" }, "The response began with: ", h("code", {}, batch.answer)) : "",
     )
   }
 
@@ -383,7 +383,7 @@ class Card {
     const [label, kind, effect] =
       action === "skip"
         ? ["Skip", "danger", "The receiver will not get this event."]
-        : ["Park", "main", "A copy is kept, which you can send again."]
+        : ["Park", "main", "The event is dead-lettered: a copy is kept, which you can resend."]
     dialog(`${label} event ${position}`, h("p", {}, `${effect} Delivery continues with the next one.`), {
       label,
       kind,
@@ -450,7 +450,7 @@ class Card {
     const { name, type, position, tail } = this.shown
     const input = h("input", { type: "number", min: 0, required: true })
     const hint =
-      `It is at ${position}, and the events end at ${tail}. ` +
+      `It is at ${position}, and the tail is at ${tail}. ` +
       "A lower position delivers events again. A higher one skips events." +
       (this.shown.when === "due" ? " Timers that are not yet due still come." : "")
     const warning =

@@ -9,6 +9,7 @@ import { createRequire } from "node:module"
 import { copyFile, readdir } from "node:fs/promises"
 import http from "node:http"
 import { createInterface } from "node:readline"
+import { checkChartsOverTime, checkLabels } from "./charts.mjs"
 import { runPrograms } from "./programs.mjs"
 import { client, launch, load, many } from "./shared.mjs"
 import { finish, step, until, watchdog } from "./steps.mjs"
@@ -91,7 +92,7 @@ await step("a basin and a stream can be created with the keyboard", async () => 
   await press("Create a stream", page.locator(".empty"))
   await dialog.waitFor()
   await page.keyboard.type("order-42")
-  await dialog.getByLabel("Keep records").selectOption("infinite")
+  await dialog.getByLabel(/^Retention/).selectOption("infinite")
   await page.keyboard.press("Enter")
   await seen("No records")
   const config = await ask("GET", "/v1/streams/order-42", undefined, basin)
@@ -223,10 +224,10 @@ await step("the page continues when the server is replaced", async () => {
 await step("a stream can be configured, fenced and trimmed", async () => {
   await go("#/basins/shop-orders/streams/order-42")
   await press("Configure")
-  await dialog.getByLabel("Keep records").selectOption("age")
+  await dialog.getByLabel(/^Retention/).selectOption("age")
   await dialog.getByLabel("Delete records after", { exact: true }).fill("2")
   await press("Save", dialog)
-  await page.locator(".facts").getByText("2 days").waitFor()
+  await page.locator(".facts div", { hasText: "Retention" }).getByText("2 days").waitFor()
   await press("Fence")
   await fill("New fencing token", "writer-1")
   await press("Set the token", dialog)
@@ -292,6 +293,7 @@ await step("a basin shows its use and cost", async () => {
   await go("#/basins/shop-orders")
   await page.getByText("Usage and cost").click()
   await page.getByRole("img", { name: /^Appends in 24 hours\. .*latest [\d,]+/ }).waitFor()
+  await checkLabels(page, "basin")
   await isAccessible("basin")
 })
 
@@ -302,6 +304,7 @@ await step("Durable Streams can be created, followed, described and closed", asy
   await press("Create", dialog)
   await press("Create a stream", page.locator(".empty"))
   await fill("Name", "lobby/1")
+  await dialog.getByLabel("Time to live (TTL)", { exact: true }).waitFor()
   await press("Create", dialog)
   await seen("No records")
   await press("Append")
@@ -348,12 +351,13 @@ await step("a stream and a basin are deleted only after their names were typed",
   assert.ok(basins.every(({ deleted_at: at }) => at !== null))
 })
 
-await step("the page of the store explains its figures", async () => {
+await step("the page of the store explains its metrics, and its charts are legible at any age", async () => {
   await go("#/store")
   await page.getByText("available").waitFor()
   await page.getByRole("img", { name: /^Requests to the store\. reads: latest/ }).waitFor()
   await page.getByRole("img", { name: /^Requests in 30 days/ }).waitFor()
   await isAccessible("store")
+  await checkChartsOverTime(browser, url)
 })
 
 await step("a server with a token asks for it and keeps it until the tab is closed", async () => {
@@ -391,7 +395,7 @@ await step("10,000 streams are listed in pages and found by their prefix", async
   await shows("those with the prefix", async () => (await names()).join() === Array.from({ length: 10 }, (_, index) => name(9870 + index)).join())
   await isAccessible("list of streams")
   await page.keyboard.type("x")
-  await seen("No streams begin with")
+  await seen("No streams have the prefix")
 })
 
 await step("a token is issued, shown once, limited and revoked", async () => {
@@ -406,6 +410,7 @@ await step("a token is issued, shown once, limited and revoked", async () => {
   assert.ok(secret.length > 20)
   await press("Done", dialog)
   await seen("Records: read")
+  assert.deepEqual(await page.locator(".tokens th").allTextContents(), ["Id", "Scope", "Permissions", "Expires", "Action"])
   await page.getByText(secret).waitFor({ state: "detached" })
 
   const limited = await (await browser.newContext()).newPage()
@@ -477,15 +482,15 @@ await step("lists and forms say how long records are kept", async () => {
   for (const [retention_policy, text] of [[null, "7 days (default)"], [{ age: 2_592_000 }, "30 days (default)"]]) {
     await ask("PATCH", "/v1/basins/kept-basin", { default_stream_config: { retention_policy } })
     await press("Create a stream")
-    assert.equal(await dialog.getByLabel("Keep records").locator("option:checked").textContent(), text)
+    assert.equal(await dialog.getByLabel(/^Retention/).locator("option:checked").textContent(), text)
     await closeDialog()
   }
   await go("")
   await rowOf("kept-basin").getByText("30 days").waitFor()
   await press("Create a basin")
   await fill("Name", "event-basin")
-  assert.equal(await dialog.getByLabel("Keep records").locator("option:checked").textContent(), "7 days (default)")
-  await dialog.getByLabel("Keep records").selectOption({ label: "for ever, as an event store needs" })
+  assert.equal(await dialog.getByLabel(/^Retention/).locator("option:checked").textContent(), "7 days (default)")
+  await dialog.getByLabel(/^Retention/).selectOption({ label: "for ever, as an event store needs" })
   await press("Create", dialog)
   await seen("No streams yet")
   assert.deepEqual((await ask("GET", "/v1/basins/event-basin")).default_stream_config.retention_policy, { infinite: {} })
@@ -547,6 +552,7 @@ await step("every page fits a phone, in light and dark", async () => {
     await page.emulateMedia({ colorScheme })
     for (const hash of ["", "#/buckets/chat-rooms", "#/buckets/chat-rooms/streams/lobby%2F1", "#/store", "#/access"]) {
       await go(hash)
+      if (hash.includes("/streams/")) await press("More")
       await page.waitForTimeout(400)
       assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= 360, hash)
       await isAccessible(`${hash} in ${colorScheme}`)
@@ -565,6 +571,7 @@ await step("every dialog fits a phone", async () => {
     ["#/access", ["Issue a token"]],
   ]) {
     await go(hash)
+    if (hash.includes("/streams/")) await press("More")
     for (const name of names) {
       await press(name)
       const hidden = await dialog.last().evaluate((shown) => {

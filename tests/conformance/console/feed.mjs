@@ -5,7 +5,7 @@ import assert from "node:assert/strict"
 import { readdir, rename, symlink } from "node:fs/promises"
 import { client } from "./shared.mjs"
 import { step } from "./steps.mjs"
-import { checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
+import { checkFirstScreen, checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_CLOSED_URL: closed, LEAT_CLOSED_TOKEN: root, LEAT_FOLDER: folder } = process.env
 const ask = client(url)
@@ -17,7 +17,7 @@ const append = (stream, records, send = ask) =>
   send("POST", `/v1/streams/${encodeURIComponent(stream)}/records`, { records }, IN_BASIN)
 
 async function filter(prefix) {
-  await page.getByLabel("Prefix of the streams").fill(prefix)
+  await page.getByLabel("Stream prefix").fill(prefix)
   await press("Filter")
 }
 
@@ -32,6 +32,7 @@ await step("a feed can be enabled with the existing records", async () => {
   await press("Enable", dialog)
   await shows(".body", ["joined", "created"])
   await shows(".events li:first-child .time", [42])
+  await checkFirstScreen()
 })
 
 await step("events arrive live, whatever the headers of a record say", async () => {
@@ -86,7 +87,7 @@ await step("more events than the list holds leave no gap", async () => {
 
 await step("the retention can be changed, and the feed removed", async () => {
   await press("Change retention")
-  await dialog.getByLabel("Keep records").selectOption("infinite")
+  await dialog.getByLabel(/^Retention/).selectOption("infinite")
   await press("Save", dialog)
   await seen("They are kept for ever")
   assert.deepEqual((await ask("GET", FEED)).retention_policy, { infinite: {} })
@@ -108,6 +109,7 @@ await step("the feed of a bucket shows messages as they were written", async () 
   await fetch(`${url}/ds/chats/lobby`, { method: "PUT", headers: { "content-type": "application/json" }, body: json })
   await fetch(`${url}/ds/chats/notes`, { method: "PUT", body: "plain" })
   await shows(".body", ["plain", "created", json, "created"])
+  await checkFirstScreen()
   await filter("lob")
   await shows(".body", [json, "created"])
 })
@@ -161,6 +163,7 @@ await step("a token for a prefix shows the events of that prefix", async () => {
   await seen("Your token does not permit this")
   await filter("order-")
   await shows(".events a", ["order-1", "order-1"])
+  await checkFirstScreen()
 })
 
 await leave()

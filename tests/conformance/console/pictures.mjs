@@ -8,7 +8,7 @@ import { finish, step, watchdog } from "./steps.mjs"
 const { LEAT_URL: url, LEAT_PICTURES: folder } = process.env
 const ask = client(url)
 
-watchdog(120_000)
+watchdog(180_000)
 
 const CITIES = ["Lisbon", "Oslo", "Vienna", "Porto", "Ghent", "Turin"]
 const EVENTS = ["placed", "paid", "packed", "shipped", "delivered"]
@@ -62,10 +62,10 @@ await step("the pictures are taken", async () => {
   await picture("feed", "#/basins/shop-orders/feed?prefix=order-", { height: 690 })
   const open = (page) => page.locator(".records li:nth-child(3) .line").dispatchEvent("click")
   await picture("stream", "#/basins/shop-orders/streams/all-orders?tag=customer:7", { height: 900, prepare: open })
-  await picture("phone", "#/basins/shop-orders/streams/all-orders?tag=order:1050", { width: 390, height: 1_000 })
+  await picture("phone", "#/basins/shop-orders/streams/all-orders?tag=order:1050", { width: 390, height: 664 })
   const append = (records) => ask("POST", "/v1/streams/order-1041/records", { records }, { "s2-basin": "shop-orders" })
   const stop = load(append, 400)
-  await picture("store", "#/store", { colorScheme: "dark", height: 800, prepare: (page) => page.waitForTimeout(40_000) })
+  await picture("store", "#/store", { colorScheme: "dark", height: 800, prepare: (page) => page.waitForTimeout(62_000) })
   await stop()
 })
 

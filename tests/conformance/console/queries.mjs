@@ -9,7 +9,7 @@ import { cp, readFile } from "node:fs/promises"
 import { run, runPrograms } from "./programs.mjs"
 import { client } from "./shared.mjs"
 import { step } from "./steps.mjs"
-import { checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
+import { checkFirstScreen, checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_CLOSED_URL: closed, LEAT_CLOSED_TOKEN: root } = process.env
 const { LEAT_INTEGRATIONS: integrations, LEAT_TSC: tsc, LEAT_PYTHON: python, LEAT_FOLDER: folder } = process.env
@@ -74,6 +74,7 @@ await step("one tag among 50,000 events takes one read, and no other event is do
     "all others wait for new events",
   )
   assert.equal(await queryField.inputValue(), "order:42")
+  await checkFirstScreen()
   await checkLayout()
 })
 
@@ -294,8 +295,8 @@ await step("an event is appended once, also if its answer is lost", async () => 
   await checkLayout()
   // A function that ends early answers with the status 200.
   for (const [body, cause] of [
-    ['{"first":', "The answer is incomplete."],
-    ['{"errorType":"Sandbox.Timedout"}', "The answer names no position."],
+    ['{"first":', "The response is incomplete."],
+    ['{"errorType":"Sandbox.Timedout"}', "The response names no position."],
   ]) {
     await page.route(/shop\/events$/, (route) => route.fulfill({ body }), { times: 1 })
     await press("Append", dialog)
@@ -407,7 +408,7 @@ await step("a feed has queries, too", async () => {
   await go("#/basins/with-feed/streams/%24all?type=paid")
   await shows(".events li > a", ["orders", "fees"])
   await go("#/basins/with-feed/feed")
-  await page.getByLabel("Prefix of the streams").waitFor()
+  await page.getByLabel("Stream prefix").waitFor()
   await query("stream=fees")
   await shows(".body", ["1", "created"])
   await query("user:ann stream=fees")
@@ -554,6 +555,7 @@ await step("encrypted streams and Durable Streams offer neither queries nor even
   await ask("PUT", "/v1/stream/chats/lobby", [{ text: "hi" }])
   await go("#/buckets/chats/streams/lobby?tag=a")
   await shows(".body", ['{"text":"hi"}'])
+  await checkFirstScreen()
   assert.equal(await queryField.count(), 0)
   // Like the other forms, theirs says when an outcome is unknown.
   await press("Append")

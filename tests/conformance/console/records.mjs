@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process"
 import { readFile } from "node:fs/promises"
 import { client } from "./shared.mjs"
 import { step } from "./steps.mjs"
-import { checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
+import { checkFirstScreen, checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_PROGRAM: program, LEAT_FOLDER: folder } = process.env
 const ask = client(url)
@@ -81,7 +81,7 @@ await step("a follower outlasts the 409 of a platform, and an error names its pa
   await shows(".live", ["Live"])
   await page.route(/seq_num=900100/, refuse, { times: 1 })
   await find("Århus?")
-  await seen("A gateway answered with status 409 (Platform.RevisionNotActive)")
+  await seen("A gateway responded with status 409 (Platform.RevisionNotActive)")
 })
 
 await step("a failed search says so, and can continue", async () => {
@@ -111,6 +111,11 @@ await step("a header is a column in all streams of the basin", async () => {
   await checkLayout()
   await go("#/basins/shop-orders/streams/odd")
   await shows(".column", ["", "", "", "<b>bold</b>, twice"])
+  const longName = "tenant/".repeat(70)
+  store(longName, [{ headers: [["type", "Paid"]], body: "first" }])
+  await go(`#/basins/shop-orders/streams/${encodeURIComponent(longName)}`)
+  await shows(".column", ["Paid"])
+  await checkFirstScreen()
 })
 
 await step("a download has the same bytes as an export", async () => {
@@ -165,6 +170,7 @@ await step("rows show types and tags, and a tag leads to the history of its enti
   await go("#/basins/my-school/streams/courses")
   await shows(".type", ["subscribed", "planned", "<i>registered</i>"])
   await shows(".tag", ["course:c1", STUDENT, "course:c1", STUDENT])
+  await checkFirstScreen()
   await checkLayout()
   await follow(STUDENT)
   await shows(".seq", [2, 0])
@@ -180,6 +186,7 @@ await step("a tag in a feed leads to its events in all streams", async () => {
   await shows(".type", ["paid"])
   await go(`#/basins/my-school/feed?${new URLSearchParams({ tag: STUDENT })}`)
   await shows(".events li > a", ["fees", "courses", "courses"])
+  await checkFirstScreen()
   await checkLayout()
 })
 

@@ -9,6 +9,11 @@ import { finish, until, watchdog } from "./steps.mjs"
 
 const WAIT_MS = 20_000
 const DESKTOP = { width: 1200, height: 800 }
+/** What the browser of a small phone leaves for the page, upright and on its side. */
+const PHONES = [
+  { width: 360, height: 560 },
+  { width: 740, height: 360 },
+]
 const axe = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8")
 
 watchdog(280_000)
@@ -35,7 +40,10 @@ export async function shows(selector, expected) {
 
 /** What is on screen fits a phone, and has no known obstacle for assistive technology. */
 export async function checkLayout() {
+  // A real click would not reach the button behind a dialog.
+  const toggleExtras = () => page.evaluate(() => document.querySelector(".extras-toggle")?.click())
   await page.setViewportSize({ width: 360, height: 740 })
+  await toggleExtras()
   assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= 360)
   await page.evaluate(axe)
   const { violations } = await page.evaluate(() => window.axe.run())
@@ -43,7 +51,32 @@ export async function checkLayout() {
     violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`),
     [],
   )
+  await toggleExtras()
   await page.setViewportSize(DESKTOP)
+}
+
+/** A phone shows the first record without scrolling, and "More" shows every control that a desktop has. */
+export async function checkFirstScreen() {
+  const controls = () =>
+    page
+      .locator("main :is(button, select, input, dt):not(.extras-toggle, .records *):visible")
+      .evaluateAll((all) => all.map((control) => control.ariaLabel ?? control.textContent))
+  // The controls are complete when the list follows the stream, and the statistics of a stream have arrived.
+  await shows(".live", ["Live"])
+  await page.locator(".facts:empty").waitFor({ state: "detached" })
+  for (const phone of PHONES) {
+    await page.setViewportSize(phone)
+    await page.evaluate(() => window.scrollTo(0, 0))
+    const { y, width, height } = await page.locator(".records .body").first().boundingBox()
+    assert.ok(y + height <= phone.height, `the first record ends at ${y + height} of ${phone.height} pixels`)
+    assert.ok(width >= 200, `its body has ${width} pixels`)
+    assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= phone.width)
+    await press("More")
+    const onPhone = await controls()
+    await press("More")
+    await page.setViewportSize(DESKTOP)
+    assert.deepEqual(onPhone, await controls())
+  }
 }
 
 export async function leave() {
