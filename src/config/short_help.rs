@@ -6,6 +6,34 @@
 
 use clap::{Arg, Command};
 
+/// The settings that most users need, each with its line, in the order of the help.
+const SUMMARIES: [(&str, &str); 11] = [
+    (
+        "store",
+        "Folder, s3://bucket or memory: [default: leat-data]",
+    ),
+    ("express-store", "Faster store for streams of class express"),
+    ("listen", "Address and port"),
+    ("tls-cert", "Certificate chain for HTTPS, in PEM"),
+    ("tls-key", "Private key for HTTPS, in PEM"),
+    ("responses", "stream or buffer, as the gateway expects"),
+    (
+        "root-token-file",
+        "File with the root token, or set LEAT_ROOT_TOKEN",
+    ),
+    (
+        "cors-origin",
+        "Origins of web pages that may use a server without a token",
+    ),
+    ("webhook-hosts", "Private hosts that subscriptions may call"),
+    (
+        "memory-mib",
+        "Memory for requests and caches [default: a quarter of all]",
+    ),
+    ("log", "Log level, such as warn or debug"),
+];
+/// Display order of the first setting, which puts the settings behind a command's own flags.
+const SETTINGS_ORDER: usize = 100;
 /// The settings that `leat -h` shows below the commands.
 const FIRST_START: [&str; 3] = ["store", "listen", "log"];
 
@@ -45,19 +73,13 @@ fn shorten_setting(flag: Arg) -> Arg {
     if !is_setting(&flag) {
         return flag;
     }
-    let summary = match flag.get_long() {
-        Some("store") => "Folder, s3://bucket or memory: [default: leat-data]",
-        Some("express-store") => "Faster store for streams of class express",
-        Some("listen") => "Address and port",
-        Some("tls-cert") => "Certificate chain for HTTPS, in PEM",
-        Some("tls-key") => "Private key for HTTPS, in PEM",
-        Some("responses") => "stream or buffer, as the gateway expects",
-        Some("root-token-file") => "File with the root token, or set LEAT_ROOT_TOKEN",
-        Some("cors-origin") => "Origins of web pages that may use a server without a token",
-        Some("webhook-hosts") => "Private hosts that subscriptions may call",
-        Some("memory-mib") => "Memory for requests and caches [default: a quarter of all]",
-        Some("log") => "Log level, such as warn or debug",
-        _ => return flag.hide(true),
-    };
-    flag.help(summary).help_heading(None).hide_env(true)
+    let mut summaries = SUMMARIES.into_iter().zip(SETTINGS_ORDER..);
+    match summaries.find(|((name, _), _)| flag.get_long() == Some(name)) {
+        Some(((_, summary), order)) => flag
+            .help(summary)
+            .help_heading(None)
+            .hide_env(true)
+            .display_order(order),
+        None => flag.hide(true),
+    }
 }
