@@ -131,6 +131,8 @@ spec:
     spec:
       # A retry continues an interrupted backup.
       backoffLimit: 2
+      # A pod that cannot start would otherwise block all later backups, without a failed job.
+      activeDeadlineSeconds: 82800
       template:
         metadata:
           labels: { app.kubernetes.io/name: leat-backup }

@@ -148,6 +148,18 @@ class Cdk(Project):
         return json.loads((self.folder / "outputs.json").read_text())["orders"]
 
 
+STACK_WITH_FIXED_CODE = """
+resource "aws_cloudformation_stack" "leat" {
+  name = "leat"
+  template_body = replace(
+    file("leat-aws/template.yaml"),
+    "CodeUri: bootstrap.zip",
+    "CodeUri: ${jsonencode({ Bucket = "code", Key = "bootstrap.zip", Version = "1" })}"
+  )
+}
+"""
+
+
 class BucketTags(BaseHTTPRequestHandler):
     """A proxy that reports no tags. The provider asks the host ACCOUNT.127.0.0.1 for them, which does not resolve."""
 
@@ -213,6 +225,17 @@ def cdk_deployment() -> None:
     # This policy demands TLS, which the emulator lacks.
     cdk.aws.client("s3").delete_bucket_policy(Bucket=f"cdk-hnb659fds-assets-000000000000-{REGION}")
     cdk.check_first_deployment()
+
+
+@step("the provider of OpenTofu parses the template without the edits for the emulator")
+def tofu_template() -> None:
+    project = OpenTofu()
+    project.assemble_package(1)
+    # The module's own template is unknown before the upload, so a validation would skip it.
+    (project.folder / "main.tf").write_text(STACK_WITH_FIXED_CODE)
+    project.run("tofu init -no-color -plugin-dir plugins && tofu validate -no-color")
+    project.template.write_text("Resources: [")
+    project.run("! tofu validate -no-color")
 
 
 @step("OpenTofu deploys Leat, the smoke test passes, and the function appends with its own token")
