@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::join_all;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
@@ -201,29 +200,21 @@ async fn commits_of_a_third_process_arrive_although_the_owner_misses_them() {
 
 #[tokio::test(start_paused = true)]
 async fn hints_do_not_delay_the_append_of_a_third_process_beyond_the_idle_interval() {
-    let (mut fleet, _network) = Fleet::with_hints(40).await;
-    // Pollers that run at different times share reads of different ages.
-    fleet.follows.clear();
-    for identity in &fleet.streams {
-        sleep(Duration::from_millis(23)).await;
-        fleet.follows.push(fleet.reader.stream(identity).follow());
-    }
-    sleep(SECOND * 3).await;
-    let third = Engine::new(
-        fleet.store.clone(),
-        Clock::manual(NOW_MS),
-        Options::default(),
-    );
-    // Each append comes at another time between two polls of its stream.
-    let arrivals = (0..40_u8).map(|number| {
-        let (fleet, third) = (&fleet, &third);
-        async move {
-            sleep(Duration::from_millis(37) * u32::from(number)).await;
-            append(third, &fleet.streams[usize::from(number)], 1).await;
-            fleet.assert_arrives(third, number.into(), SECOND).await;
+    // One of these appends comes after a read of the journal, and before the poll that shares this read.
+    for phase_ms in (0..1_000).step_by(40) {
+        let (mut fleet, network) = Fleet::with_hints(2).await;
+        fleet.follows.clear();
+        for identity in &fleet.streams {
+            sleep(Duration::from_millis(60)).await;
+            fleet.follows.push(fleet.reader.stream(identity).follow());
         }
-    });
-    join_all(arrivals).await;
+        sleep(SECOND * 2 + Duration::from_millis(phase_ms)).await;
+        let clock = Clock::manual(NOW_MS);
+        let third = Engine::new(fleet.store.clone(), clock, Options::default());
+        append(&third, &fleet.streams[1], 1).await;
+        fleet.assert_arrives(&third, 1, SECOND).await;
+        network.abort();
+    }
 }
 
 #[tokio::test(start_paused = true)]
