@@ -4,7 +4,7 @@
 //! worker reads the streams and acknowledges offsets while it holds a lease.
 //!
 //! The routes for acknowledgements bypass the check of access tokens ([`is_for_receivers`]), so their handlers must
-//! verify the wake's own token. See `docs/design/subscriptions.md`.
+//! verify the wake's own token. See `docs/design/workers.md`.
 
 mod refusal;
 mod requests;
