@@ -35,7 +35,7 @@ def request(host, port, path, body=None, headers=None):
 
 
 class Cluster(ExitStack):
-    """Its processes listen on loopback addresses, and get none of the user's settings and credentials."""
+    """A cluster whose processes listen on loopback addresses, and get none of the user's settings and credentials."""
 
     def __init__(self, folder):
         super().__init__()
