@@ -72,17 +72,18 @@ impl Batch {
 
 impl Message {
     /// Body of a request.
-    pub(super) fn encode(Topic { container, stream }: &Topic, due_ms: u64) -> String {
-        let stream = stream.map(|hash| hash.to_string());
-        json!({ container.kind(): container.as_str(), "stream": stream, "due_ms": due_ms })
-            .to_string()
+    pub(super) fn encode(topic: &Topic, due_ms: u64) -> String {
+        Self::encode_with(topic, "due_ms", due_ms)
     }
 
     /// Body of a [`Message::Announcement`].
-    pub(super) fn encode_announcement(Topic { container, stream }: &Topic, retries: u8) -> String {
+    pub(super) fn encode_announcement(topic: &Topic, retries: u8) -> String {
+        Self::encode_with(topic, "announce", retries.into())
+    }
+
+    fn encode_with(Topic { container, stream }: &Topic, field: &str, value: u64) -> String {
         let stream = stream.map(|hash| hash.to_string());
-        json!({ container.kind(): container.as_str(), "stream": stream, "announce": retries })
-            .to_string()
+        json!({ container.kind(): container.as_str(), "stream": stream, field: value }).to_string()
     }
 
     fn request(body: &Value) -> Option<Self> {
