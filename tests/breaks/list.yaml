@@ -609,7 +609,7 @@
   test: leaving_clients::streams_agree_with_what_clients_saw
   edits:
     - file: src/engine/append/group_chunk.rs
-      old: chunk.has_same_indexes(batches)
+      old: self.has_same_indexes(batches)
       new: 'true'
 
 - name: restored-events-delivered-twice

@@ -95,6 +95,11 @@ impl Admission {
         self.outcomes.iter().any(Result::is_ok)
     }
 
+    /// Whether every batch was accepted.
+    pub(super) fn accepts_all(&self) -> bool {
+        self.outcomes.iter().all(Result::is_ok)
+    }
+
     /// Accepted batches with their index.
     pub fn accepted(&self) -> impl Iterator<Item = (usize, &Admitted)> {
         self.outcomes

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::{Admission, Admitted};
+use crate::engine::append::conditions::may_be_in_page;
 use crate::engine::append::group::BatchGroup;
 use crate::engine::append::guards::NewestEvents;
 use crate::engine::append::producers::log_with_producers;
+use crate::engine::append::queue::QueuedBatch;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::engine::read::runs::{RunLoader, Runs};
@@ -51,6 +53,23 @@ impl Facts {
             None => Vec::new(),
         };
         Ok(Self { log, newest })
+    }
+
+    /// The facts for a group, if the manifest alone has them.
+    pub(super) fn without_requests(base: &Manifest, group: &BatchGroup) -> Option<Self> {
+        let mut producers = group.batches.iter().filter_map(QueuedBatch::producer);
+        let needs_page = base
+            .log
+            .durable
+            .as_deref()
+            .is_some_and(|state| producers.any(|producer| may_be_in_page(state, producer)));
+        if needs_page || group.guards().next().is_some() {
+            return None;
+        }
+        Some(Self {
+            log: base.log.clone(),
+            newest: Vec::new(),
+        })
     }
 
     /// The facts of a stream that is being created. It has no other objects.

@@ -3,6 +3,7 @@
 //! The [`Committer`] picks the version to replace, admits the batches to it, builds the next version, commits that, and
 //! answers the callers. To save a GET it usually starts from the cached version, which may be outdated. A successful commit
 //! proves that it was current. If it rejects all batches there is no commit, so the stream is loaded before they fail (I-7).
+//! On a fast stream, later groups whose chunks are uploaded join the commit (`joined.rs`).
 //!
 //! After a lost race nobody is answered, and the uploads that still fit are kept for the next attempt. After an error or an
 //! unconfirmed [`Conflict`] they are left to the sweeper, because the manifest may name them. See `docs/design/commits.md`.
@@ -10,11 +11,13 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
 use crate::engine::append::admit::{Facts, admit, outcomes};
 use crate::engine::append::group::BatchGroup;
+use crate::engine::append::joined::JoinedGroups;
 use crate::engine::append::next_version::NextVersion;
 use crate::engine::append::prepared::{PreparedGroups, Preparer, was_idle};
 use crate::engine::append::queue::{Queue, WriterMemory};
@@ -90,6 +93,7 @@ impl<'a> Committer<'a> {
                 Err(error) => return Err(error),
             }
         };
+        let joined = JoinedGroups::add(shared, self.prepared, group, &admission, &mut next);
 
         // Uploads that start ahead serve the next commit of this process. They are wasted if other processes come first.
         if route.start() == Start::Known
@@ -113,8 +117,9 @@ impl<'a> Committer<'a> {
             purpose: Purpose::Append,
             base: Some(&base),
             next: &mut next,
-            deadline,
+            deadline: joined.deadline,
         };
+        let began = monotonic();
         let attempt = beside(pin!(lock.commit(change)), preparer.during_commit()).await;
 
         // A load after each commit that the limiter has shed would add to the overload.
@@ -123,12 +128,14 @@ impl<'a> Committer<'a> {
         if is_guess && let Ok(attempt) = &attempt {
             self.note_stale(*attempt != CommitOutcome::Committed);
         }
-        match attempt {
+        let attempt = attempt.map_err(Error::from);
+        match &attempt {
             Ok(CommitOutcome::Committed) => {
                 let records = next.log.next_seq_num - base.doc.log.next_seq_num;
-                count_commit(shared, &next, admission.accepted().count(), records);
+                let batches = admission.accepted().count() + joined.batches();
+                count_commit(shared, &next, batches, records);
                 self.memory.committed(&base.doc, &next);
-                self.resize_window(group);
+                self.resize_window(group, began);
                 group.chunk.discard(shared, Some(&next));
                 if let Some(age) = index_age
                     && let Some(committed) = versions.known()
@@ -137,6 +144,7 @@ impl<'a> Committer<'a> {
                 }
                 // The commit proves that its base was current, so rejections by that base are valid, too.
                 group.answer(outcomes(&admission, Some(&next)));
+                joined.acknowledge(&next);
                 versions.recycle(base);
             }
             Ok(CommitOutcome::Conflict(conflict)) => {
@@ -145,6 +153,7 @@ impl<'a> Committer<'a> {
                     Conflict::Unconfirmed => {
                         self.memory.roller.unknown(shared, &base.doc);
                         group.chunk.discard(shared, Some(&next));
+                        joined.forget_chunks();
                     }
                 }
                 let contention = &mut self.memory.contention;
@@ -158,9 +167,10 @@ impl<'a> Committer<'a> {
                     self.memory.contention.combine_next();
                 }
             }
-            Err(_) => {
+            Err(error) => {
                 self.memory.roller.unknown(shared, &base.doc);
                 group.chunk.forget();
+                joined.fail_if_indefinite(error);
             }
         }
         Ok(attempt?.attempt())
@@ -239,7 +249,8 @@ impl<'a> Committer<'a> {
         group.own().len() > 1 || self.queue.len() > 0
     }
 
-    /// Admits the group to this version, and builds the next one if that changes anything.
+    /// Admits the group to this version, and builds the next one if that changes anything. A large group also waits for the
+    /// gap of the write window here, so that its own upload and those of later groups run during the gap.
     async fn prepare(
         &mut self,
         base: &Manifest,
@@ -254,6 +265,9 @@ impl<'a> Committer<'a> {
         }
         let preparer = self.preparer(base, base);
         let roller = &mut self.memory.roller;
+        let window = self.queue.window();
+        let deadline = group.deadline();
+        let is_large = group.bytes() > versions.shared.options.manifest_limits.inline_bytes_max;
         let next = NextVersion {
             versions,
             roller,
@@ -261,7 +275,14 @@ impl<'a> Committer<'a> {
             admission: &admission,
             group,
         };
-        let mut next = beside(pin!(next.build()), preparer.during_upload()).await?;
+        let building = async {
+            let next = next.build().await?;
+            if is_large {
+                Box::pin(window.wait_for_gap(deadline)).await;
+            }
+            Result::Ok(next)
+        };
+        let mut next = beside(pin!(building), preparer.during_upload()).await?;
         let now_ms = versions.shared.clock.now_ms();
         if !decided.is_empty() {
             // A writer that takes turns does not list the inbox again unless it is asked to.
@@ -295,8 +316,8 @@ impl<'a> Committer<'a> {
         }
     }
 
-    /// Adapts the write window to a group that was just committed.
-    fn resize_window(&self, group: &BatchGroup) {
+    /// Adapts the write window to a group whose commit `began` at this time, and has just ended.
+    fn resize_window(&self, group: &BatchGroup, began: Instant) {
         let Some(upload) = group.chunk.speed() else {
             return;
         };
@@ -307,11 +328,15 @@ impl<'a> Committer<'a> {
             || group.has_small_append_of_other_caller(options.manifest_limits.inline_bytes_max)
         {
             window.yield_to_others();
-        } else if took > options.write_timeout / 3 {
+        } else if took > options.write_timeout / 2 {
             // More groups would wait too long behind such slow commits.
             window.reset();
         } else {
-            window.resize(upload, self.versions.latency().estimate(), options);
+            let mut uploads = vec![upload];
+            uploads.extend(self.prepared.map_while(|later| later.chunk.speed()));
+            window.resize(&uploads, self.versions.latency().estimate(), options);
+            let backlog_bytes = group.bytes() + self.prepared.bytes() + self.queue.bytes();
+            window.begin_gap(backlog_bytes, monotonic().saturating_duration_since(began));
         }
     }
 }

@@ -87,7 +87,8 @@ impl GroupChunk {
             let (id, target) = put_chunk(&own, &hash, context, &encoded).await?;
             let speed = UploadSpeed {
                 bytes: encoded.bytes.len(),
-                took: monotonic().saturating_duration_since(began),
+                began,
+                ended: monotonic(),
             };
             Ok(Arc::new(UploadedChunk {
                 hash,
@@ -107,10 +108,18 @@ impl GroupChunk {
         });
     }
 
-    /// The speed of the upload, if it is known to have succeeded.
+    /// The chunk, if its upload has succeeded by now.
+    fn uploaded(&self) -> Option<Arc<UploadedChunk>> {
+        self.0.as_ref()?.result.clone().now_or_never()?.ok()
+    }
+
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.uploaded().is_some()
+    }
+
+    /// The speed of the upload, if it has succeeded.
     pub(super) fn speed(&self) -> Option<UploadSpeed> {
-        let uploaded = self.0.as_ref()?.result.peek()?.as_ref().ok()?;
-        Some(uploaded.speed)
+        Some(self.uploaded()?.speed)
     }
 
     /// Gives up the uploaded chunk. Removes it unless it is named by the manifest that was, or may have been, just committed.
@@ -119,11 +128,9 @@ impl GroupChunk {
         let Some(Upload { result: chunk, .. }) = self.0.take() else {
             return;
         };
-        let newest = committed
-            .and_then(|manifest| manifest.levels.first()?.last())
-            .map(|chunk| chunk.id);
         if let Some(Ok(uploaded)) = chunk.peek()
-            && newest == Some(uploaded.id)
+            && let Some(manifest) = committed
+            && manifest.refs().any(|named| named.id == uploaded.id)
         {
             return;
         }
@@ -168,20 +175,18 @@ impl GroupChunk {
         };
         // A failed upload is forgotten, so that the next attempt uploads again instead of repeating the error.
         let chunk = chunk.await.inspect_err(|_| self.forget())?;
-        if !chunk.has_same_indexes(batches) {
-            return Ok(None);
-        }
-        let metered = |(index, _): (usize, _)| {
-            batches
-                .get(index)
-                .map_or(0, |batch| batch.input.metered_bytes())
-        };
-        let metered_bytes = admission.accepted().map(metered).sum();
-        let reference = chunk.reference(base, admission, now_ms);
-        Ok(reference.map(|reference| Ref {
-            metered_bytes,
-            ..reference
-        }))
+        Ok(chunk.reference(batches, base, admission, now_ms))
+    }
+
+    /// Like [`GroupChunk::reference`], but it is also `None` if the upload is still running or has failed.
+    pub(super) fn finished_reference(
+        &self,
+        batches: &[QueuedBatch],
+        base: &Manifest,
+        admission: &Admission,
+        now_ms: u64,
+    ) -> Option<Ref> {
+        self.uploaded()?.reference(batches, base, admission, now_ms)
     }
 }
 
@@ -193,13 +198,20 @@ impl UploadedChunk {
         pairs.all(|(input, batch)| std::ptr::eq(input.as_ptr(), Arc::as_ptr(&batch.input)))
     }
 
-    /// A ref to the accepted records, without their metered size, if a commit over `base` can use this chunk.
-    fn reference(&self, base: &Manifest, admission: &Admission, now_ms: u64) -> Option<Ref> {
-        if !self.context.permits(base, now_ms) {
+    /// A ref to the accepted records of `batches`, if a commit over `base` can use this chunk.
+    fn reference(
+        &self,
+        batches: &[QueuedBatch],
+        base: &Manifest,
+        admission: &Admission,
+        now_ms: u64,
+    ) -> Option<Ref> {
+        if !self.has_same_indexes(batches) || !self.context.permits(base, now_ms) {
             return None;
         }
         let mut first = None;
         let mut count = 0;
+        let mut metered_bytes = 0;
         let timestamp_floor = base.log.last_timestamp;
         for (index, admitted) in admission.accepted() {
             let at = self.first_records.get(index).copied().flatten()?;
@@ -214,6 +226,11 @@ impl UploadedChunk {
                 return None;
             }
             count += admitted.timestamps.len();
+            metered_bytes += batches.get(index)?.input.metered_bytes();
+        }
+        // Appends to Durable Streams may have no records, but a ref must have some.
+        if count == 0 {
+            return None;
         }
         let mut target = self.target;
         let Target::Chunk { first: index, .. } = &mut target else {
@@ -230,7 +247,7 @@ impl UploadedChunk {
             last_timestamp: admission.log.last_timestamp,
             first_arrival_ms: arrival_ms,
             last_arrival_ms: arrival_ms,
-            metered_bytes: 0,
+            metered_bytes,
         })
     }
 }

@@ -9,6 +9,7 @@
 //! | `writer` | takes a group from the queue, and retries its commit after conflicts |
 //! | `submit`, `first` | commits through the inbox, and with the creation of the stream |
 //! | `commit` | one attempt to commit |
+//! | `joined` | later groups that share this commit |
 //! | `prepared`, `overtaking` | later groups, whose uploads run meanwhile, and the appends that go before them |
 //! | `route` | journal, manifest or inbox |
 //! | `admit`, `admission`, `conditions`, `guards` | which batches are accepted |
@@ -27,6 +28,7 @@ mod first;
 mod group;
 mod group_chunk;
 mod guards;
+mod joined;
 mod next_version;
 mod overtaking;
 mod prepared;

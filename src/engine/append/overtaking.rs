@@ -1,6 +1,6 @@
 //! Lets single appends and the small inputs of other sessions overtake the extra inputs of a write window.
 //!
-//! A full window (`window.rs`) is a backlog of four commits. Without the window, most of that backlog would still wait at
+//! A full window (`window.rs`) is a backlog of several commits. Without the window, most of that backlog would still wait at
 //! its client, so it must not delay other callers, or make them miss their deadlines.
 //!
 //! Waiting batches are not acknowledged, so they are concurrent, and only the batches of one caller have an order. Each

@@ -1,12 +1,12 @@
 //! Groups whose uploads begin before their turn to commit.
 //!
-//! A stream commits one group at a time, but a chunk holds no sequence numbers, so the uploads of later groups need not
+//! A stream makes one commit at a time, but a chunk holds no sequence numbers, so the uploads of later groups need not
 //! wait. During a commit, the writer always prepares the next large group. If the stream's write window has grown
 //! (`window.rs`), it prepares further ones, also during an upload. Those must fill a chunk, so that they cost no additional
 //! requests. If the network becomes slow, their uploads are cancelled, and each is repeated alone before its commit.
 //!
-//! A prepared group is not admitted yet. Its own commit checks its conditions, its sessions and its chunk (I-8), so the
-//! failure of an earlier group needs no special handling here.
+//! A prepared group is not admitted yet. The commit that takes it checks its conditions, its sessions and its chunk (I-8),
+//! so the failure of an earlier commit needs no special handling here. `joined.rs` lets several groups share a commit.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,6 +47,33 @@ impl PreparedGroups {
 
     fn len(&self) -> usize {
         self.0.lock().len()
+    }
+
+    /// Encoded size of all groups.
+    pub(super) fn bytes(&self) -> usize {
+        let groups = self.0.lock();
+        groups.iter().map(|prepared| prepared.group.bytes()).sum()
+    }
+
+    /// Applies a function to the groups, oldest first, until it returns `None`.
+    pub(super) fn map_while<T>(&self, map: impl FnMut(&BatchGroup) -> Option<T>) -> Vec<T> {
+        let groups = self.0.lock();
+        let groups = groups.iter().map(|prepared| &prepared.group);
+        groups.map_while(map).collect()
+    }
+
+    /// Takes this many of the oldest groups.
+    pub(super) fn take_oldest(&self, count: usize) -> Vec<BatchGroup> {
+        let mut groups = self.0.lock();
+        let oldest = std::iter::from_fn(|| groups.pop_front()).take(count);
+        oldest.map(|prepared| prepared.group).collect()
+    }
+
+    /// Leaves the chunks of this many of the oldest groups to the sweeper.
+    pub(super) fn forget_chunks(&self, count: usize) {
+        for prepared in self.0.lock().iter_mut().take(count) {
+            prepared.group.chunk.forget();
+        }
     }
 
     /// Takes the oldest group. The commit that has overtaken it does not count against its timeout.

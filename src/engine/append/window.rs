@@ -2,7 +2,7 @@
 //!
 //! A full chunk takes several times as long to upload as to commit, so a fast stream needs several uploads at a time, and
 //! its sessions must supply the inputs for them. But parallel uploads on a slow network would all miss their timeout. So the
-//! [`WriteWindow`] starts at one chunk, and grows only to what the last upload has shown the network to carry.
+//! [`WriteWindow`] starts at one chunk, and grows only to what the last uploads have shown the network to carry.
 //!
 //! An input that is queued within a grown window is called *extra*, because it might otherwise still wait at its client.
 //! Extra inputs must not cause failures, even if the store or the network has become slow since:
@@ -12,37 +12,59 @@
 //! - Their uploads are cancelled if the upload for the next commit is late (`prepared.rs`).
 //! - Single appends and the small inputs of other sessions overtake them (`overtaking.rs`).
 //!
+//! Other processes can only commit between the commits of this one. So a stream with a backlog leaves a *gap* after each
+//! commit. Its next commit adds all the chunks that were uploaded meanwhile (`joined.rs`).
+//!
 //! The window never changes the order of one caller's batches, or the checks that a commit makes.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::engine::options::Options;
 use crate::runtime::memory::Held;
+use crate::runtime::timeout::within;
 use crate::types::limits::CHUNK_BYTES_MAX;
 use crate::types::time::Deadline;
 
-/// Largest window in chunks. A commit adds one chunk, so on S3 further ones would only wait for their commits.
-const CHUNKS_MAX: usize = 4;
+/// Largest window in chunks. On S3, it carries about the 100 MiB/s that S2 allows for a stream.
+const CHUNKS_MAX: usize = 6;
+/// Largest backlog, including the last commit, for which the writer leaves no gap. It soon has to wait for an upload anyway.
+const GAPLESS_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX;
+/// Length of a gap, in PUTs. A process that has lost its race to the last commit then has time for a GET and another PUT.
+const GAP_PUTS: f64 = 1.25;
 /// Smallest upload whose duration says something about the bandwidth.
 const MEASURED_BYTES_MIN: usize = CHUNK_BYTES_MAX / 8;
 /// Time for which the window does not grow after it has yielded to other writers.
 const YIELD_TIME: Duration = Duration::from_secs(5);
 
-/// The size and duration of a finished upload.
+/// The size and the times of a finished upload, or of several together.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UploadSpeed {
     pub(super) bytes: usize,
-    pub(super) took: Duration,
+    pub(super) began: Instant,
+    pub(super) ended: Instant,
 }
 
 impl UploadSpeed {
-    /// The number of full chunks that one connection carries in this time. `put` is the duration of a small PUT.
+    fn took(self) -> Duration {
+        self.ended.saturating_duration_since(self.began)
+    }
+
+    fn together_with(self, other: &Self) -> Self {
+        Self {
+            bytes: self.bytes + other.bytes,
+            began: self.began.min(other.began),
+            ended: self.ended.max(other.ended),
+        }
+    }
+
+    /// The number of full chunks that this speed carries in this time. `put` is the duration of a small PUT.
     fn chunks_within(self, time: Duration, put: Duration) -> usize {
         // `put` is only an estimate, which must not make a slow upload look fast.
-        let transfer = self.took.saturating_sub(put).max(self.took * 2 / 3);
+        let transfer = self.took().saturating_sub(put).max(self.took() * 2 / 3);
         let bytes = self.bytes as u128 * time.as_micros() / transfer.as_micros().max(1);
         usize::try_from(bytes).unwrap_or(usize::MAX) / CHUNK_BYTES_MAX
     }
@@ -50,7 +72,11 @@ impl UploadSpeed {
 
 /// Limits the uploads of a stream, and the inputs that its sessions may queue beyond their own limits.
 #[derive(Debug, Default)]
-pub(crate) struct WriteWindow(Mutex<WindowState>);
+pub(crate) struct WriteWindow {
+    state: Mutex<WindowState>,
+    /// Ends the wait for a gap.
+    has_shrunk: Notify,
+}
 
 #[derive(Debug, Default)]
 struct WindowState {
@@ -67,6 +93,8 @@ struct WindowState {
     upload_time_max: Duration,
     /// The end of the timeout that began with the last commit beside extra inputs.
     restarted: Option<Deadline>,
+    /// The end of the gap after the last commit, if the next commit has to wait for it.
+    gap_end: Option<Deadline>,
 }
 
 impl WindowState {
@@ -89,33 +117,38 @@ impl WindowState {
 impl WriteWindow {
     /// The size of the window in chunks.
     pub(super) fn chunks(&self) -> usize {
-        self.0.lock().grown_chunks().unwrap_or(1)
+        self.state.lock().grown_chunks().unwrap_or(1)
     }
 
     /// The time in which the uploads of the window should end, even if they share one connection's bandwidth. It is `None`
     /// unless the window has grown, or still has extra inputs.
     pub(super) fn upload_time_max(&self) -> Option<Duration> {
-        let state = self.0.lock();
+        let state = self.state.lock();
         (state.extra_inputs > 0 || state.grown_chunks().is_some()).then_some(state.upload_time_max)
     }
 
     /// Whether the window has grown, and the inputs of sessions do not fill it.
     pub(crate) fn has_room(&self) -> bool {
-        self.0.lock().has_room()
+        self.state.lock().has_room()
     }
 
-    /// Sets the window to what could be uploaded in half of the write timeout, even if parallel uploads gained nothing.
-    /// `put` is the duration of a small PUT.
-    pub(super) fn resize(&self, upload: UploadSpeed, put: Duration, options: &Options) {
+    /// Sets the window to what could be uploaded in half of the write timeout, at the speed of the first of these finished
+    /// uploads or of all together. `put` is the duration of a small PUT.
+    pub(super) fn resize(&self, uploads: &[UploadSpeed], put: Duration, options: &Options) {
+        let Some((&upload, later)) = uploads.split_first() else {
+            return;
+        };
         if upload.bytes < MEASURED_BYTES_MIN {
             return;
         }
         let time = options.write_timeout / 2;
+        let together = later.iter().fold(upload, UploadSpeed::together_with);
         let chunks = upload
             .chunks_within(time, put)
+            .max(together.chunks_within(time, put))
             .min(options.memory.bytes_max() / 4 / CHUNK_BYTES_MAX)
             .min(CHUNKS_MAX);
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.yields_until.is_some_and(|until| !until.has_passed()) {
             return;
         }
@@ -126,30 +159,55 @@ impl WriteWindow {
         state.grown = (chunks > 1).then(|| (chunks, Deadline::after(time)));
         state.write_timeout = options.write_timeout;
         // The lower bound tolerates the jitter of a fast store.
-        state.upload_time_max = upload.took.mul_f64(CHUNKS_MAX as f64).clamp(time / 4, time);
+        state.upload_time_max = upload
+            .took()
+            .mul_f64(CHUNKS_MAX as f64)
+            .clamp(time / 4, time);
+    }
+
+    /// Begins a gap after a commit, if the window has grown. `backlog_bytes` includes the batches of that commit, and `put`
+    /// is its duration.
+    pub(super) fn begin_gap(&self, backlog_bytes: usize, put: Duration) {
+        let mut state = self.state.lock();
+        if backlog_bytes > GAPLESS_BYTES_MAX && state.grown_chunks().is_some() {
+            let gap = put.mul_f64(GAP_PUTS).min(state.write_timeout / 8);
+            state.gap_end = Some(Deadline::after(gap));
+        }
+    }
+
+    /// Waits until the gap after the last commit ends, or the window shrinks. Most of the time before `deadline` is left
+    /// to the commit.
+    pub(super) async fn wait_for_gap(&self, deadline: Deadline) {
+        let has_shrunk = self.has_shrunk.notified();
+        let gap_end = self.state.lock().gap_end.take();
+        if let Some(end) = gap_end.filter(|end| !end.has_passed()) {
+            within(end.remaining().min(deadline.remaining() / 4), has_shrunk).await;
+        }
     }
 
     /// Shrinks the window to one chunk.
     pub(super) fn reset(&self) {
-        self.0.lock().grown = None;
+        let mut state = self.state.lock();
+        state.grown = None;
+        state.gap_end = None;
+        self.has_shrunk.notify_waiters();
     }
 
     /// Keeps the window at one chunk for a while. In a full window, the small appends of other callers would wait longer,
-    /// and other processes would find no gap for their commits.
+    /// and a race that is lost to another process could waste several uploads.
     pub(super) fn yield_to_others(&self) {
-        let mut state = self.0.lock();
-        state.grown = None;
-        state.yields_until = Some(Deadline::after(YIELD_TIME));
+        self.state.lock().yields_until = Some(Deadline::after(YIELD_TIME));
+        self.reset();
     }
 
     /// Whether sessions have unanswered inputs.
     pub(super) fn has_inputs(&self) -> bool {
-        self.0.lock().input_bytes > 0
+        self.state.lock().input_bytes > 0
     }
 
     /// Counts an input of a session, which holds this memory.
     pub(super) fn enter(self: &Arc<Self>, memory: Held) -> WindowPermit {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let is_extra = state.has_room();
         state.input_bytes += memory.bytes();
         state.extra_inputs += usize::from(is_extra);
@@ -163,7 +221,7 @@ impl WriteWindow {
     /// Restarts the timeout of all inputs after a commit, if there are extra ones. Once the deadline of the oldest input
     /// has passed, as in a process that was frozen, nothing restarts.
     pub(super) fn restart_timeouts(&self, oldest: Deadline) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.extra_inputs > 0 && !state.deadline(oldest).has_passed() {
             state.restarted = Some(Deadline::after(state.write_timeout));
         }
@@ -171,7 +229,7 @@ impl WriteWindow {
 
     /// The present deadline of an input that was queued with the `original` one.
     pub(super) fn deadline(&self, original: Deadline) -> Deadline {
-        self.0.lock().deadline(original)
+        self.state.lock().deadline(original)
     }
 }
 
@@ -186,7 +244,7 @@ pub(super) struct WindowPermit {
 
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        let mut state = self.window.0.lock();
+        let mut state = self.window.state.lock();
         state.input_bytes -= self.memory.bytes();
         state.extra_inputs -= usize::from(self.is_extra);
     }

@@ -18,6 +18,7 @@ use crate::storage::feed_role::{
 };
 use crate::storage::format::draft::Draft;
 use crate::storage::format::durable_state::Stage;
+use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::id::Incarnation;
@@ -208,6 +209,14 @@ pub(crate) fn deletion(live: &Manifest, due: String) -> Manifest {
     live.tombstone(due)
 }
 
+/// The oldest chunk with records that `base` lacks. A commit can add several chunks, each with its own arrival time.
+fn first_added_chunk<'a>(base: &Manifest, next: &'a Manifest) -> Option<&'a Ref> {
+    let newest_first = next.refs().rev();
+    newest_first
+        .take_while(|chunk| chunk.base_seq >= base.log.next_seq_num)
+        .last()
+}
+
 /// Sets the arrival times of a completed creation and of a deletion. Returns the arrival time of the first change that
 /// `next` adds, if any.
 pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u64) -> Option<u64> {
@@ -230,6 +239,8 @@ pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u6
     // A stream that joins the feed can bring changes of any age, so its creation is the only safe lower bound.
     let at_ms = if from == 0 || base_end.is_none() {
         member.created_ms
+    } else if let Some(chunk) = base.and_then(|base| first_added_chunk(base, next)) {
+        chunk.first_arrival_ms.max(member.created_ms)
     } else {
         last_change_ms(next, &member)
     };
@@ -239,4 +250,72 @@ pub(crate) fn time_changes(base: Option<&Manifest>, next: &mut Draft, now_ms: u6
             .set_feed_role(Some(FeedRole::Member(member)));
     }
     Some(at_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::format::identity::Identity;
+    use crate::storage::format::index::Target;
+    use crate::storage::key::{CatalogEntry, DataClass, StreamKind};
+    use crate::types::id::ObjectId;
+    use crate::types::name::{ContainerName, StreamName};
+
+    fn empty_member() -> Manifest {
+        let name = StreamName::try_from("s").expect("valid");
+        let identity = Identity {
+            kind: StreamKind::S2,
+            container: Incarnation::fresh(),
+            name: name.clone(),
+        };
+        let entry = CatalogEntry {
+            name,
+            created_at_ms: 0,
+            incarnation: Incarnation::fresh(),
+            cipher: None,
+        };
+        let mut manifest = Manifest::new(&identity, None, &entry, "due".to_owned());
+        let feed = FeedRef {
+            id: Incarnation::fresh(),
+            container: ContainerName::Basin("test-basin".try_into().expect("valid")),
+            since_version: 1,
+        };
+        let role = FeedRole::Member(new_member(&manifest, feed, 0));
+        manifest.header.set_feed_role(Some(role));
+        manifest
+    }
+
+    /// Adds a chunk with one record.
+    fn add_chunk(manifest: &mut Manifest, arrival_ms: u64) {
+        manifest.push_chunk(Ref {
+            id: ObjectId::fresh(),
+            target: Target::Chunk {
+                class: DataClass::Infinite,
+                first: 0,
+                footer_at: 0,
+                footer_crc: None,
+                bytes: 1,
+                writer: None,
+            },
+            base_seq: manifest.log.next_seq_num,
+            count: 1,
+            timestamp_floor: 0,
+            last_timestamp: 0,
+            first_arrival_ms: arrival_ms,
+            last_arrival_ms: arrival_ms,
+            metered_bytes: 9,
+        });
+        manifest.log.next_seq_num += 1;
+        manifest.log.last_arrival_ms = arrival_ms;
+    }
+
+    #[test]
+    fn the_first_change_of_a_commit_with_several_chunks_is_in_the_oldest_one() {
+        let mut base = empty_member();
+        add_chunk(&mut base, 100);
+        let mut next = base.next();
+        add_chunk(&mut next, 200);
+        add_chunk(&mut next, 300);
+        assert_eq!(time_changes(Some(&base), &mut next.into(), 400), Some(200));
+    }
 }

@@ -556,6 +556,9 @@ impl Manifest {
                     object.base_seq
                 ));
             }
+            if object.count == 0 {
+                return Err(format!("the ref at record {expected} has no records"));
+            }
             expected = object.end_seq();
         }
         if expected != self.tail_base() {

@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod durable_streams;
+mod joined_groups;
 mod loads;
 mod memory;
 mod reads;

@@ -1,125 +1,22 @@
 //! The write window makes one session fast, without harm to that session or to other writers.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
-use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
-use futures::{StreamExt, stream};
-use http::Request;
-use http_body_util::BodyExt;
-use leat::api::{ApiOptions, router};
 use leat::memory::Budget;
-use leat::store::{Operation, memory};
-use prost::Message;
-use s2_api::v1::stream::proto::{AppendAck, AppendInput, AppendRecord};
+use leat::store::Operation;
 use tokio::time::{Instant, sleep};
-use tower::ServiceExt;
 
-use crate::helpers::backups::keeping;
-use crate::helpers::cluster::{Cluster, Process, basin, batch, record, target};
+use crate::helpers::cluster::{Process, batch, record};
+use crate::helpers::fast_sessions::{
+    FAST, GROWN, INPUT_BYTES, MIB, cluster, grown, held_bytes, input, session, start, try_session,
+    try_session_of,
+};
 use crate::helpers::faulty_store::Fault;
-use crate::helpers::simulated_s3::{OF_COSTS, Simulated, Uplink};
+use crate::helpers::simulated_s3::Uplink;
 
-const MIB: usize = 1024 * 1024;
-const INPUT_BYTES: usize = 1_000 * 1024;
-const FAST: Uplink = Uplink::PerConnection(80);
-/// The time after which a session on a fast uplink has filled the largest window.
-const GROWN: Duration = Duration::from_millis(600);
 /// A budget that is too small for the window to grow.
 const SMALL_BUDGET_BYTES: usize = 60 * MIB;
-
-/// Processes whose PUTs take 60 ms, plus the time on this uplink.
-fn cluster(uplink: Uplink) -> Cluster {
-    let class = OF_COSTS.without_jitter().with_uplink(uplink);
-    Cluster {
-        store: Simulated::over(memory(), class, Duration::ZERO),
-        ..Cluster::new()
-    }
-}
-
-/// A process that has written the first record of the stream `s`.
-async fn start(cluster: &Cluster) -> Process {
-    let process = keeping(cluster).await;
-    process.append("s", &["first"]).await.expect("created");
-    process
-}
-
-/// A frame with one record, whose bytes all are this number.
-fn frame(number: u8, bytes: usize) -> Bytes {
-    let record = AppendRecord {
-        body: vec![number; bytes].into(),
-        ..AppendRecord::default()
-    };
-    let input = AppendInput {
-        records: vec![record],
-        ..AppendInput::default()
-    };
-    let mut frame = Vec::new();
-    frame.put_uint(input.encoded_len() as u64 + 1, 3);
-    frame.put_u8(0);
-    input.encode(&mut frame).expect("a vector grows");
-    frame.into()
-}
-
-/// Sends inputs as fast as the server reads them. Returns their acknowledged positions, and the status of a failure.
-async fn try_session(process: &Process, name: &str, inputs: u8) -> (Vec<u64>, Option<u16>) {
-    try_session_of(process, name, inputs, |_| INPUT_BYTES).await
-}
-
-async fn try_session_of(
-    process: &Process,
-    name: &str,
-    inputs: u8,
-    size_of_input: fn(u8) -> usize,
-) -> (Vec<u64>, Option<u16>) {
-    let frames = stream::iter(0..inputs)
-        .map(move |number| frame(number, size_of_input(number)))
-        .map(Ok::<_, Infallible>);
-    let request = Request::post(format!("/v1/streams/{name}/records"))
-        .version(http::Version::HTTP_2)
-        .header("content-type", "s2s/proto")
-        .header("s2-basin", basin().as_str())
-        .body(Body::from_stream(frames));
-    let app = router(process.service.clone(), ApiOptions::default());
-    let Ok(response) = app.oneshot(request.expect("valid")).await;
-    assert_eq!(response.status(), 200);
-    let body = response.into_body().collect().await;
-    let mut rest = body.expect("no error").to_bytes();
-    let mut positions = Vec::new();
-    while !rest.is_empty() {
-        let length = rest.get_uint(3) as usize;
-        let mut message = rest.split_to(length);
-        if message.get_u8() != 0 {
-            return (positions, Some(message.get_u16()));
-        }
-        let ack = AppendAck::decode(message).expect("an acknowledgement");
-        positions.push(ack.start.expect("a position").seq_num);
-    }
-    (positions, None)
-}
-
-/// Runs a session that must succeed, and returns its MiB a second.
-async fn session(process: &Process, name: &str, inputs: u8) -> f64 {
-    let began = Instant::now();
-    let (positions, failure) = try_session(process, name, inputs).await;
-    assert_eq!((positions.len(), failure), (usize::from(inputs), None));
-    assert!(positions.is_sorted());
-    (positions.len() * INPUT_BYTES) as f64 / MIB as f64 / began.elapsed().as_secs_f64()
-}
-
-/// The memory that the inputs of a stream hold.
-async fn held_bytes(process: &Process, name: &str) -> usize {
-    let opened = process.service.append_session(&target(name)).await;
-    opened.expect("open").memory().held()
-}
-
-/// Waits until a session that starts now has filled the largest window of the stream `s`.
-async fn grown(process: &Process) {
-    sleep(GROWN).await;
-    assert!(held_bytes(process, "s").await > 24 * MIB);
-}
 
 /// The mean latency of a series of small appends by `writer`, while `process` runs a session on the stream `s`.
 async fn latency_beside_session(process: &Process, writer: &Process, name: &str) -> Duration {
@@ -139,7 +36,9 @@ async fn one_session_writes_more_than_one_connection_carries_and_fills_its_chunk
     let process = start(&cluster(FAST)).await;
     let rate = session(&process, "s", 200).await;
     let uploads = process.faults.count(Operation::Put, "data/");
-    println!("{rate:.0} MiB/s with {uploads} uploads");
+    let commits = process.faults.count(Operation::Replace, "manifest/");
+    println!("{rate:.0} MiB/s with {uploads} uploads and {commits} commits");
+    assert!(commits <= uploads / 2);
     assert!(rate > 90.0);
     assert!(uploads <= 200 / 8 + 3);
 }
@@ -173,8 +72,7 @@ async fn a_full_window_shrinks_after_a_small_append_of_another_caller() {
             grown(&process).await;
             let began = Instant::now();
             writer.append("s", &["small"]).await.expect("appended");
-            println!("same process {is_same_process}: {:?}", began.elapsed());
-            assert!(began.elapsed() < Duration::from_millis(1_500));
+            assert!(began.elapsed() < Duration::from_millis(300));
             sleep(Duration::from_secs(2)).await;
             let held = held_bytes(&process, "s").await;
             assert!((1..10 * MIB).contains(&held), "{held}");
@@ -188,12 +86,17 @@ async fn first_latency(budget: Budget, arrival: Duration, way: Way) -> Duration 
     let mut cluster = cluster(FAST);
     cluster.options.memory = budget;
     let process = start(&cluster).await;
+    let other = cluster.process();
     let append = async {
         sleep(arrival).await;
         let began = Instant::now();
         match way {
             Way::Single => assert!(process.append("s", &["small"]).await.is_ok()),
-            Way::InSession => assert_eq!(try_session_of(&process, "s", 1, |_| 5).await.0.len(), 1),
+            Way::InSession => {
+                let (positions, _) = try_session_of(&process, "s", 1, |_| input(0, 5)).await;
+                assert_eq!(positions.len(), 1);
+            }
+            Way::FromOtherProcess => assert!(other.append("s", &["small"]).await.is_ok()),
         }
         began.elapsed()
     };
@@ -208,24 +111,37 @@ async fn first_latency(budget: Budget, arrival: Duration, way: Way) -> Duration 
 enum Way {
     Single,
     InSession,
+    FromOtherProcess,
 }
 
 #[apply(simulated_test!)]
 async fn the_first_small_append_is_not_slower_behind_a_full_window() {
-    for way in [Way::Single, Way::InSession] {
-        let mut without_window = Duration::ZERO;
-        let mut with_window = Duration::ZERO;
-        for phase in 0..4 {
-            let arrival = GROWN + phase * Duration::from_millis(45);
-            without_window += first_latency(Budget::new(SMALL_BUDGET_BYTES), arrival, way).await;
-            with_window += first_latency(Budget::default(), arrival, way).await;
+    // Another process wins or loses its race by the moment of its arrival, so it needs more samples.
+    for (way, samples) in [
+        (Way::Single, 4),
+        (Way::InSession, 4),
+        (Way::FromOtherProcess, 16),
+    ] {
+        let mut without_window = Vec::new();
+        let mut with_window = Vec::new();
+        for sample in 0..samples {
+            // The arrivals cover a whole cycle of uploads and commits.
+            let arrival = GROWN + Duration::from_millis(330) * sample / samples;
+            without_window.push(first_latency(Budget::new(SMALL_BUDGET_BYTES), arrival, way).await);
+            with_window.push(first_latency(Budget::default(), arrival, way).await);
         }
-        println!(
-            "{way:?}: {:?}, not {:?}",
-            with_window / 4,
-            without_window / 4
+        let mean = |latencies: &[Duration]| latencies.iter().sum::<Duration>() / samples;
+        for (name, latencies) in [("with", &with_window), ("without", &without_window)] {
+            println!(
+                "{way:?}, {name} a window: {:?} from {latencies:?}",
+                mean(latencies)
+            );
+        }
+        assert!(mean(&with_window) <= mean(&without_window), "{way:?}");
+        assert!(
+            with_window.iter().max() <= without_window.iter().max(),
+            "{way:?}"
         );
-        assert!(with_window <= without_window, "{way:?}");
     }
 }
 
@@ -241,8 +157,8 @@ async fn appends_that_overtake_a_window_keep_the_order_of_each_caller() {
     };
     let singles = join_all((0..60).map(append));
     // The small inputs must not overtake the large ones of their own session.
-    let size_of_input = |number| if number % 2 == 0 { INPUT_BYTES } else { 10 };
-    let session = try_session_of(&process, "s", 180, size_of_input);
+    let make_input = |number| input(number, if number % 2 == 0 { INPUT_BYTES } else { 10 });
+    let session = try_session_of(&process, "s", 180, make_input);
     let ((inputs, failure), singles) = tokio::join!(session, singles);
     assert_eq!((inputs.len(), failure), (180, None));
     assert!(inputs.is_sorted() && singles.is_sorted(), "{singles:?}");
@@ -309,7 +225,7 @@ async fn a_grown_window_takes_no_room_from_sessions_that_join_its_stream() {
         grown(&process).await;
         join_all((0..7).map(|_| session(&process, "s", 10))).await
     };
-    tokio::join!(session(&process, "s", 70), others);
+    tokio::join!(session(&process, "s", 120), others);
 }
 
 #[apply(simulated_test!)]

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod deployments;
 pub(crate) mod durable_streams;
 pub(crate) mod erasure;
+pub(crate) mod fast_sessions;
 pub(crate) mod faulty_store;
 pub(crate) mod feed_folds;
 pub(crate) mod feed_races;
