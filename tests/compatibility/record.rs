@@ -40,6 +40,8 @@ const LAST_WITHOUT_TIMERS: &str = "37e94525";
 const WITHOUT_WARNINGS: [&str; 2] = [LAST_WITHOUT_TIMERS, "d4960d93"];
 /// The later releases with lasting states that have no handlers in the process.
 const WITHOUT_HANDLERS: [&str; 3] = [LAST_WITHOUT_TIMERS, "d4960d93", "ae76cd5e"];
+/// The releases with handlers that leave no notes for repairs.
+const WITHOUT_NOTES: [&str; 2] = ["a63531e8", "5e423c38"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -162,6 +164,14 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
                         Kind::Folder => format!("file://{}/store", folder.path().display()),
                     };
                     recorder.crash_handlers(&s3, &url).await;
+                }
+                if !WITHOUT_NOTES.contains(&release) {
+                    recorder.delete_source_of_fork().await;
+                    recorder
+                        .append(BASIN, "renewed", json!({"body": "x"}))
+                        .await;
+                    let mut renew = leat(&["repair", BASIN, "renewed", "--new-history", "--yes"]);
+                    assert!(renew.status().unwrap().success());
                 }
             }
         }
@@ -360,6 +370,17 @@ impl Recorder {
         ] {
             assert_ne!(self.record(BASIN, path).await, Value::Null, "{path}");
         }
+    }
+
+    /// Deletes a stream that must stay for its fork.
+    async fn delete_source_of_fork(&mut self) {
+        let put = |path| self.client.root("PUT", path);
+        send(put("/ds/halls")).await;
+        send(put("/ds/halls/main").json(&json!([1, large(2)]))).await;
+        send(put("/ds/halls/fork").header("stream-forked-from", "/ds/halls/main")).await;
+        send(self.client.root("DELETE", "/ds/halls/main")).await;
+        let read = self.record(BASIN, "/ds/halls/fork?offset=-1").await;
+        assert_ne!(read, Value::Null);
     }
 
     async fn write_later_features(&mut self) {

@@ -21,7 +21,7 @@ use crate::support::client::Client;
 use crate::timed::Timed;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 20] = [
+const RELEASES: [&str; 22] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -42,6 +42,8 @@ const RELEASES: [&str; 20] = [
     "a63531e8-folder",
     "5e423c38",
     "5e423c38-folder",
+    "38848ca3",
+    "38848ca3-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -93,6 +95,11 @@ pub(crate) fn releases_with_handlers() -> &'static [&'static str] {
 /// The fixtures that also have an event at which the leases of a handler have expired.
 pub(crate) fn releases_with_expired_leases() -> &'static [&'static str] {
     &RELEASES[18..]
+}
+
+/// The fixtures that also have the notes for repairs: of a new history, and of a deleted stream with a fork.
+fn releases_with_notes() -> &'static [&'static str] {
+    &RELEASES[20..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
@@ -389,6 +396,15 @@ async fn nothing_is_left_of_deleted_and_expired_streams() {
                 .is_some_and(|it| !it.contains('/'))
         }) {
             client.root("DELETE", path).send().await.is(202);
+        }
+        if releases_with_notes().contains(&release) {
+            let keys = store.keys("index/").await;
+            for note in ["/history", "/deleted"] {
+                assert!(keys.iter().any(|key| key.ends_with(note)), "{note}");
+            }
+            for path in ["/ds/halls/fork", "/ds/halls"] {
+                client.root("DELETE", path).send().await.is(204);
+            }
         }
         for path in ["/ds/rooms/fork", "/ds/rooms/lobby", "/ds/rooms"] {
             client.root("DELETE", path).send().await.is(204);
