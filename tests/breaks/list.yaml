@@ -135,6 +135,15 @@
       old: self.versions.is_known_since(group.ticket)
       new: 'true'
 
+- name: rejection-from-version-in-doubt
+  invariant: I-7
+  description: A version that lacks an acknowledged commit of this process rejects the next batch of that commit's session.
+  test: appends_and_reads::sessions::an_input_is_not_refused_by_a_version_from_before_the_commit_of_its_predecessor
+  edits:
+    - file: src/engine/versions/mod.rs
+      old: '!self.newest.is_in_doubt() && self.newest.freshness.is_known_since(ticket)'
+      new: self.newest.freshness.is_known_since(ticket)
+
 - name: upload-outlives-epoch
   invariant: I-8
   description: An upload enters a manifest at any age, and under any collection epoch.

@@ -136,11 +136,14 @@ impl Versions {
     }
 
     /// Whether the known version was current after this ticket was taken. Ask before you take the version.
+    ///
+    /// A version in doubt never counts, because it may lack a commit that this process has acknowledged since. The later
+    /// batches of a session may have older tickets than that commit, but must be checked after it.
     pub(crate) fn is_known_since(&self, ticket: Ticket) -> bool {
-        self.newest.freshness.is_known_since(ticket)
+        !self.newest.is_in_doubt() && self.newest.freshness.is_known_since(ticket)
     }
 
-    /// Whether the known version was current at most `time` ago.
+    /// Whether the known version was current at most `time` ago. Only costs and waiting times may depend on this.
     pub(crate) fn is_known_within(&self, time: Duration) -> bool {
         self.newest.freshness.is_known_within(time)
     }
@@ -293,7 +296,7 @@ impl Versions {
     /// Makes the current version known. Calls that meet a load share the next one.
     async fn load(&self) -> StorageResult<()> {
         let arrived = Ticket::take();
-        let known = || (!self.newest.is_in_doubt() && self.is_known_since(arrived)).then_some(());
+        let known = || self.is_known_since(arrived).then_some(());
         let load = || {
             let versions = self.this.upgrade().expect("the caller has a reference");
             async move { versions.load_now().await.map_err(Arc::new) }.boxed()

@@ -1,15 +1,18 @@
 //! Append sessions: inputs are stored in order, and none after the first failed one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leat::memory::Budget;
 use leat::service::Error;
 use leat::store::Operation;
-use leat::types::record::{AppendAck, AppendInput};
+use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
+use leat::types::record::{AppendAck, AppendInput, FencingToken};
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use crate::helpers::cluster::{Cluster, batch, impatient, record, submit, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::cluster::{Cluster, basin, batch, impatient, name, record, submit, target};
+use crate::helpers::faulty_store::{Fault, Faulty};
 
 type Outcome = Result<AppendAck, Error>;
 
@@ -75,7 +78,7 @@ async fn an_indefinite_commit_fails_all_later_inputs_of_the_session() {
         .faults
         .inject(Operation::Replace, "manifest/", 1_000, Fault::Hang);
     let in_flight = tokio::spawn(submit(&session, None, one("in flight")));
-    tokio::time::sleep(Duration::from_millis(30)).await;
+    sleep(Duration::from_millis(30)).await;
     let waiting = tokio::spawn(submit(&session, None, one("waiting")));
     let outcome = in_flight.await.expect("no panic");
     assert!(
@@ -114,7 +117,7 @@ async fn inputs_uploaded_in_advance_are_dropped_when_their_session_fails() {
         Fault::Delay(Duration::from_millis(200)),
     );
     let first = tokio::spawn(submit(&session, None, at(2, "mine")));
-    tokio::time::sleep(Duration::from_millis(30)).await;
+    sleep(Duration::from_millis(30)).await;
     let ahead: Vec<_> = ["x", "y", "z"]
         .map(|name| tokio::spawn(submit(&session, None, large(name))))
         .into_iter()
@@ -163,7 +166,7 @@ async fn a_failed_upload_ends_only_its_own_session() {
         .faults
         .inject(Operation::Put, "data/", 2, Fault::Unavailable);
     let failed = tokio::spawn(submit(&session, None, large("x")));
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    sleep(Duration::from_millis(5)).await;
     assert!(failed.await.expect("no panic").is_err());
     process.faults.heal();
     ended(&submit(&session, None, one("late")).await);
@@ -235,7 +238,7 @@ async fn one_faulty_session(
         };
         outcomes.push(tokio::spawn(submit(&session, None, input)));
         if n % 2 == 1 {
-            tokio::time::sleep(Duration::from_millis(8)).await;
+            sleep(Duration::from_millis(8)).await;
         }
     }
     let mut acked = 0;
@@ -253,7 +256,7 @@ async fn one_faulty_session(
         }
     }
     process.faults.heal();
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    sleep(Duration::from_millis(150)).await;
     let bodies = process.bodies("s").await;
     let landed: Vec<_> = bodies[1..]
         .iter()
@@ -325,7 +328,7 @@ async fn an_abandoned_session_stores_nothing_but_the_running_commit() {
         Fault::Delay(Duration::from_millis(150)),
     );
     let on_its_way = tokio::spawn(submit(&session, None, one("in progress")));
-    tokio::time::sleep(Duration::from_millis(30)).await;
+    sleep(Duration::from_millis(30)).await;
     let waiting = tokio::spawn(submit(&session, None, one("waiting")));
     session.abandon();
     on_its_way.await.expect("no panic").expect("appended");
@@ -355,4 +358,47 @@ async fn memory_is_released_although_no_client_waits_for_the_result() {
     let refused = submit(&session, memory.try_take(3), one("y"));
     assert_eq!(memory.held(), 0, "a refused input uses no memory");
     ended(&refused.await);
+}
+
+#[apply(simulated_test!)]
+async fn an_input_is_not_refused_by_a_version_from_before_the_commit_of_its_predecessor() {
+    let mut cluster = Cluster::new();
+    let bucket = Faulty::over(cluster.store.clone());
+    cluster.store = Arc::new(bucket.clone());
+    let process = cluster.process_with_basin().await;
+    let first = process.append_input("s", large("a")).await;
+    first.expect("created");
+    let opened = process.service.append_session(&target("s")).await;
+    let session = opened.expect("open");
+    let delay = Fault::Delay(Duration::from_millis(50));
+    let faults = &process.faults;
+
+    // The commit of the fence is slow, and loses its response.
+    faults.inject(Operation::Replace, "manifest/", 1, delay);
+    bucket.inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
+    let fence = batch(vec![record(b"mine").with_header("", "fence")]);
+    let fenced = submit(&session, None, fence);
+
+    // Meanwhile, the next input leaves the queue, and a read confirms the version without the fence.
+    sleep(Duration::from_millis(10)).await;
+    let token = FencingToken::new("mine".to_owned()).expect("short");
+    let input = AppendInput::new(vec![record(&[0; 200_000])], None, Some(token));
+    let appended = submit(&session, None, input.expect("valid"));
+    sleep(Duration::from_millis(10)).await;
+    assert_eq!(process.tail("s").await.expect("read"), 1);
+
+    // The writer finds its commit in a later version of another process, and then fails to load the stream.
+    faults.inject(Operation::Get, "manifest/", 1, delay);
+    faults.inject(Operation::Get, "manifest/", 1, Fault::Refused);
+    sleep(Duration::from_millis(40)).await;
+    let patch = StreamConfigPatch {
+        retention_policy: Patch::Set(RetentionPolicy::Age(600_000)),
+        ..StreamConfigPatch::default()
+    };
+    let other = cluster.process().service;
+    let changed = other.reconfigure_stream(&basin(), &name("s"), patch).await;
+    changed.expect("reconfigured");
+
+    assert_eq!(fenced.await.expect("fenced").start.seq_num, 1);
+    assert_eq!(appended.await.expect("appended").start.seq_num, 2);
 }
