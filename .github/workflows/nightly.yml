@@ -46,7 +46,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states, producers, retention]
+        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states, producers, retention, pipelining, hints]
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }

@@ -35,6 +35,7 @@ pub(crate) mod walk;
 
 use std::{sync::Arc, time::Duration};
 
+use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio_util::task::TaskTracker;
 
@@ -264,6 +265,31 @@ impl Service {
     /// Yields hints for another server about those of these streams that this process owns.
     pub(crate) fn watch_owned(&self, hashes: &[StreamHash]) -> BoxStream<'static, OwnerHint> {
         self.parts.context.engine.watch_owned(hashes)
+    }
+
+    /// Asks owners in the same program for hints, as a server does through HTTP. This is for the simulation.
+    ///
+    /// `find_owner` returns the service with an address, unless that is unreachable. The result has a response for each
+    /// request, whose items pass one hint each to the followers of this process.
+    pub fn ask_for_hints(
+        &self,
+        find_owner: impl Fn(&str) -> Option<Self>,
+    ) -> Vec<BoxStream<'static, Box<dyn FnOnce() + Send>>> {
+        let mut responses = Vec::new();
+        for request in self.hint_requests() {
+            let Some(owner) = find_owner(&request.owner) else {
+                request.revoke_hints();
+                continue;
+            };
+            let hashes: Vec<_> = request.hashes().copied().collect();
+            let request = Arc::new(request);
+            let delivery = move |hint: OwnerHint| -> Box<dyn FnOnce() + Send> {
+                let request = request.clone();
+                Box::new(move || request.accept(hint))
+            };
+            responses.push(owner.watch_owned(&hashes).map(delivery).boxed());
+        }
+        responses
     }
 
     /// Finds out who writes a stream. Loads it only for an append, which needs it anyway.

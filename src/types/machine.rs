@@ -1,10 +1,12 @@
-//! Lets the simulation replace the wall clock and the source of randomness.
+//! Lets the simulation replace the wall clock, the source of randomness and the size of a full chunk.
 //!
 //! The replacement holds on one thread, for the duration of one call. No flag or variable enables it, and Clippy rejects
 //! that call in the product.
 
 use std::cell::RefCell;
 use std::sync::Arc;
+
+use crate::types::limits::CHUNK_BYTES_MAX;
 
 /// A simulated machine.
 pub trait Machine {
@@ -13,6 +15,11 @@ pub trait Machine {
 
     /// Fills a buffer with its next random bytes.
     fn fill(&self, bytes: &mut [u8]);
+
+    /// The size of the appends that fill a chunk. With a small one, a few records already fill a write window.
+    fn chunk_bytes_max(&self) -> usize {
+        CHUNK_BYTES_MAX
+    }
 }
 
 thread_local! {
@@ -39,6 +46,11 @@ pub(crate) fn simulated() -> Option<Arc<dyn Machine>> {
         .try_with(|machine| machine.borrow().clone())
         .ok()
         .flatten()
+}
+
+/// The size of the appends that fill a chunk: [`CHUNK_BYTES_MAX`], except in the simulation.
+pub(crate) fn chunk_bytes_max() -> usize {
+    simulated().map_or(CHUNK_BYTES_MAX, |machine| machine.chunk_bytes_max())
 }
 
 #[cfg(test)]

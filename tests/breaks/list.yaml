@@ -1693,3 +1693,12 @@
     - file: src/engine/append/group.rs
       old: follows_own = true
       new: follows_own = false
+
+- name: group-joins-after-rejection
+  invariant: none
+  description: A commit adds the chunks of later groups although it rejects a batch, so a session continues after its failure.
+  test: simulation::seeds_pass_with::pipelining
+  edits:
+    - file: src/engine/append/joined.rs
+      old: first_admission.accepts_all()
+      new: 'true'

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 
 use crate::engine::append::queue::QueuedBatch;
 use crate::types::id::SessionId;
-use crate::types::limits::CHUNK_BYTES_MAX;
+use crate::types::machine::chunk_bytes_max;
 
 /// Selects the batches for the next commit. It must see all waiting batches of the stream, oldest first.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl Overtaking {
     /// Decides whether a batch overtakes those that were passed over.
     pub(super) fn select(&mut self, batch: &QueuedBatch) -> bool {
         let overtakes = batch.may_overtake()
-            && self.selected_bytes + batch.encoded_bytes <= CHUNK_BYTES_MAX
+            && self.selected_bytes + batch.encoded_bytes <= chunk_bytes_max()
             && !self.waiting_callers.contains(&batch.session_id())
             && !batch.deadline().has_passed();
         if overtakes {

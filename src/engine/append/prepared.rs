@@ -23,10 +23,8 @@ use crate::engine::append::window::WriteWindow;
 use crate::engine::freshness::Ticket;
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
-use crate::types::limits::{CHUNK_BYTES_MAX, UPLOAD_AGE_MS_MAX};
-
-/// Size above which a chunk may have no room for another input of a session.
-const FULL_CHUNK_BYTES: usize = CHUNK_BYTES_MAX / 8 * 7;
+use crate::types::limits::UPLOAD_AGE_MS_MAX;
+use crate::types::machine::chunk_bytes_max;
 
 /// The groups that follow the one that is being committed, oldest first.
 #[derive(Default)]
@@ -154,10 +152,12 @@ impl Preparer<'_> {
 
     /// Prepares groups that fill a chunk, until the write window is full or memory is short.
     async fn fill_window(self) {
+        // Above this size, a chunk may have no room for another input of a session.
+        let full_bytes = chunk_bytes_max() / 8 * 7;
         while self.has_room() {
-            self.queue.filled(Fill::Bytes(FULL_CHUNK_BYTES)).await;
+            self.queue.filled(Fill::Bytes(full_bytes)).await;
             let share = self.shared.options.memory.share();
-            match share.try_take_spare(CHUNK_BYTES_MAX) {
+            match share.try_take_spare(chunk_bytes_max()) {
                 // The window may have shrunk during the wait.
                 Some(memory) if self.has_room() && self.may_upload() => {
                     self.take_group(Some(memory));

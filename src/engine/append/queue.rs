@@ -27,7 +27,8 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
 use crate::types::durable::Producer;
 use crate::types::id::{Incarnation, SessionId};
-use crate::types::limits::{CHUNK_BYTES_MAX, INLINE_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
+use crate::types::limits::{INLINE_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
+use crate::types::machine::chunk_bytes_max;
 use crate::types::overload;
 use crate::types::record::{AppendAck, AppendInput, Rejection};
 use crate::types::time::Deadline;
@@ -449,13 +450,14 @@ impl Queue {
         let mut state = self.lock();
         let mut taken = Vec::with_capacity(state.batches.len());
         let mut bytes = 0;
+        let bytes_max = chunk_bytes_max();
         while let Some(batch) = state.batches.pop_front() {
             if batch.deadline().has_passed() {
                 state.bytes -= batch.encoded_bytes;
                 batch.fail(Error::Overloaded(overload::SLOW_QUEUE));
                 continue;
             }
-            if !taken.is_empty() && bytes + batch.encoded_bytes > CHUNK_BYTES_MAX {
+            if !taken.is_empty() && bytes + batch.encoded_bytes > bytes_max {
                 state.batches.push_front(batch);
                 break;
             }

@@ -26,17 +26,16 @@ use tokio::sync::Notify;
 use crate::engine::options::Options;
 use crate::runtime::memory::Held;
 use crate::runtime::timeout::within;
-use crate::types::limits::CHUNK_BYTES_MAX;
+use crate::types::machine::chunk_bytes_max;
 use crate::types::time::Deadline;
 
 /// Largest window in chunks. On S3, it carries about the 100 MiB/s that S2 allows for a stream.
 const CHUNKS_MAX: usize = 6;
-/// Largest backlog, including the last commit, for which the writer leaves no gap. It soon has to wait for an upload anyway.
-const GAPLESS_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX;
+/// Largest backlog in chunks, including the last commit, for which the writer leaves no gap. It soon has to wait for an
+/// upload anyway.
+const GAPLESS_CHUNKS_MAX: usize = 2;
 /// Length of a gap, in PUTs. A process that has lost its race to the last commit then has time for a GET and another PUT.
 const GAP_PUTS: f64 = 1.25;
-/// Smallest upload whose duration says something about the bandwidth.
-const MEASURED_BYTES_MIN: usize = CHUNK_BYTES_MAX / 8;
 /// Time for which the window does not grow after it has yielded to other writers.
 const YIELD_TIME: Duration = Duration::from_secs(5);
 
@@ -66,7 +65,7 @@ impl UploadSpeed {
         // `put` is only an estimate, which must not make a slow upload look fast.
         let transfer = self.took().saturating_sub(put).max(self.took() * 2 / 3);
         let bytes = self.bytes as u128 * time.as_micros() / transfer.as_micros().max(1);
-        usize::try_from(bytes).unwrap_or(usize::MAX) / CHUNK_BYTES_MAX
+        usize::try_from(bytes).unwrap_or(usize::MAX) / chunk_bytes_max()
     }
 }
 
@@ -105,7 +104,7 @@ impl WindowState {
 
     fn has_room(&self) -> bool {
         self.grown_chunks()
-            .is_some_and(|chunks| self.input_bytes < chunks * CHUNK_BYTES_MAX)
+            .is_some_and(|chunks| self.input_bytes < chunks * chunk_bytes_max())
     }
 
     fn deadline(&self, original: Deadline) -> Deadline {
@@ -138,7 +137,8 @@ impl WriteWindow {
         let Some((&upload, later)) = uploads.split_first() else {
             return;
         };
-        if upload.bytes < MEASURED_BYTES_MIN {
+        // The duration of a small upload says nothing about the bandwidth.
+        if upload.bytes < chunk_bytes_max() / 8 {
             return;
         }
         let time = options.write_timeout / 2;
@@ -146,14 +146,14 @@ impl WriteWindow {
         let chunks = upload
             .chunks_within(time, put)
             .max(together.chunks_within(time, put))
-            .min(options.memory.bytes_max() / 4 / CHUNK_BYTES_MAX)
+            .min(options.memory.bytes_max() / 4 / chunk_bytes_max())
             .min(CHUNKS_MAX);
         let mut state = self.state.lock();
         if state.yields_until.is_some_and(|until| !until.has_passed()) {
             return;
         }
         // A short upload underestimates the bandwidth, so it does not shrink the window.
-        if upload.bytes < CHUNK_BYTES_MAX / 2 && Some(chunks) < state.grown_chunks() {
+        if upload.bytes < chunk_bytes_max() / 2 && Some(chunks) < state.grown_chunks() {
             return;
         }
         state.grown = (chunks > 1).then(|| (chunks, Deadline::after(time)));
@@ -169,7 +169,8 @@ impl WriteWindow {
     /// is its duration.
     pub(super) fn begin_gap(&self, backlog_bytes: usize, put: Duration) {
         let mut state = self.state.lock();
-        if backlog_bytes > GAPLESS_BYTES_MAX && state.grown_chunks().is_some() {
+        if backlog_bytes > GAPLESS_CHUNKS_MAX * chunk_bytes_max() && state.grown_chunks().is_some()
+        {
             let gap = put.mul_f64(GAP_PUTS).min(state.write_timeout / 8);
             state.gap_end = Some(Deadline::after(gap));
         }

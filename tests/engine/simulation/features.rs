@@ -6,9 +6,10 @@ use leat::types::feed::FeedConfig;
 use super::events::{EventHarm, EventJob, Release};
 use super::plan::Action::{self, *};
 use super::plan::Incident::*;
-use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
+use super::plan::{Fault, FirstPause, Kind, Plan, RETENTIONS, Role};
 use super::subscriptions::SubscriptionJob;
 use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset, tool_races};
+use crate::helpers::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
 
@@ -369,6 +370,73 @@ pub(super) fn subscriptions() -> Plan {
         plan.cancels = false;
     }
     with_subscriptions(plan)
+}
+
+/// Sessions fill their write windows, so that commits with several chunks meet other writers, erasures and faults.
+pub(super) fn pipelining() -> Plan {
+    let mut plan = Plan::mixed();
+    plan.roles.truncate(2);
+    plan.streams = vec![KEPT];
+    plan.creates_on_use = true;
+    plan.has_pipelining = true;
+    plan.has_small_manifests = true;
+    plan.has_many_refs = !one_in(4);
+    // A writer that always uses the inbox has no window.
+    plan.conflicts_before_inbox = pick(&[1, 2, 2]);
+    plan.actions = [
+        vec![Append, Append, Append, CheckTail, Follow],
+        subset(&[SessionOrProducer, TrimOrSnapshot, ConfigureOrFork]),
+    ]
+    .concat();
+    plan.actions.extend(one_in(6).then_some(Delete));
+    plan.record_sizes = &[300, 1_200, 1_200, 1_200];
+    plan.appends_per_stray = 1;
+    plan.bursts = 3..6;
+    plan.calls = 1..5;
+    plan.gap_ms_max = 200;
+    plan.pauses_ms = &[30 * SECOND, 5 * MINUTE, 5 * MINUTE, 2 * DAY];
+    plan.incidents.retain(|incident| *incident != Backup);
+    plan.incidents.extend([Freeze, Freeze, CutOff]);
+    plan.calls_per_incident = pick(&[2, 4]);
+    plan.faults.push(Fault::ResponseLost);
+    plan.requests_per_fault = pick(&[30, 100, 300]);
+    plan.weak_keys = pick(&["manifest/", "manifest/", "data/"]);
+    if one_in(4) {
+        plan = plan.with_feeds();
+    }
+    if one_in(2) {
+        plan.actions.extend([ErasePositions; 5]);
+        plan = with_erasure(plan);
+    }
+    plan
+}
+
+/// Followers get hints from the server that owns their stream, while other processes read, write and delete it.
+pub(super) fn hints() -> Plan {
+    let mut plan = Plan::mixed();
+    plan.roles[..2].fill(Role::Server);
+    plan.streams = vec![KEPT; pick(&[1, 2])];
+    plan.creates_on_use = true;
+    plan.has_hints = true;
+    plan.journal = Some(eager());
+    plan.conflicts_before_inbox = 2;
+    plan.actions = [
+        vec![Append; 8],
+        vec![FollowLong; 4],
+        vec![CheckTail, CheckTail, Read, AppendAtTail],
+        subset(&[TrimOrSnapshot, ConfigureOrFork, Delete]),
+    ]
+    .concat();
+    // The largest appends bypass the journal, so only a hint or a poll of the manifest shows them.
+    plan.record_sizes = &[0, 20, 20, 100, 5_000];
+    plan.appends_per_stray = pick(&[8, 30]);
+    plan.bursts = 1..3;
+    plan.calls = 25..45;
+    plan.gap_ms_max = pick(&[400, 1_000]);
+    plan.pauses_ms = &[20 * SECOND, 5 * MINUTE];
+    plan.incidents.retain(|incident| *incident != Backup);
+    plan.calls_per_incident = pick(&[10, 20]);
+    plan
 }
 
 /// Makes the first stream one whose records can be searched. The product refuses that for encrypted streams.

@@ -10,17 +10,20 @@
 //! | `client`, `s2`, `durable`, `history` | clients, and what they have sent and received |
 //! | `ledger` | which records were acknowledged, removed and erased |
 //! | `model`, `linearize`, `sightings`, `reads`, `bucket`, `remains` | the checks of streams |
-//! | `feed`, `events`, `erasure`, `subscriptions`, `backup`, `damage` | the actions and checks of one feature each |
+//! | `feed`, `events`, `erasure`, `subscriptions`, `backup`, `damage`, `hints` | the actions and checks of one feature each |
+//! | `coverage` | how often seeds reach shared commits and hints |
 
 mod backup;
 mod bucket;
 mod client;
+mod coverage;
 mod damage;
 mod durable;
 mod erasure;
 mod events;
 mod features;
 mod feed;
+mod hints;
 mod history;
 mod ledger;
 mod linearize;
@@ -42,6 +45,7 @@ mod world;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use self::coverage::Coverage;
 use self::plan::Plan;
 use self::scenario::Scenario;
 use self::world::Trace;
@@ -70,13 +74,13 @@ fn subset<T: Copy>(choices: &[T]) -> Vec<T> {
 }
 
 /// Runs and checks one seed. All chance comes from the generator of this thread.
-fn run(plan: fn() -> Plan, seed: u64, trace: Trace) {
+fn run(plan: fn() -> Plan, seed: u64, trace: Trace, coverage: &mut Coverage) {
     fastrand::seed(seed % PLANS);
     let plan = plan();
     if seed >= PLANS {
         fastrand::seed(seed);
     }
-    Scenario::new(plan, trace).run();
+    Scenario::new(plan, trace).run(coverage);
 }
 
 /// The seeds in `LEAT_SEEDS`.
@@ -122,7 +126,8 @@ fn check_seeds(subset: &str, plan: fn() -> Plan) {
         } else {
             Trace::Off
         };
-        if std::panic::catch_unwind(|| run(plan, seed, trace)).is_err() {
+        let check = || run(plan, seed, trace, &mut Coverage::default());
+        if std::panic::catch_unwind(check).is_err() {
             eprintln!("seed {seed} failed; replay it with `just simulate {seed} {subset}`");
             failed.push(seed);
         }
@@ -158,6 +163,38 @@ subsets! {
     marks,
     states,
     subscriptions,
+    pipelining,
+    hints,
+}
+
+/// Runs the first seeds of a subset until they have reached enough, or else all that are given.
+#[allow(clippy::print_stdout, reason = "shows the counts")]
+fn assert_reaches(plan: fn() -> Plan, is_enough: fn(&Coverage) -> bool) {
+    let given = given_seeds();
+    let mut coverage = Coverage::default();
+    for seed in given.clone().unwrap_or_else(|| (0..100).collect()) {
+        run(plan, seed, Trace::Off, &mut coverage);
+        if given.is_none() && is_enough(&coverage) {
+            break;
+        }
+    }
+    println!("{coverage:?}");
+    assert!(is_enough(&coverage), "{coverage:?}");
+}
+
+#[test]
+fn seeds_reach_shared_commits_with_each_kind_of_trouble() {
+    assert_reaches(features::pipelining, |reached| {
+        reached.with_conflict >= 3
+            && reached.with_lost_response >= 3
+            && reached.with_freeze >= 3
+            && reached.during_erasure >= 3
+    });
+}
+
+#[test]
+fn seeds_reach_followers_with_hints() {
+    assert_reaches(features::hints, |reached| reached.hints >= 200);
 }
 
 #[test]
@@ -168,7 +205,8 @@ subsets! {
 fn a_seed_gives_the_same_trace_twice() {
     let trace = |seed| {
         let (sender, lines) = std::sync::mpsc::channel();
-        run(features::everything, seed, Trace::Sent(sender));
+        let trace = Trace::Sent(sender);
+        run(features::everything, seed, trace, &mut Coverage::default());
         lines.try_iter().collect::<Vec<_>>()
     };
     let mut previous = Vec::new();

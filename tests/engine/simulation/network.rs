@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
+use leat::storage::format::manifest::Manifest;
 use leat::storage::key;
 use leat::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
 use leat::types::time::Clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::coverage::CommitLog;
 use super::plan::{Fault, Plan, Role, millis};
 use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
@@ -37,6 +39,8 @@ pub(super) struct Network {
     skews_ms: Mutex<(i64, i64)>,
     pub(super) has_faults: AtomicBool,
     pub(super) trace: Trace,
+    /// It stays empty unless the seed has pipelining.
+    pub(super) commits: Arc<Mutex<CommitLog>>,
 }
 
 impl Network {
@@ -52,6 +56,7 @@ impl Network {
             skews_ms,
             has_faults,
             trace,
+            commits: Arc::default(),
         }
     }
 
@@ -152,6 +157,31 @@ impl Connection {
         let fault = (!plan.faults.is_empty() && one_in(requests)).then(|| pick(&plan.faults));
         let is_conditional = matches!(operation, Operation::Create | Operation::Replace);
         fault.filter(|fault| is_conditional || !matches!(fault, Fault::Conflict | Fault::SentTwice))
+    }
+
+    /// Sends the conditional PUT of the manifest `next`, and notes in the [`CommitLog`] what becomes of it.
+    async fn replace_manifest(
+        &self,
+        (key, etag): (&str, ETag),
+        bytes: Bytes,
+        next: Manifest,
+    ) -> Result<ETag> {
+        let commits = self.network.commits.clone();
+        let index = commits.lock().sent(&etag, &next, self.host.now_ms());
+        let freezes = self.host.state.lock().freezes;
+        let request = move |store: Arc<dyn Store>, key: String| async move {
+            let outcome = store.replace(&key, bytes, &etag).await;
+            commits.lock().executed(index, &next, &outcome);
+            outcome
+        };
+        let what = (Operation::Replace, key);
+        let outcome = self.send(what, ETag::as_str, request).await;
+        if let Some(index) = index {
+            let mut commits = self.network.commits.lock();
+            commits.shared[index].is_confirmed = outcome.is_ok();
+            commits.shared[index].was_frozen = self.host.state.lock().freezes > freezes;
+        }
+        outcome
     }
 
     /// Sends a request. `describe` names its outcome in the trace.
@@ -301,6 +331,11 @@ impl Store for Connection {
             None => bytes,
         };
         let etag = etag.clone();
+        if self.network.plan.has_pipelining
+            && let Ok(next) = Manifest::decode_any(&bytes)
+        {
+            return Box::pin(self.replace_manifest((key, etag), bytes, next)).await;
+        }
         self.send(what, ETag::as_str, |store, key| async move {
             store.replace(&key, bytes, &etag).await
         })

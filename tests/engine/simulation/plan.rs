@@ -76,6 +76,8 @@ pub(super) enum Action {
     Append,
     AppendAtTail,
     SessionOrProducer,
+    /// A session has dozens of batches in flight. Only for S2 streams.
+    LongSession,
     /// A producer has several requests in flight, which reach any processes in any order. Only for Durable Streams.
     Pipeline,
     FenceOrWriterSeq,
@@ -85,6 +87,8 @@ pub(super) enum Action {
     CheckTail,
     Read,
     Follow,
+    /// Follows a stream for so long that its poller gets hints.
+    FollowLong,
     Create,
     Delete,
     DeleteContainer,
@@ -183,6 +187,10 @@ pub(super) struct Plan {
     pub(super) has_small_manifests: bool,
     /// Whether small manifests still have so many refs that their chunks are merged.
     pub(super) has_many_refs: bool,
+    /// Whether chunks are so small that a session fills a write window. Each burst then begins with a long session.
+    pub(super) has_pipelining: bool,
+    /// Whether servers have addresses, and followers ask them for hints.
+    pub(super) has_hints: bool,
     pub(super) has_caches: bool,
     /// Whether the seed checks how long chunks stay. Its sweeps then search for orphans as seldom as in production.
     pub(super) checks_remains: bool,
@@ -402,6 +410,8 @@ impl Plan {
             has_express_store: one_in(3),
             has_small_manifests: !one_in(3),
             has_many_refs: false,
+            has_pipelining: false,
+            has_hints: false,
             has_caches: !one_in(8),
             checks_remains: false,
             conflicts_before_inbox: pick(&[0, 1, 2, 2, 2, 2]),

@@ -218,12 +218,25 @@ pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>)
         Err(error) => return client.end(opening, error.into()),
     };
     client.end(opening, Response::done());
+    let has_pipelining = client.plan.has_pipelining;
+    let pauses_ms = if has_pipelining {
+        [0, 5, 20, 40]
+    } else {
+        [0, 10, 60, SECOND]
+    };
     let mut responses = Vec::new();
     for batch in batches {
-        let prepared = session.prepare(input(client, &batch)).await;
+        let input = input(client, &batch);
+        // An input counts against the write window by its memory.
+        let memory = if has_pipelining {
+            session.memory().try_take(input.metered_bytes() as usize)
+        } else {
+            None
+        };
+        let prepared = session.prepare(input).await;
         let call = client.begin(stream, Request::Append(batch));
         let client = client.clone();
-        let outcome = session.append(prepared, None);
+        let outcome = session.append(prepared, memory);
         responses.push(tokio::spawn(async move {
             let response = match outcome.await {
                 Ok(ack) => acknowledged(&client, ack),
@@ -235,7 +248,7 @@ pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>)
             };
             client.end(call, response);
         }));
-        tokio::time::sleep(millis(pick(&[0, 10, 60, SECOND]))).await;
+        tokio::time::sleep(millis(pick(&pauses_ms))).await;
     }
     if one_in(3) {
         // The client disconnects. Batches that are still under way may or may not be committed.

@@ -2,6 +2,7 @@
 
 use tokio::task::JoinHandle;
 
+use super::coverage::Coverage;
 use super::damage::{Command, Operations, chains};
 use super::events::{self, EventHarm, EventJob};
 use super::feed::{self, FeedJob, Feeds, LAG_MS_MAX};
@@ -13,7 +14,7 @@ use super::site::Site;
 use super::workload::{Job, call};
 use super::world::Trace;
 use super::{
-    DAY, HOUR, MINUTE, SECOND, backup, bucket, erasure, one_in, pick, subscriptions, subset,
+    DAY, HOUR, MINUTE, SECOND, backup, bucket, erasure, hints, one_in, pick, subscriptions, subset,
 };
 
 const READ_ALL: Request = Request::Read {
@@ -40,7 +41,7 @@ impl Scenario {
         }
     }
 
-    pub(super) fn run(mut self) {
+    pub(super) fn run(mut self, coverage: &mut Coverage) {
         self.set_up();
         self.site.set_faults(true);
         let rounds = fastrand::u32(self.plan.bursts.clone());
@@ -49,6 +50,7 @@ impl Scenario {
         }
         self.site.history.lock().deliveries.is_calm = true;
         self.end_faults();
+        self.site.add_to(coverage);
         if self.plan.has_subscriptions() {
             subscriptions::check(&mut self.site);
         }
@@ -58,6 +60,9 @@ impl Scenario {
         if self.soundness() != Soundness::Damaged {
             self.recover();
             self.follow_feeds();
+        }
+        if self.plan.has_hints {
+            hints::check_follower(&mut self.site);
         }
         if self.plan.has_events() {
             self.use_events();
@@ -170,6 +175,9 @@ impl Scenario {
         if self.plan.incidents.contains(&Incident::Sweep) {
             self.inject(self.site.any_process(), Incident::Sweep, pause_ms);
         }
+        if self.plan.has_pipelining {
+            self.start_long_session(pause_ms);
+        }
         for _ in 0..fastrand::u32(self.plan.calls.clone()) {
             let busy = self.start_job(pick(&self.plan.actions));
             if !self.plan.incidents.is_empty() && one_in(self.plan.calls_per_incident) {
@@ -183,6 +191,23 @@ impl Scenario {
             }
             self.site.advance(fastrand::u64(..self.plan.gap_ms_max));
             self.operations.check_finished(&mut self.site);
+        }
+    }
+
+    /// Starts a session, and gives its window time to grow, which other writers would prevent. Half of the sessions have
+    /// an incident during their first shared commit, because chance seldom hits that moment.
+    fn start_long_session(&mut self, pause_ms: u64) {
+        let process = self.start_job(Action::LongSession);
+        if one_in(2) {
+            return self.site.advance(fastrand::u64(150..500));
+        }
+        let commits = self.site.world.network.commits.clone();
+        let before = commits.lock().shared.len();
+        for _ in 0..200 {
+            self.site.advance(4);
+            if commits.lock().shared.len() > before {
+                return self.inject(process, pick(&self.plan.incidents), pause_ms);
+            }
         }
     }
 

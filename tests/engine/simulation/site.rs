@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::client::Client;
+use super::coverage::Coverage;
 use super::events::{self, Observer};
+use super::hints::HintNetwork;
 use super::history::History;
 use super::ledger::{Ledger, Marks, Soundness};
 use super::network::Network;
@@ -33,6 +35,7 @@ pub(super) struct Site {
     /// Whether a process may have been frozen for hours in the middle of its work.
     pub(super) has_late_work: bool,
     pub(super) remains: Remains,
+    hints: Option<HintNetwork>,
 }
 
 impl Site {
@@ -47,6 +50,7 @@ impl Site {
             jobs: Vec::new(),
             has_late_work: false,
             remains: Remains::default(),
+            hints: plan.has_hints.then(HintNetwork::default),
             plan,
             world,
         };
@@ -138,7 +142,10 @@ impl Site {
     }
 
     pub(super) fn advance(&mut self, ms: u64) {
-        self.world.run_for(ms);
+        match &mut self.hints {
+            Some(hints) => hints.run_for(&mut self.world, ms),
+            None => self.world.run_for(ms),
+        }
         self.scan();
     }
 
@@ -164,6 +171,13 @@ impl Site {
                 self.stop_observing();
             }
         }
+    }
+
+    /// Adds what this seed has reached.
+    pub(super) fn add_to(&self, coverage: &mut Coverage) {
+        let commits = self.world.network.commits.lock();
+        commits.add_to(coverage, &self.ledger.lock().erasures);
+        coverage.hints += self.hints.as_ref().map_or(0, |hints| hints.delivered);
     }
 
     /// Checks all answers so far against their exact models.

@@ -161,6 +161,7 @@ impl Workload<'_> {
             }
             Action::DeleteContainer if one_in(3) => return Job::ReplaceContainer,
             Action::SessionOrProducer if !is_durable => return Job::Session(self.session()),
+            Action::LongSession => return Job::Session(self.long_session()),
             Action::EnableFeed => return Job::Feed(vec![FeedJob::Enable]),
             Action::ReplaceFeed => {
                 let jobs = [
@@ -196,6 +197,10 @@ impl Workload<'_> {
             Action::Follow => Request::Read {
                 from: self.near_tail(self.stream),
                 follow_ms: fastrand::u64(1..SECOND),
+            },
+            Action::FollowLong => Request::Read {
+                from: self.near_tail(self.stream),
+                follow_ms: fastrand::u64(2 * SECOND..8 * SECOND),
             },
             Action::Delete => Request::Delete,
             _ if is_durable => self.durable_request(action),
@@ -334,6 +339,19 @@ impl Workload<'_> {
                 .chain(one_in(8).then(|| self.at_tail()))
                 .collect();
             batches.push(self.batch(clauses));
+        }
+        batches
+    }
+
+    /// Batches for several write windows. In half of the sessions, one of them is rejected.
+    fn long_session(&mut self) -> Vec<Batch> {
+        let count = fastrand::u32(30..60);
+        let rejected = one_in(2).then(|| fastrand::u32(count / 2..count));
+        let mut batches: Vec<Batch> = Vec::new();
+        for number in 0..count {
+            let after = batches.last().map(|last| Clause::After(last.records[0]));
+            let condition = (rejected == Some(number)).then_some(Clause::NEVER);
+            batches.push(self.batch(after.into_iter().chain(condition).collect()));
         }
         batches
     }

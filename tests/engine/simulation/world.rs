@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use leat::service::Service;
 use leat::store::{Retrying, Store};
+use leat::types::limits::CHUNK_BYTES_MAX;
 use leat::types::machine::{Machine, simulate};
 use leat::types::time::{Clock, monotonic};
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ use super::{DAY, HOUR, MINUTE, SECOND};
 
 /// Wall time at the start: a day in 2026. All other times count from here.
 pub(super) const START_MS: u64 = 1_790_000_000_000;
+/// The size of a full chunk in a seed with pipelining: about two batches.
+const SMALL_CHUNK_BYTES: usize = 4_096;
 
 /// Destination of one line for each call, request and fault.
 #[derive(Debug)]
@@ -63,6 +66,7 @@ pub(super) struct Host {
     pub(super) name: String,
     pub(super) role: Role,
     started: Instant,
+    chunk_bytes_max: usize,
     pub(super) state: Mutex<HostState>,
     /// Notified when the process must wait for the others.
     pub(super) is_ahead: Notify,
@@ -72,6 +76,8 @@ pub(super) struct Host {
 pub(super) struct HostState {
     /// Time that the monotonic clock has not counted.
     uncounted_ms: u64,
+    /// How often the process was frozen.
+    pub(super) freezes: u32,
     /// Error of the wall clock.
     pub(super) skew_ms: i64,
     /// Requests for keys with this prefix are lost until this time.
@@ -98,6 +104,10 @@ impl Machine for Host {
 
     fn fill(&self, bytes: &mut [u8]) {
         fastrand::fill(bytes);
+    }
+
+    fn chunk_bytes_max(&self) -> usize {
+        self.chunk_bytes_max
     }
 }
 
@@ -128,10 +138,17 @@ impl Process {
     pub(super) fn freeze(&mut self, until_ms: u64, monotonic: Monotonic) {
         let frozen_ms = until_ms.saturating_sub(self.now_ms);
         self.now_ms += frozen_ms;
+        self.host.state.lock().freezes += 1;
         match monotonic {
             Monotonic::Runs => self.jump_ms += frozen_ms,
             Monotonic::Stops => self.host.state.lock().uncounted_ms += frozen_ms,
         }
+    }
+
+    /// Calls a function with the clocks of this process, between two of its steps.
+    pub(super) fn enter<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _entered = self.runtime.enter();
+        simulate(self.host.clone(), call)
     }
 
     /// Runs until this time, or until it must wait for the others.
@@ -203,15 +220,21 @@ impl World {
 
     /// Starts a process, and returns its index.
     pub(super) fn start(&mut self, role: Role) -> usize {
-        let options = self.network.plan.options(role);
+        let plan = &self.network.plan;
+        let mut options = plan.options(role);
         let runtime = seeded_runtime();
         let entered = runtime.enter();
         self.started += 1;
-        let skew_ms = self.network.plan.skew_ms;
+        let skew_ms = plan.skew_ms;
         let host = Arc::new(Host {
             name: format!("{role:?}{}", self.started),
             role,
             started: monotonic(),
+            chunk_bytes_max: if plan.has_pipelining {
+                SMALL_CHUNK_BYTES
+            } else {
+                CHUNK_BYTES_MAX
+            },
             state: Mutex::new(HostState {
                 uncounted_ms: self.now_ms,
                 skew_ms,
@@ -219,6 +242,9 @@ impl World {
             }),
             is_ahead: Notify::new(),
         });
+        if let Some(journal) = &mut options.engine.journal {
+            journal.address = plan.has_hints.then(|| host.name.clone());
+        }
         let (service, store, clock) = simulate(host.clone(), || {
             let clock = Clock::system();
             // A process reads the record of the store when it starts.
@@ -252,6 +278,12 @@ impl World {
     /// Time until a process continues; 0 unless it is frozen.
     pub(super) fn frozen_ms(&self, process: usize) -> u64 {
         self.processes[process].now_ms - self.now_ms
+    }
+
+    /// The processes that are not frozen.
+    pub(super) fn running(&self) -> impl Iterator<Item = &Process> {
+        let processes = self.processes.iter();
+        processes.filter(|process| process.now_ms == self.now_ms)
     }
 
     pub(super) fn run_for(&mut self, ms: u64) {

@@ -1,0 +1,90 @@
+//! Counts how often seeds reach shared commits and hints.
+//!
+//! Both need a narrow course of events, so a change of the tuning could keep all seeds from reaching them. The seeds would
+//! then still pass.
+
+use std::collections::HashMap;
+
+use leat::storage::format::manifest::Manifest;
+use leat::store::{self, ETag};
+
+use super::ledger::Erasure;
+
+/// What some seeds have reached. A shared commit is one that adds the chunks of several groups.
+#[derive(Debug, Default)]
+pub(super) struct Coverage {
+    pub(super) shared_commits: usize,
+    pub(super) with_conflict: usize,
+    pub(super) with_lost_response: usize,
+    pub(super) with_freeze: usize,
+    pub(super) during_erasure: usize,
+    /// The hints that followers have received.
+    pub(super) hints: usize,
+}
+
+/// One PUT of a shared commit.
+#[derive(Debug, Default)]
+pub(super) struct SharedCommit {
+    sent_ms: u64,
+    is_stored: bool,
+    has_lost_race: bool,
+    pub(super) is_confirmed: bool,
+    /// Whether its process was frozen before the response.
+    pub(super) was_frozen: bool,
+}
+
+/// Finds the shared commits among the PUTs of manifests.
+#[derive(Debug, Default)]
+pub(super) struct CommitLog {
+    /// The next sequence number of each stored version, by its ETag. Versions in a journal are left out, because the
+    /// chunk with the records from there would look like that of a group.
+    tails: HashMap<String, u64>,
+    pub(super) shared: Vec<SharedCommit>,
+}
+
+impl CommitLog {
+    /// Notes a PUT that should replace the version `base`. Returns its index if it is a shared commit.
+    pub(super) fn sent(&mut self, base: &ETag, next: &Manifest, sent_ms: u64) -> Option<usize> {
+        let tail = *self.tails.get(base.as_str())?;
+        let chunks = next.levels.first()?.iter();
+        if chunks.filter(|chunk| chunk.base_seq >= tail).count() < 2 {
+            return None;
+        }
+        self.shared.push(SharedCommit {
+            sent_ms,
+            ..SharedCommit::default()
+        });
+        Some(self.shared.len() - 1)
+    }
+
+    /// Notes what the store has done with a PUT. `index` is the result of [`CommitLog::sent`].
+    pub(super) fn executed(
+        &mut self,
+        index: Option<usize>,
+        next: &Manifest,
+        outcome: &store::Result<ETag>,
+    ) {
+        if let Ok(etag) = outcome
+            && next.journal.is_none()
+        {
+            self.tails
+                .insert(etag.as_str().to_owned(), next.log.next_seq_num);
+        }
+        if let Some(index) = index {
+            self.shared[index].is_stored = outcome.is_ok();
+            self.shared[index].has_lost_race = outcome.is_err();
+        }
+    }
+
+    pub(super) fn add_to(&self, coverage: &mut Coverage, erasures: &[Erasure]) {
+        for commit in &self.shared {
+            let overlaps =
+                |erasure: &Erasure| (erasure.sent_ms..erasure.bound_ms).contains(&commit.sent_ms);
+            coverage.shared_commits += 1;
+            coverage.with_conflict += usize::from(commit.has_lost_race);
+            coverage.with_lost_response += usize::from(commit.is_stored && !commit.is_confirmed);
+            coverage.with_freeze += usize::from(commit.was_frozen);
+            coverage.during_erasure += usize::from(erasures.iter().any(overlaps));
+        }
+    }
+}
