@@ -139,5 +139,5 @@ pub const UPLOAD_AGE_MS_MAX: u64 = 60 * 60 * 1_000;
 /// cleanup that must come after late writes waits at least this long. See `docs/design/failures.md`.
 pub(crate) const REQUEST_DELAY_MS_MAX: u64 = 25 * 60 * 60 * 1_000;
 
-/// Size of the appends that wait for a commit, per stream and process.
+/// Size of the appends that wait for a commit, per stream and process. The largest write window comes on top.
 pub const WRITER_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;

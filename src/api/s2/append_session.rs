@@ -230,7 +230,7 @@ impl Exchange {
     fn may_take(&self) -> bool {
         self.waiting.is_none()
             && (self.bytes_in_flight < SESSION_BYTES_MAX
-                || self.submitter.session.has_room_for_extra_input())
+                || self.submitter.session.has_room_in_window())
             && self.acks.len() < SESSION_INPUTS_MAX
     }
 

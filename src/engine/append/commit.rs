@@ -117,7 +117,7 @@ impl<'a> Committer<'a> {
             purpose: Purpose::Append,
             base: Some(&base),
             next: &mut next,
-            deadline: joined.deadline,
+            deadline,
         };
         let began = monotonic();
         let attempt = beside(pin!(lock.commit(change)), preparer.during_commit()).await;
@@ -282,7 +282,7 @@ impl<'a> Committer<'a> {
             }
             Result::Ok(next)
         };
-        let mut next = beside(pin!(building), preparer.during_upload()).await?;
+        let mut next = beside(pin!(building), preparer.fill_window()).await?;
         let now_ms = versions.shared.clock.now_ms();
         if !decided.is_empty() {
             // A writer that takes turns does not list the inbox again unless it is asked to.
@@ -336,7 +336,8 @@ impl<'a> Committer<'a> {
             uploads.extend(self.prepared.map_while(|later| later.chunk.speed()));
             window.resize(&uploads, self.versions.latency().estimate(), options);
             let backlog_bytes = group.bytes() + self.prepared.bytes() + self.queue.bytes();
-            window.begin_gap(backlog_bytes, monotonic().saturating_duration_since(began));
+            let put = monotonic().saturating_duration_since(began);
+            window.begin_gap(backlog_bytes, put, options);
         }
     }
 }

@@ -145,7 +145,7 @@ impl BatchGroup {
         let latest = self
             .batches
             .iter()
-            .map(QueuedBatch::deadline)
+            .map(|batch| batch.deadline)
             .reduce(Deadline::max);
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
     }

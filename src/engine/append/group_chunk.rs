@@ -9,7 +9,6 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
-use tokio::task::AbortHandle;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
@@ -30,10 +29,7 @@ use crate::types::time::monotonic;
 pub(super) struct GroupChunk(Option<Upload>);
 
 /// A running or finished upload.
-struct Upload {
-    task: AbortHandle,
-    result: SharedFuture<BoxFuture<'static, Result<Arc<UploadedChunk>>>>,
-}
+type Upload = SharedFuture<BoxFuture<'static, Result<Arc<UploadedChunk>>>>;
 
 /// A chunk with the records of a group, or of some of its batches.
 struct UploadedChunk {
@@ -102,15 +98,12 @@ impl GroupChunk {
                 speed,
             }))
         });
-        self.0 = Some(Upload {
-            task: uploading.abort_handle(),
-            result: finish(uploading).boxed().shared(),
-        });
+        self.0 = Some(finish(uploading).boxed().shared());
     }
 
     /// The chunk, if its upload has succeeded by now.
     fn uploaded(&self) -> Option<Arc<UploadedChunk>> {
-        self.0.as_ref()?.result.clone().now_or_never()?.ok()
+        self.0.clone()?.now_or_never()?.ok()
     }
 
     pub(super) fn has_succeeded(&self) -> bool {
@@ -125,7 +118,7 @@ impl GroupChunk {
     /// Gives up the uploaded chunk. Removes it unless it is named by the manifest that was, or may have been, just committed.
     /// No commit that names it may be under way.
     pub(super) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
-        let Some(Upload { result: chunk, .. }) = self.0.take() else {
+        let Some(chunk) = self.0.take() else {
             return;
         };
         if let Some(Ok(uploaded)) = chunk.peek()
@@ -148,14 +141,6 @@ impl GroupChunk {
         });
     }
 
-    /// Cancels the upload if it is still running, so that the group's commit uploads again. If the cancelled PUT arrives
-    /// nevertheless, the sweeper removes its chunk.
-    pub(super) fn cancel_if_running(&mut self) {
-        if let Some(upload) = self.0.take_if(|upload| !upload.task.is_finished()) {
-            upload.task.abort();
-        }
-    }
-
     /// Leaves the uploaded chunk to the sweeper, because nobody knows whether a commit names it.
     pub(super) fn forget(&mut self) {
         self.0 = None;
@@ -170,7 +155,7 @@ impl GroupChunk {
         admission: &Admission,
         now_ms: u64,
     ) -> Result<Option<Ref>> {
-        let Some(chunk) = self.0.as_ref().map(|upload| upload.result.clone()) else {
+        let Some(chunk) = self.0.clone() else {
             return Ok(None);
         };
         // A failed upload is forgotten, so that the next attempt uploads again instead of repeating the error.

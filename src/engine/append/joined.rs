@@ -8,7 +8,7 @@
 //! a rejected batch of its session. Any other group waits for a commit of its own, which handles every case.
 //!
 //! Joined groups stay among the prepared ones until they are answered. After a lost race, they are therefore admitted again
-//! like any other prepared group.
+//! like any other prepared group. The commit keeps the deadline of its first group, which is the earliest.
 
 use std::sync::Arc;
 
@@ -20,15 +20,12 @@ use crate::engine::append::prepared::PreparedGroups;
 use crate::engine::error::Error;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
-use crate::types::time::Deadline;
 
 /// The oldest of the [`PreparedGroups`], whose chunks are in the version that is being committed.
 pub(super) struct JoinedGroups<'a> {
     prepared: &'a PreparedGroups,
     /// The admission of each joined group, oldest first.
     admissions: Vec<Admission>,
-    /// The latest deadline of all groups in the commit, so that the commit goes on while any caller waits.
-    pub(super) deadline: Deadline,
 }
 
 impl<'a> JoinedGroups<'a> {
@@ -41,19 +38,13 @@ impl<'a> JoinedGroups<'a> {
         next: &mut Draft,
     ) -> Self {
         let mut admissions = Vec::new();
-        let mut deadline = first.deadline();
         // A submission may be only the start of its group, whose other batches must precede the prepared ones.
         if first.pending.is_none() && first_admission.accepts_all() {
-            admissions = prepared.map_while(|group| {
-                let admission = add_group(shared, group, next)?;
-                deadline = deadline.max(group.deadline());
-                Some(admission)
-            });
+            admissions = prepared.map_while(|group| add_group(shared, group, next));
         }
         Self {
             prepared,
             admissions,
-            deadline,
         }
     }
 

@@ -10,7 +10,7 @@
 //! | `submit`, `first` | commits through the inbox, and with the creation of the stream |
 //! | `commit` | one attempt to commit |
 //! | `joined` | later groups that share this commit |
-//! | `prepared`, `overtaking` | later groups, whose uploads run meanwhile, and the appends that go before them |
+//! | `prepared` | later groups, whose uploads run meanwhile |
 //! | `route` | journal, manifest or inbox |
 //! | `admit`, `admission`, `conditions`, `guards` | which batches are accepted |
 //! | `next_version` | the version that contains them |
@@ -30,7 +30,6 @@ mod group_chunk;
 mod guards;
 mod joined;
 mod next_version;
-mod overtaking;
 mod prepared;
 mod producer_order;
 mod producers;

@@ -3,7 +3,7 @@
 //! A stream makes one commit at a time, but a chunk holds no sequence numbers, so the uploads of later groups need not
 //! wait. During a commit, the writer always prepares the next large group. If the stream's write window has grown
 //! (`window.rs`), it prepares further ones, also during an upload. Those must fill a chunk, so that they cost no additional
-//! requests. If the network becomes slow, their uploads are cancelled, and each is repeated alone before its commit.
+//! requests.
 //!
 //! A prepared group is not admitted yet. The commit that takes it checks its conditions, its sessions and its chunk (I-8),
 //! so the failure of an earlier commit needs no special handling here. `joined.rs` lets several groups share a commit.
@@ -11,15 +11,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::future::join;
 use parking_lot::Mutex;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::assign_timestamps;
 use crate::engine::append::group::BatchGroup;
-use crate::engine::append::overtaking::Overtaking;
 use crate::engine::append::queue::{Fill, Queue, QueuedBatch};
-use crate::engine::append::window::WriteWindow;
 use crate::engine::freshness::Ticket;
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
@@ -34,8 +31,6 @@ struct PreparedGroup {
     group: BatchGroup,
     /// Memory for the encoded chunk.
     _memory: Option<Held>,
-    /// Whether a commit has just overtaken this group.
-    was_overtaken: bool,
 }
 
 impl PreparedGroups {
@@ -74,38 +69,9 @@ impl PreparedGroups {
         }
     }
 
-    /// Takes the oldest group. The commit that has overtaken it does not count against its timeout.
-    pub(super) fn pop(&self, window: &WriteWindow) -> Option<BatchGroup> {
-        let oldest = self.0.lock().pop_front()?;
-        if oldest.was_overtaken {
-            window.restart_timeouts(oldest.group.deadline());
-        }
-        Some(oldest.group)
-    }
-
-    /// Takes the queued batches that overtake these groups, if the groups have extra inputs. The oldest group is
-    /// overtaken only once, so that a series of other appends cannot starve it.
-    pub(super) fn take_overtaking(&self, queue: &Queue) -> Vec<QueuedBatch> {
-        let mut groups = self.0.lock();
-        let batches = || groups.iter().flat_map(|prepared| &prepared.group.batches);
-        if groups.front().is_none_or(|oldest| oldest.was_overtaken)
-            || !batches().any(QueuedBatch::is_extra)
-        {
-            return Vec::new();
-        }
-        let mut overtaking = Overtaking::default();
-        batches().for_each(|batch| overtaking.pass_over(batch));
-        let selected = queue.take_selected(|batch| overtaking.select(batch));
-        if let Some(oldest) = groups.front_mut() {
-            oldest.was_overtaken = !selected.is_empty();
-        }
-        selected
-    }
-
-    fn cancel_uploads(&self) {
-        for prepared in self.0.lock().iter_mut() {
-            prepared.group.chunk.cancel_if_running();
-        }
+    /// Takes the oldest group.
+    pub(super) fn pop(&self) -> Option<BatchGroup> {
+        Some(self.0.lock().pop_front()?.group)
     }
 }
 
@@ -135,23 +101,8 @@ impl Preparer<'_> {
         self.fill_window().await;
     }
 
-    /// Fills the window while a commit waits for its uploads. If those are late, they get the whole bandwidth, because
-    /// parallel uploads would all miss their timeout.
-    pub(super) async fn during_upload(self) {
-        let window = self.queue.window();
-        let Some(time_max) = window.upload_time_max() else {
-            return;
-        };
-        let give_way = async {
-            tokio::time::sleep(time_max).await;
-            window.reset();
-            self.prepared.cancel_uploads();
-        };
-        Box::pin(join(self.fill_window(), give_way)).await;
-    }
-
     /// Prepares groups that fill a chunk, until the write window is full or memory is short.
-    async fn fill_window(self) {
+    pub(super) async fn fill_window(self) {
         // Above this size, a chunk may have no room for another input of a session.
         let full_bytes = chunk_bytes_max() / 8 * 7;
         while self.has_room() {
@@ -182,7 +133,6 @@ impl Preparer<'_> {
             let prepared = PreparedGroup {
                 group: start_upload(self.shared, self.base, batches),
                 _memory: memory,
-                was_overtaken: false,
             };
             self.prepared.0.lock().push_back(prepared);
         }

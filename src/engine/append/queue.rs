@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::engine::append::conditions::producer_of;
 use crate::engine::append::roll::Roller;
-use crate::engine::append::window::{WindowPermit, WriteWindow};
+use crate::engine::append::window::{self, WindowPermit, WriteWindow};
 use crate::engine::contention::{Contention, HintReader};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
@@ -27,7 +27,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::record::encoded_len;
 use crate::types::durable::Producer;
 use crate::types::id::{Incarnation, SessionId};
-use crate::types::limits::{INLINE_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
+use crate::types::limits::{CHUNK_BYTES_MAX, INLINE_BYTES_MAX, WRITER_QUEUE_BYTES_MAX};
 use crate::types::machine::chunk_bytes_max;
 use crate::types::overload;
 use crate::types::record::{AppendAck, AppendInput, Rejection};
@@ -35,6 +35,8 @@ use crate::types::time::Deadline;
 
 /// Time that a caller waits beyond its deadline for the writer, which knows more about the outcome.
 const OUTCOME_GRACE: Duration = Duration::from_millis(200);
+/// Limit of a queue. It includes the largest write window, so that a session which fills that gets no other one refused.
+const QUEUE_BYTES_MAX: usize = WRITER_QUEUE_BYTES_MAX + window::CHUNKS_MAX * CHUNK_BYTES_MAX;
 
 /// A queued batch whose outcome is to come.
 #[derive(Debug)]
@@ -42,8 +44,6 @@ pub struct Submitted {
     outcome: oneshot::Receiver<AppendOutcome>,
     deadline: Deadline,
     session: Option<Arc<Session>>,
-    /// For an input of a session, the window that may restart its timeout.
-    window: Option<Arc<WriteWindow>>,
 }
 
 impl Submitted {
@@ -54,26 +54,14 @@ impl Submitted {
 
     /// Waits for the answer of the writer, which tells a failed guard from other failures.
     pub(crate) async fn answer(self) -> AppendOutcome {
-        let Self {
-            mut outcome,
-            mut deadline,
-            session,
-            window,
-        } = self;
-        let why = loop {
-            match tokio::time::timeout(deadline.remaining() + OUTCOME_GRACE, &mut outcome).await {
-                Ok(Ok(outcome)) => return outcome,
-                Ok(Err(_)) => break "the writer ended without an answer",
-                Err(_) => {}
-            }
-            // Only a commit restarts the timeout, and at least every second commit is of earlier inputs, so the loop ends.
-            match window.as_ref().map(|window| window.deadline(deadline)) {
-                Some(restarted) if !restarted.has_passed() => deadline = restarted,
-                _ => break "there was no outcome before the deadline",
-            }
+        let longest = self.deadline.remaining() + OUTCOME_GRACE;
+        let why = match tokio::time::timeout(longest, self.outcome).await {
+            Ok(Ok(outcome)) => return outcome,
+            Ok(Err(_)) => "the writer ended without an answer",
+            Err(_) => "there was no outcome before the deadline",
         };
         // The caller treats the batch as failed, so the later ones of its session must fail as well.
-        if let Some(session) = session {
+        if let Some(session) = self.session {
             session.end();
         }
         Err(Error::Indefinite { why, source: None }.into())
@@ -141,8 +129,7 @@ pub(crate) struct QueuedBatch {
     pub(crate) input: Arc<AppendInput>,
     /// Encoded size of the records, without timestamps.
     pub(crate) encoded_bytes: usize,
-    /// The deadline with which the batch was queued.
-    deadline: Deadline,
+    pub(super) deadline: Deadline,
     /// The priority of the caller, which the writer takes over.
     pub(super) priority: Priority,
     pub(crate) session: Option<Arc<Session>>,
@@ -183,24 +170,6 @@ impl QueuedBatch {
             _request: RequestMemory::current(),
             reply: None,
         }
-    }
-
-    /// The present deadline of the batch. That of a session's input can move (`window.rs`).
-    pub(super) fn deadline(&self) -> Deadline {
-        match &self.permit {
-            Some(permit) => permit.window.deadline(self.deadline),
-            None => self.deadline,
-        }
-    }
-
-    /// Whether the batch was queued within a grown write window.
-    pub(super) fn is_extra(&self) -> bool {
-        self.permit.as_ref().is_some_and(|permit| permit.is_extra)
-    }
-
-    /// Whether the batch may go before the extra inputs of other callers. A large input of a session shares the window instead.
-    pub(super) fn may_overtake(&self) -> bool {
-        self.permit.is_none() || self.encoded_bytes <= INLINE_BYTES_MAX
     }
 
     pub(super) fn session_id(&self) -> Option<SessionId> {
@@ -247,11 +216,7 @@ impl QueuedBatch {
             session.end();
         }
         // The session looks for room in the window as soon as it has the answer.
-        if let Some(permit) = self.permit.take()
-            && outcome.is_ok()
-        {
-            permit.window.restart_timeouts(self.deadline);
-        }
+        self.permit = None;
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(outcome);
         }
@@ -315,19 +280,6 @@ struct QueueState {
     memory: Option<Box<WriterMemory>>,
 }
 
-impl QueueState {
-    /// Whether a batch of this size fits. The extra inputs of a grown write window take no room from others.
-    fn has_room_for(&self, encoded_bytes: usize) -> bool {
-        let excess = (self.bytes + encoded_bytes).saturating_sub(WRITER_QUEUE_BYTES_MAX);
-        let extra_sizes = self
-            .batches
-            .iter()
-            .filter(|batch| batch.is_extra())
-            .map(|batch| batch.encoded_bytes);
-        excess == 0 || excess <= extra_sizes.sum::<usize>()
-    }
-}
-
 /// What the writer of a stream remembers from commit to commit.
 #[derive(Debug, Default)]
 pub(crate) struct WriterMemory {
@@ -379,19 +331,22 @@ impl Queue {
         let encoded_bytes = batch.encoded_bytes;
         let deadline = batch.deadline;
         let session = batch.session.clone();
-        let window = batch.permit.as_ref().map(|permit| permit.window.clone());
         let (reply, outcome) = oneshot::channel();
         let mut state = self.lock();
         let last_session = std::mem::replace(&mut state.last_session, batch.session_id());
-        let is_of_other_caller = || match batch.permit {
+        let is_single_or_small_beside_session = match batch.permit {
             None => self.window.has_inputs(),
-            Some(_) => last_session != batch.session_id() && self.window.chunks() > 1,
+            Some(_) => {
+                encoded_bytes <= INLINE_BYTES_MAX
+                    && last_session != batch.session_id()
+                    && self.window.chunks() > 1
+            }
         };
-        // Otherwise this batch could join a prepared group at the end of the window.
-        if batch.may_overtake() && is_of_other_caller() {
+        // This batch waits behind the whole window, but the next ones of its caller should not.
+        if is_single_or_small_beside_session {
             self.window.yield_to_others();
         }
-        if !state.has_room_for(encoded_bytes) {
+        if state.bytes + encoded_bytes > QUEUE_BYTES_MAX {
             if let Some(session) = session {
                 session.close();
             }
@@ -411,7 +366,6 @@ impl Queue {
             outcome,
             deadline,
             session,
-            window,
         })
     }
 
@@ -452,7 +406,7 @@ impl Queue {
         let mut bytes = 0;
         let bytes_max = chunk_bytes_max();
         while let Some(batch) = state.batches.pop_front() {
-            if batch.deadline().has_passed() {
+            if batch.deadline.has_passed() {
                 state.bytes -= batch.encoded_bytes;
                 batch.fail(Error::Overloaded(overload::SLOW_QUEUE));
                 continue;
@@ -466,18 +420,6 @@ impl Queue {
         }
         state.bytes -= bytes;
         taken
-    }
-
-    /// Takes the batches that `select` accepts. It sees each batch once, oldest first.
-    pub(super) fn take_selected(
-        &self,
-        select: impl FnMut(&QueuedBatch) -> bool,
-    ) -> Vec<QueuedBatch> {
-        let mut state = self.lock();
-        let (taken, left): (VecDeque<_>, _) = state.batches.drain(..).partition(select);
-        state.batches = left;
-        state.bytes -= taken.iter().map(|batch| batch.encoded_bytes).sum::<usize>();
-        taken.into()
     }
 
     /// Whether a writer has claimed the queue, which means that batches are queued or being committed.
@@ -496,7 +438,7 @@ impl Queue {
     /// The earliest deadline of the queued batches, if there are any.
     pub(super) fn earliest_deadline(&self) -> Option<Deadline> {
         let state = self.lock();
-        let deadlines = state.batches.iter().map(QueuedBatch::deadline);
+        let deadlines = state.batches.iter().map(|batch| batch.deadline);
         deadlines.min_by_key(|deadline| deadline.remaining())
     }
 

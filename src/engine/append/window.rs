@@ -4,18 +4,10 @@
 //! its sessions must supply the inputs for them. But parallel uploads on a slow network would all miss their timeout. So the
 //! [`WriteWindow`] starts at one chunk, and grows only to what the last uploads have shown the network to carry.
 //!
-//! An input that is queued within a grown window is called *extra*, because it might otherwise still wait at its client.
-//! Extra inputs must not cause failures, even if the store or the network has become slow since:
-//!
-//! - They do not count against the limit of the queue.
-//! - While there are any, each commit restarts the timeout of the stream's inputs.
-//! - Their uploads are cancelled if the upload for the next commit is late (`prepared.rs`).
-//! - Single appends and the small inputs of other sessions overtake them (`overtaking.rs`).
-//!
 //! Other processes can only commit between the commits of this one. So a stream with a backlog leaves a *gap* after each
 //! commit. Its next commit adds all the chunks that were uploaded meanwhile (`joined.rs`).
 //!
-//! The window never changes the order of one caller's batches, or the checks that a commit makes.
+//! The window never changes the order of batches, their deadlines, or the checks that a commit makes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +22,7 @@ use crate::types::machine::chunk_bytes_max;
 use crate::types::time::Deadline;
 
 /// Largest window in chunks. On S3, it carries about the 100 MiB/s that S2 allows for a stream.
-const CHUNKS_MAX: usize = 6;
+pub(super) const CHUNKS_MAX: usize = 6;
 /// Largest backlog in chunks, including the last commit, for which the writer leaves no gap. It soon has to wait for an
 /// upload anyway.
 const GAPLESS_CHUNKS_MAX: usize = 2;
@@ -85,13 +77,6 @@ struct WindowState {
     yields_until: Option<Deadline>,
     /// Memory of the unanswered inputs of all sessions.
     input_bytes: usize,
-    /// The number of extra inputs among those.
-    extra_inputs: usize,
-    write_timeout: Duration,
-    /// See [`WriteWindow::upload_time_max`].
-    upload_time_max: Duration,
-    /// The end of the timeout that began with the last commit beside extra inputs.
-    restarted: Option<Deadline>,
     /// The end of the gap after the last commit, if the next commit has to wait for it.
     gap_end: Option<Deadline>,
 }
@@ -101,16 +86,6 @@ impl WindowState {
         let (chunks, outdated) = self.grown?;
         (!outdated.has_passed()).then_some(chunks)
     }
-
-    fn has_room(&self) -> bool {
-        self.grown_chunks()
-            .is_some_and(|chunks| self.input_bytes < chunks * chunk_bytes_max())
-    }
-
-    fn deadline(&self, original: Deadline) -> Deadline {
-        self.restarted
-            .map_or(original, |restarted| original.max(restarted))
-    }
 }
 
 impl WriteWindow {
@@ -119,16 +94,11 @@ impl WriteWindow {
         self.state.lock().grown_chunks().unwrap_or(1)
     }
 
-    /// The time in which the uploads of the window should end, even if they share one connection's bandwidth. It is `None`
-    /// unless the window has grown, or still has extra inputs.
-    pub(super) fn upload_time_max(&self) -> Option<Duration> {
-        let state = self.state.lock();
-        (state.extra_inputs > 0 || state.grown_chunks().is_some()).then_some(state.upload_time_max)
-    }
-
     /// Whether the window has grown, and the inputs of sessions do not fill it.
     pub(crate) fn has_room(&self) -> bool {
-        self.state.lock().has_room()
+        let state = self.state.lock();
+        let chunks = state.grown_chunks();
+        chunks.is_some_and(|chunks| state.input_bytes < chunks * chunk_bytes_max())
     }
 
     /// Sets the window to what could be uploaded in half of the write timeout, at the speed of the first of these finished
@@ -157,21 +127,15 @@ impl WriteWindow {
             return;
         }
         state.grown = (chunks > 1).then(|| (chunks, Deadline::after(time)));
-        state.write_timeout = options.write_timeout;
-        // The lower bound tolerates the jitter of a fast store.
-        state.upload_time_max = upload
-            .took()
-            .mul_f64(CHUNKS_MAX as f64)
-            .clamp(time / 4, time);
     }
 
     /// Begins a gap after a commit, if the window has grown. `backlog_bytes` includes the batches of that commit, and `put`
     /// is its duration.
-    pub(super) fn begin_gap(&self, backlog_bytes: usize, put: Duration) {
+    pub(super) fn begin_gap(&self, backlog_bytes: usize, put: Duration, options: &Options) {
         let mut state = self.state.lock();
         if backlog_bytes > GAPLESS_CHUNKS_MAX * chunk_bytes_max() && state.grown_chunks().is_some()
         {
-            let gap = put.mul_f64(GAP_PUTS).min(state.write_timeout / 8);
+            let gap = put.mul_f64(GAP_PUTS).min(options.write_timeout / 8);
             state.gap_end = Some(Deadline::after(gap));
         }
     }
@@ -208,45 +172,23 @@ impl WriteWindow {
 
     /// Counts an input of a session, which holds this memory.
     pub(super) fn enter(self: &Arc<Self>, memory: Held) -> WindowPermit {
-        let mut state = self.state.lock();
-        let is_extra = state.has_room();
-        state.input_bytes += memory.bytes();
-        state.extra_inputs += usize::from(is_extra);
+        self.state.lock().input_bytes += memory.bytes();
         WindowPermit {
             window: self.clone(),
             memory,
-            is_extra,
         }
-    }
-
-    /// Restarts the timeout of all inputs after a commit, if there are extra ones. Once the deadline of the oldest input
-    /// has passed, as in a process that was frozen, nothing restarts.
-    pub(super) fn restart_timeouts(&self, oldest: Deadline) {
-        let mut state = self.state.lock();
-        if state.extra_inputs > 0 && !state.deadline(oldest).has_passed() {
-            state.restarted = Some(Deadline::after(state.write_timeout));
-        }
-    }
-
-    /// The present deadline of an input that was queued with the `original` one.
-    pub(super) fn deadline(&self, original: Deadline) -> Deadline {
-        self.state.lock().deadline(original)
     }
 }
 
 /// Keeps an input of a session counted against its [`WriteWindow`] and the memory budget.
 #[derive(Debug)]
 pub(super) struct WindowPermit {
-    pub(super) window: Arc<WriteWindow>,
+    window: Arc<WriteWindow>,
     memory: Held,
-    /// Whether the input was queued within a grown window.
-    pub(super) is_extra: bool,
 }
 
 impl Drop for WindowPermit {
     fn drop(&mut self) {
-        let mut state = self.window.state.lock();
-        state.input_bytes -= self.memory.bytes();
-        state.extra_inputs -= usize::from(self.is_extra);
+        self.window.state.lock().input_bytes -= self.memory.bytes();
     }
 }

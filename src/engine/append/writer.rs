@@ -91,9 +91,6 @@ impl Writer {
     pub(super) async fn commit_next(mut self) -> Option<Ready> {
         self.yield_to_others().await;
         let Some(mut group) = self.next_group().await else {
-            if !self.prepared.is_empty() {
-                return Some(Ready::Now(self));
-            }
             return self.end_if_idle().map(Ready::Now);
         };
         let batches = group.len();
@@ -195,17 +192,13 @@ impl Writer {
         }
     }
 
-    /// The batches that overtake the prepared groups, or else the oldest such group, or else what is queued.
+    /// The oldest prepared group, or else what is queued.
     async fn next_group(&mut self) -> Option<BatchGroup> {
-        let versions = self.lease.stream.versions();
-        let queue = self.lease.stream.queue();
-        let mut batches = self.prepared.take_overtaking(queue);
-        if batches.is_empty() {
-            if let Some(group) = self.prepared.pop(queue.window()) {
-                return Some(group);
-            }
-            batches = queue.take();
+        if let Some(group) = self.prepared.pop() {
+            return Some(group);
         }
+        let versions = self.lease.stream.versions();
+        let batches = self.lease.stream.queue().take();
         if batches.is_empty() {
             return None;
         }

@@ -360,7 +360,7 @@ impl Stream {
     }
 
     /// Whether the write window and the memory budget have room for an input beyond the limit of its session.
-    pub(crate) fn has_room_for_extra_input(&self) -> bool {
+    pub(crate) fn has_room_in_window(&self) -> bool {
         self.queue.window().has_room() && self.memory.has_spare(REQUEST_BODY_BYTES_MAX)
     }
 

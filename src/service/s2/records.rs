@@ -106,8 +106,8 @@ impl AppendSession {
     }
 
     /// Whether the stream can take an input beyond the usual limit of a session.
-    pub(crate) fn has_room_for_extra_input(&self) -> bool {
-        self.stream.has_room_for_extra_input()
+    pub(crate) fn has_room_in_window(&self) -> bool {
+        self.stream.has_room_in_window()
     }
 
     /// Checks a batch against the protection of the basin, and encrypts it if the stream is encrypted.

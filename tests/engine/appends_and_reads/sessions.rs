@@ -288,7 +288,7 @@ async fn an_input_refused_by_a_full_queue_fails_the_later_inputs_only() {
         .await
         .expect("open");
     let body = "x".repeat(1024 * 1024 - 8);
-    let outcomes: Vec<_> = (0..80)
+    let outcomes: Vec<_> = (0..128)
         .map(|_| submit(&session, None, one(&body)))
         .collect();
     let mut acked = 0;
@@ -302,7 +302,7 @@ async fn an_input_refused_by_a_full_queue_fails_the_later_inputs_only() {
             Err(error) => refused.push(error),
         }
     }
-    assert!((50..80).contains(&acked), "{acked}");
+    assert!((98..128).contains(&acked), "{acked}");
     assert!(
         matches!(&refused[0], Error::RateLimited(_)),
         "{:?}",
