@@ -391,6 +391,27 @@ fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
 }
 
 #[test]
+fn an_import_of_a_higher_folder_of_the_append_path_is_a_violation() {
+    let check = |file: &str, code: &str| {
+        let table = "//! | `writer` | a |\n//! | `commit` | b |\n";
+        rules::check_append_folders(&[
+            source("src/engine/append/mod.rs", table),
+            source(&format!("src/engine/append/{file}"), code),
+        ])
+    };
+    for code in [
+        "use crate::engine::append::writer::Writer;",
+        "use crate::engine::append::Writable;",
+    ] {
+        let place = "src/engine/append/commit/x.rs:2";
+        breaks(&check("commit/x.rs", code), place, "below it");
+    }
+    breaks(&check("x.rs", ""), "src/engine/append/x.rs:1", "table");
+    let down = "use crate::engine::{Shared, append::commit::C};\nuse super::Writer;";
+    assert_eq!(check("writer/x.rs", down), Vec::<String>::new());
+}
+
+#[test]
 fn a_module_may_offer_its_released_items_from_compat() {
     let tree = [
         source("src/types/name.rs", "pub use crate::compat::name::*;\n"),

@@ -54,7 +54,7 @@
   # In `streams`, one seed never ends with this break.
   test: simulation::seeds_pass_with::events
   edits:
-    - file: src/engine/append/roll.rs
+    - file: src/engine/append/uploads/roll.rs
       old: manifest.tail_base() == self.chunk.base_seq
       new: 'true'
     - &unchecked-manifests
@@ -70,10 +70,10 @@
   invariant: I-3
   description: A record keeps a timestamp that is earlier than that of the last commit.
   edits:
-    - file: src/engine/append/admission.rs
+    - file: src/engine/append/admission/mod.rs
       old: assign_timestamps(log.last_timestamp, self.timestamping, batch, self.now_ms)
       new: assign_timestamps(0, self.timestamping, batch, self.now_ms)
-    - file: src/engine/append/group_chunk.rs
+    - file: src/engine/append/batches/group_chunk.rs
       old: base.log.last_timestamp
       new: '0'
     - *unchecked-commits
@@ -91,7 +91,7 @@
   invariant: I-5
   description: A creation uploads its first records as a chunk, which its first commit names.
   edits:
-    - file: src/engine/append/first.rs
+    - file: src/engine/append/commit/first.rs
       old: first.clone()
       new: |
         let mut next = first.clone();
@@ -105,7 +105,7 @@
   invariant: I-6
   description: An append does not wait for room in a full inline tail.
   edits:
-    - file: src/engine/append/next_version.rs
+    - file: src/engine/append/commit/next_version.rs
       old: tail_bytes > Some(inline_max)
       new: 'false'
     - *unchecked-commits
@@ -131,7 +131,7 @@
   invariant: I-7
   description: The cached version rejects a conditional append.
   edits:
-    - file: src/engine/append/commit.rs
+    - file: src/engine/append/commit/mod.rs
       old: self.versions.is_known_since(group.ticket)
       new: 'true'
 
@@ -158,7 +158,7 @@
   # In `streams`, one seed never ends with this break.
   test: simulation::seeds_pass_with::events
   edits:
-    - file: src/engine/append/roll.rs
+    - file: src/engine/append/uploads/roll.rs
       old: 'if self.is_tail_ahead { self.tail.take() } else { None }'
       new: None
     - *unchecked-manifests
@@ -457,7 +457,7 @@
   invariant: I-25
   description: A collector appends its events although another one came first.
   edits:
-    - file: src/engine/append/admission.rs
+    - file: src/engine/append/admission/mod.rs
       old: expected != log.next_seq_num
       new: expected != log.next_seq_num && !batch.is_for_feed()
 
@@ -617,7 +617,7 @@
   description: A group keeps its chunk after the batch of an abandoned session has left it, so another append gets those records.
   test: leaving_clients::streams_agree_with_what_clients_saw
   edits:
-    - file: src/engine/append/group_chunk.rs
+    - file: src/engine/append/batches/group_chunk.rs
       old: self.has_same_indexes(batches)
       new: 'true'
 
@@ -683,7 +683,7 @@
   description: A writer builds segments from the version that it is about to commit.
   test: &events simulation::seeds_pass_with::events
   edits:
-    - file: src/engine/append/commit.rs
+    - file: src/engine/append/commit/mod.rs
       old: 'Stopwatch::start(&shared.clock)'
       new: |
         let version = ManifestVersion { doc: (*next).clone(), etag: base.etag.clone() };
@@ -797,7 +797,7 @@
   description: A commit does not check the events that were committed since the search.
   test: *events
   edits:
-    - file: src/engine/append/admit.rs
+    - file: src/engine/append/commit/admit.rs
       function: newest_events
       old: 'events.push(position, terms)'
       new: 'drop((&mut events, position, terms))'
@@ -807,7 +807,7 @@
   description: A commit does not check the batches before a guarded one.
   test: *events
   edits:
-    - file: src/engine/append/admit.rs
+    - file: src/engine/append/commit/admit.rs
       function: admit
       old: 'events.push(position, terms)'
       new: 'drop((&mut *events, position, terms))'
@@ -817,7 +817,7 @@
   description: A commit does not look for a repeat.
   test: *events
   edits:
-    - file: src/engine/append/guards.rs
+    - file: src/engine/append/admission/guards.rs
       old: 'self.ids.get(id.as_bytes()).is_some_and(is_new)'
       new: 'false'
 
@@ -835,10 +835,10 @@
   description: A search counts although the stream has got another index since.
   test: *events
   edits:
-    - file: src/engine/append/guards.rs
+    - file: src/engine/append/admission/guards.rs
       old: 'self.index == Some(*index)'
       new: 'true'
-    - file: src/engine/append/admit.rs
+    - file: src/engine/append/commit/admit.rs
       old: 'Some(guard.index) == index'
       new: 'true'
 
@@ -847,7 +847,7 @@
   description: A commit skips the records since the search that it cannot load.
   test: *events
   edits:
-    - file: src/engine/append/guards.rs
+    - file: src/engine/append/admission/guards.rs
       old: '(self.from..=self.held.end).contains(searched_to)'
       new: '*searched_to <= self.held.end'
 
@@ -1396,7 +1396,7 @@
   description: A commit tolerates one match more than its guard.
   test: *events
   edits:
-    - file: src/engine/append/guards.rs
+    - file: src/engine/append/admission/guards.rs
       old: 'self.count_matches(item, *searched_to) > item.tolerate as usize'
       new: 'self.count_matches(item, *searched_to) > item.tolerate as usize + usize::from(item.tolerate > 0)'
 
@@ -1423,7 +1423,7 @@
   description: A guard counts several placeholders as one.
   test: *events
   edits:
-    - file: src/engine/append/guards.rs
+    - file: src/engine/append/admission/guards.rs
       old: 'matches + lost'
       new: 'matches + lost.min(1)'
 
@@ -1432,7 +1432,7 @@
   description: A guard counts an event once for each time that it has a tag.
   test: *events
   edits:
-    - file: src/engine/append/guards.rs
+    - file: src/engine/append/admission/guards.rs
       old: 'listed.last() != Some(&at)'
       new: 'true'
 
@@ -1681,7 +1681,7 @@
   description: An early append is refused or sent again while its submission can still be committed.
   test: simulation::seeds_pass_with::producers
   edits:
-    - file: src/engine/append/submit.rs
+    - file: src/engine/append/writer/submit.rs
       old: '!is_urgent(&version.doc)'
       new: 'if early.is_some() { return Ok(()) } else { true }'
 
@@ -1690,7 +1690,7 @@
   description: A commit sorts its own batches before a submission, but assigns the outcomes as if they came last.
   test: simulation::seeds_pass_with::producers
   edits:
-    - file: src/engine/append/group.rs
+    - file: src/engine/append/batches/group.rs
       old: follows_own = true
       new: follows_own = false
 
@@ -1699,6 +1699,6 @@
   description: A commit adds the chunks of later groups although it rejects a batch, so a session continues after its failure.
   test: simulation::seeds_pass_with::pipelining
   edits:
-    - file: src/engine/append/joined.rs
+    - file: src/engine/append/commit/joined.rs
       old: first_admission.accepts_all()
       new: 'true'

@@ -341,6 +341,7 @@ pub fn check(sources: &[Source]) -> Vec<String> {
     }
     broken.extend(check_purity(sources));
     broken.extend(check_cycles(sources));
+    broken.extend(check_append_folders(sources));
     broken
 }
 
@@ -418,6 +419,42 @@ pub fn check_layers(source: &Source) -> Vec<String> {
             if names(&source.module, importer) && names(&named.segments, imported) {
                 broken.push(format!(
                     "{path}:{line}: `{importer}` may not import `{imported}`: {reason}"
+                ));
+            }
+        }
+    }
+    broken
+}
+
+/// Checks that each folder of `engine/append` imports only those below it in the table of that module's comment.
+pub fn check_append_folders(sources: &[Source]) -> Vec<String> {
+    const MODULE: &str = "engine::append";
+    const MAP: &str = "src/engine/append/mod.rs";
+    let map = sources.iter().filter(|source| source.path == MAP);
+    let folders: Vec<_> = map
+        .flat_map(|source| source.text.lines())
+        .filter_map(|line| line.strip_prefix("//! | `")?.split('`').next())
+        .collect();
+    let row = |path: &[String]| {
+        let folder = path.get(2).filter(|_| names(path, MODULE))?;
+        folders.iter().position(|listed| listed == folder)
+    };
+    let mut broken = Vec::new();
+    for source in sources {
+        let path = &source.path;
+        if !names(&source.module, MODULE) || path == MAP {
+            continue;
+        }
+        let Some(own) = row(&source.module) else {
+            broken.push(format!("{path}:1: add its folder to the table in {MAP}"));
+            continue;
+        };
+        for named in own_paths(source) {
+            // An item that the module re-exports has no row, and could come from any folder.
+            if names(&named.segments, MODULE) && row(&named.segments) < Some(own) {
+                broken.push(format!(
+                    "{path}:{}: `{}` may import only from the folders below it in {MAP}",
+                    named.line, folders[own]
                 ));
             }
         }

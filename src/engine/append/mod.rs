@@ -1,56 +1,37 @@
 //! Appends: queued batches are admitted and committed in groups.
 //!
-//! `docs/design/requests.md` follows one append through these files. Each uses only those below it.
+//! A caller puts its batch into the stream's [`Queue`], and waits. The stream's one writer in this process takes all that
+//! is queued as a group, and tries to commit it. An attempt has five steps, which `commit/mod.rs` shows: choose the base,
+//! admit, build, compare and swap, acknowledge. If another process was faster, the writer repeats all of them on the new
+//! version. That is the whole protocol. `docs/design/requests.md` follows one append through the files.
 //!
-//! | file | content |
+//! A folder imports only those in lower rows. `tests/tidy` reads this table, and checks that.
+//!
+//! | folder | content |
 //! |---|---|
-//! | `reorder`, `reorder_buffer` | an append that has overtaken another of its producer waits before it is queued |
-//! | `scheduler` | who polls a writer |
-//! | `writer` | takes a group from the queue, and retries its commit after conflicts |
-//! | `submit`, `first` | commits through the inbox, and with the creation of the stream |
-//! | `commit` | one attempt to commit |
-//! | `joined` | later groups that share this commit |
-//! | `prepared` | later groups, whose uploads run meanwhile |
-//! | `route` | journal, manifest or inbox |
-//! | `admit`, `admission`, `conditions`, `guards` | which batches are accepted |
-//! | `next_version` | the version that contains them |
-//! | `group`, `group_chunk`, `producer_order`, `queue` | the batches, and their order in a commit |
-//! | `window` | how many chunks may be in flight |
-//! | `roll` | moves full parts of a manifest into objects |
-//! | `producers`, `side_object`, `copy_chunks` | the other objects of Durable Streams |
+//! | `reorder` | an append that has overtaken another of its producer waits before it is queued |
+//! | `writer` | takes a group from the queue, and retries its commit after conflicts, directly or through the inbox |
+//! | `commit` | one attempt to commit a group |
+//! | `batches` | the queue, the groups, and the pipelined uploads of their chunks |
+//! | `tuning` | what only affects time and requests: routes, the write window, and uploads ahead of need |
+//! | `uploads` | rolls, and the other objects that a manifest names |
+//! | `admission` | which batches a version accepts, and at which positions |
 
 pub mod admission;
-mod admit;
+mod batches;
 mod commit;
-mod conditions;
-mod copy_chunks;
-mod first;
-mod group;
-mod group_chunk;
-mod guards;
-mod joined;
-mod next_version;
-mod prepared;
-mod producer_order;
-mod producers;
-mod queue;
 mod reorder;
-mod reorder_buffer;
-mod roll;
-mod route;
-mod scheduler;
-mod side_object;
-mod submit;
-mod window;
+mod tuning;
+mod uploads;
 mod writer;
 
-pub(crate) use copy_chunks::ChunkCopier;
-pub(crate) use first::{FirstBatch, add_first_batch, commit_first};
-pub(crate) use queue::Queue;
-pub use queue::{Session, Submitted};
+pub(crate) use batches::queue::Queue;
+pub use batches::queue::{Session, Submitted};
+pub(crate) use commit::first::{FirstBatch, add_first_batch, commit_first};
 pub(crate) use reorder::append_in_order;
-pub(crate) use reorder_buffer::ReorderBuffer;
-pub(crate) use roll::Roller;
-pub(crate) use scheduler::Scheduler;
-pub(crate) use side_object::commit_side_object;
+pub(crate) use reorder::buffer::ReorderBuffer;
+pub(crate) use uploads::copy_chunks::ChunkCopier;
+pub(crate) use uploads::roll::Roller;
+pub(crate) use uploads::side_object::commit_side_object;
 pub(crate) use writer::Writable;
+pub(crate) use writer::scheduler::Scheduler;

@@ -104,6 +104,10 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),
     (
+        "leat::engine::append::roll",
+        "leat::engine::append::uploads::roll",
+    ),
+    (
         "leat::engine::query::segments",
         "leat::engine::query::segment_object",
     ),

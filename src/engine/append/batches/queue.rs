@@ -15,9 +15,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use crate::engine::append::conditions::producer_of;
-use crate::engine::append::roll::Roller;
-use crate::engine::append::window::{self, WindowPermit, WriteWindow};
+use crate::engine::append::admission::conditions::producer_of;
+use crate::engine::append::tuning::window::{self, WindowPermit, WriteWindow};
+use crate::engine::append::uploads::roll::Roller;
 use crate::engine::contention::{Contention, HintReader};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
@@ -129,12 +129,12 @@ pub(crate) struct QueuedBatch {
     pub(crate) input: Arc<AppendInput>,
     /// Encoded size of the records, without timestamps.
     pub(crate) encoded_bytes: usize,
-    pub(super) deadline: Deadline,
+    pub(crate) deadline: Deadline,
     /// The priority of the caller, which the writer takes over.
-    pub(super) priority: Priority,
+    pub(crate) priority: Priority,
     pub(crate) session: Option<Arc<Session>>,
-    /// Whether the batch should go into the inbox although an earlier append of its producer is missing (`reorder.rs`).
-    pub(super) is_early: bool,
+    /// Whether the batch should go into the inbox although an earlier append of its producer is missing (`reorder/mod.rs`).
+    pub(crate) is_early: bool,
     /// Keeps an input of a session counted against the write window and the memory budget until it is answered.
     permit: Option<WindowPermit>,
     /// Keeps the body of a single append counted until the batch is answered, even if its client has left.
@@ -152,7 +152,7 @@ impl QueuedBatch {
     }
 
     /// A batch of the current request.
-    pub(super) fn new(
+    pub(crate) fn new(
         input: Arc<AppendInput>,
         session: Option<Arc<Session>>,
         permit: Option<WindowPermit>,
@@ -172,11 +172,11 @@ impl QueuedBatch {
         }
     }
 
-    pub(super) fn session_id(&self) -> Option<SessionId> {
+    pub(crate) fn session_id(&self) -> Option<SessionId> {
         self.session.as_ref().map(|session| session.id)
     }
 
-    pub(super) fn producer(&self) -> Option<&Producer> {
+    pub(crate) fn producer(&self) -> Option<&Producer> {
         producer_of(&self.input)
     }
 
@@ -295,7 +295,7 @@ pub(crate) struct WriterMemory {
 
 impl WriterMemory {
     /// Remembers a commit of this process.
-    pub(super) fn committed(&mut self, base: &Manifest, next: &Manifest) {
+    pub(crate) fn committed(&mut self, base: &Manifest, next: &Manifest) {
         self.roller.committed(base, next);
         self.hints.committed();
         self.contention.committed(&base.inbox, &next.inbox);
@@ -327,7 +327,7 @@ impl Queue {
     }
 
     /// Like [`Queue::push`], for a batch that has waited elsewhere.
-    pub(super) fn push_batch(&self, mut batch: QueuedBatch) -> Result<Submitted> {
+    pub(crate) fn push_batch(&self, mut batch: QueuedBatch) -> Result<Submitted> {
         let encoded_bytes = batch.encoded_bytes;
         let deadline = batch.deadline;
         let session = batch.session.clone();
@@ -423,7 +423,7 @@ impl Queue {
     }
 
     /// Whether a writer has claimed the queue, which means that batches are queued or being committed.
-    pub(super) fn has_writer(&self) -> bool {
+    pub(crate) fn has_writer(&self) -> bool {
         self.lock().has_writer
     }
 
@@ -436,14 +436,14 @@ impl Queue {
     }
 
     /// The earliest deadline of the queued batches, if there are any.
-    pub(super) fn earliest_deadline(&self) -> Option<Deadline> {
+    pub(crate) fn earliest_deadline(&self) -> Option<Deadline> {
         let state = self.lock();
         let deadlines = state.batches.iter().map(|batch| batch.deadline);
         deadlines.min_by_key(|deadline| deadline.remaining())
     }
 
     /// Whether a queued batch must not wait for the turns of other writers.
-    pub(super) fn must_skip_turns(&self) -> bool {
+    pub(crate) fn must_skip_turns(&self) -> bool {
         self.lock().batches.iter().any(QueuedBatch::skips_turns)
     }
 

@@ -15,7 +15,7 @@ use crate::types::query::{Guard, QueryItem, Terms};
 
 /// The newest events of a version, and those that a commit adds to it.
 #[derive(Debug)]
-pub(super) struct NewestEvents<'a> {
+pub(crate) struct NewestEvents<'a> {
     /// Id of the version's index.
     index: Option<ObjectId>,
     /// All events from this position on are here.
@@ -32,7 +32,7 @@ pub(super) struct NewestEvents<'a> {
 }
 
 impl<'a> NewestEvents<'a> {
-    pub(super) fn new(index: Option<ObjectId>, from: u64, held: Range<u64>) -> Self {
+    pub(crate) fn new(index: Option<ObjectId>, from: u64, held: Range<u64>) -> Self {
         Self {
             index,
             from,
@@ -45,7 +45,7 @@ impl<'a> NewestEvents<'a> {
     }
 
     /// Adds the next event.
-    pub(super) fn push(&mut self, position: u64, terms: Terms<'a>) {
+    pub(crate) fn push(&mut self, position: u64, terms: Terms<'a>) {
         if let Some(id) = terms.id {
             self.ids.insert(id, position);
         }
@@ -87,7 +87,7 @@ impl<'a> NewestEvents<'a> {
 
     /// Whether a guard certainly holds (I-36): no event since its search has the id of the batch's first event, and no more
     /// events match its query than the query tolerates.
-    pub(super) fn permit(&self, guard: &Guard) -> bool {
+    pub(crate) fn permit(&self, guard: &Guard) -> bool {
         let Guard {
             index,
             searched_from,

@@ -2,11 +2,11 @@
 //!
 //! A stream makes one commit at a time, but a chunk holds no sequence numbers, so the uploads of later groups need not
 //! wait. During a commit, the writer always prepares the next large group. If the stream's write window has grown
-//! (`window.rs`), it prepares further ones, also during an upload. Those must fill a chunk, so that they cost no additional
+//! (`tuning/window.rs`), it prepares further ones, also during an upload. Those must fill a chunk, so that they cost no additional
 //! requests.
 //!
 //! A prepared group is not admitted yet. The commit that takes it checks its conditions, its sessions and its chunk (I-8),
-//! so the failure of an earlier commit needs no special handling here. `joined.rs` lets several groups share a commit.
+//! so the failure of an earlier commit needs no special handling here. `commit/joined.rs` lets several groups share a commit.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::assign_timestamps;
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::queue::{Fill, Queue, QueuedBatch};
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::batches::queue::{Fill, Queue, QueuedBatch};
 use crate::engine::freshness::Ticket;
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
@@ -25,7 +25,7 @@ use crate::types::machine::chunk_bytes_max;
 
 /// The groups that follow the one that is being committed, oldest first.
 #[derive(Default)]
-pub(super) struct PreparedGroups(Mutex<VecDeque<PreparedGroup>>);
+pub(crate) struct PreparedGroups(Mutex<VecDeque<PreparedGroup>>);
 
 struct PreparedGroup {
     group: BatchGroup,
@@ -34,7 +34,7 @@ struct PreparedGroup {
 }
 
 impl PreparedGroups {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }
 
@@ -43,34 +43,34 @@ impl PreparedGroups {
     }
 
     /// Encoded size of all groups.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let groups = self.0.lock();
         groups.iter().map(|prepared| prepared.group.bytes()).sum()
     }
 
     /// Applies a function to the groups, oldest first, until it returns `None`.
-    pub(super) fn map_while<T>(&self, map: impl FnMut(&BatchGroup) -> Option<T>) -> Vec<T> {
+    pub(crate) fn map_while<T>(&self, map: impl FnMut(&BatchGroup) -> Option<T>) -> Vec<T> {
         let groups = self.0.lock();
         let groups = groups.iter().map(|prepared| &prepared.group);
         groups.map_while(map).collect()
     }
 
     /// Takes this many of the oldest groups.
-    pub(super) fn take_oldest(&self, count: usize) -> Vec<BatchGroup> {
+    pub(crate) fn take_oldest(&self, count: usize) -> Vec<BatchGroup> {
         let mut groups = self.0.lock();
         let oldest = std::iter::from_fn(|| groups.pop_front()).take(count);
         oldest.map(|prepared| prepared.group).collect()
     }
 
     /// Leaves the chunks of this many of the oldest groups to the sweeper.
-    pub(super) fn forget_chunks(&self, count: usize) {
+    pub(crate) fn forget_chunks(&self, count: usize) {
         for prepared in self.0.lock().iter_mut().take(count) {
             prepared.group.chunk.forget();
         }
     }
 
     /// Takes the oldest group.
-    pub(super) fn pop(&self) -> Option<BatchGroup> {
+    pub(crate) fn pop(&self) -> Option<BatchGroup> {
         Some(self.0.lock().pop_front()?.group)
     }
 }
@@ -79,18 +79,18 @@ impl PreparedGroups {
 ///
 /// The futures can be cancelled, because they hold no batches while they wait.
 #[derive(Clone, Copy)]
-pub(super) struct Preparer<'a> {
-    pub(super) shared: &'a Arc<Shared>,
-    pub(super) queue: &'a Queue,
-    pub(super) prepared: &'a PreparedGroups,
-    pub(super) base: &'a Manifest,
+pub(crate) struct Preparer<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) queue: &'a Queue,
+    pub(crate) prepared: &'a PreparedGroups,
+    pub(crate) base: &'a Manifest,
     /// Whether the stream's due marker is in the store, as it must be before any upload (I-13).
-    pub(super) has_marker: bool,
+    pub(crate) has_marker: bool,
 }
 
 impl Preparer<'_> {
     /// Prepares the next group as soon as the queue is too large for the inline tail, and then fills the window.
-    pub(super) async fn during_commit(self) {
+    pub(crate) async fn during_commit(self) {
         if self.prepared.is_empty() {
             let large_bytes = 2 * self.shared.options.manifest_limits.inline_bytes_max + 1;
             self.queue.filled(Fill::Bytes(large_bytes)).await;
@@ -102,7 +102,7 @@ impl Preparer<'_> {
     }
 
     /// Prepares groups that fill a chunk, until the write window is full or memory is short.
-    pub(super) async fn fill_window(self) {
+    pub(crate) async fn fill_window(self) {
         // Above this size, a chunk may have no room for another input of a session.
         let full_bytes = chunk_bytes_max() / 8 * 7;
         while self.has_room() {
@@ -141,7 +141,7 @@ impl Preparer<'_> {
 
 /// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an
 /// upload for it.
-pub(super) fn was_idle(shared: &Shared, known: &Manifest) -> bool {
+pub(crate) fn was_idle(shared: &Shared, known: &Manifest) -> bool {
     let written_ms = known.log.last_arrival_ms.max(known.created_at_ms);
     shared.clock.now_ms().saturating_sub(written_ms) > UPLOAD_AGE_MS_MAX
 }

@@ -13,7 +13,7 @@ use crate::engine::journal::JournalWriter;
 use crate::engine::versions::{JOURNAL_APPEND_BYTES_MAX, Start, Versions};
 
 /// How a group is committed.
-pub(super) enum Route {
+pub(crate) enum Route {
     /// This process owns the stream, so the known version is current. A small group goes into this journal.
     Owned(Arc<JournalWriter>),
     /// The group replaces the manifest.
@@ -26,7 +26,7 @@ pub(super) enum Route {
 
 impl Route {
     /// The route of a group that has lost this many races.
-    pub(super) fn choose(versions: &Versions, contention: &Contention, conflicts: u32) -> Self {
+    pub(crate) fn choose(versions: &Versions, contention: &Contention, conflicts: u32) -> Self {
         let Shared { clock, options, .. } = &*versions.shared;
         // Of several appends to a feed only one can succeed, so there is nothing to combine.
         let inbox_use = versions
@@ -44,7 +44,7 @@ impl Route {
     }
 
     /// The route of a group that uses the inbox in this way.
-    pub(super) fn with(inbox_use: InboxUse, versions: &Versions, contention: &Contention) -> Self {
+    pub(crate) fn with(inbox_use: InboxUse, versions: &Versions, contention: &Contention) -> Self {
         let own_journal = versions.own_journal();
         // An owner learns from its next commit whether another process has taken the stream.
         let is_outdated_often = own_journal.is_none()
@@ -62,7 +62,7 @@ impl Route {
     }
 
     /// The version that the commit tries to replace first.
-    pub(super) fn start(&self) -> Start {
+    pub(crate) fn start(&self) -> Start {
         match self {
             Self::Owned(_) => Start::Known,
             Self::Direct(start) | Self::Combine(start) => *start,
@@ -71,7 +71,7 @@ impl Route {
     }
 
     /// The journal that is likely to get a group of this size.
-    pub(super) fn into_journal(self, bytes: usize) -> Option<Arc<JournalWriter>> {
+    pub(crate) fn into_journal(self, bytes: usize) -> Option<Arc<JournalWriter>> {
         match self {
             Self::Owned(journal) if bytes <= JOURNAL_APPEND_BYTES_MAX => Some(journal),
             _ => None,

@@ -4,9 +4,9 @@
 //! Every upload has finished before the commit is sent, so a crash leaves at most orphans for the sweeper.
 
 use crate::engine::append::admission::Admission;
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::producers::spill_producers;
-use crate::engine::append::roll::{Roller, is_worth_a_chunk};
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::uploads::producers::spill_producers;
+use crate::engine::append::uploads::roll::{Roller, is_worth_a_chunk};
 use crate::engine::error::{Error, Result};
 use crate::engine::versions::Versions;
 use crate::engine::versions::due::mark_for_upload;
@@ -15,17 +15,17 @@ use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 
 /// The inputs from which the successor of `base` is built.
-pub(super) struct NextVersion<'a> {
-    pub(super) versions: &'a Versions,
-    pub(super) roller: &'a mut Roller,
-    pub(super) base: &'a Manifest,
-    pub(super) admission: &'a Admission,
-    pub(super) group: &'a mut BatchGroup,
+pub(crate) struct NextVersion<'a> {
+    pub(crate) versions: &'a Versions,
+    pub(crate) roller: &'a mut Roller,
+    pub(crate) base: &'a Manifest,
+    pub(crate) admission: &'a Admission,
+    pub(crate) group: &'a mut BatchGroup,
 }
 
 impl NextVersion<'_> {
     /// Builds the next version, and uploads every object that it names.
-    pub(super) async fn build(mut self) -> Result<Draft> {
+    pub(crate) async fn build(mut self) -> Result<Draft> {
         let versions = self.versions;
         let shared = &self.versions.shared;
         let mut next = versions.draft(self.base);

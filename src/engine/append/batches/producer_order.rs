@@ -9,7 +9,7 @@ use crate::types::durable::Producer;
 
 /// Lets the parts of each producer exchange their places, so that epochs and sequence numbers ascend. Parts without a
 /// producer keep their places.
-pub(super) fn sort_by_producer<T>(
+pub(crate) fn sort_by_producer<T>(
     parts: Vec<T>,
     producer_of: impl Fn(&T) -> Option<&Producer>,
 ) -> Vec<T> {

@@ -39,7 +39,7 @@ const COMMITS_DURING_QUICK_UPLOAD: usize = 6;
 const SOLE_WRITER_COMMITS: u32 = 2;
 
 /// Whether an inline tail of this size is uploaded as a chunk.
-pub(super) fn is_worth_a_chunk(shared: &Shared, tail_bytes: usize) -> bool {
+pub(crate) fn is_worth_a_chunk(shared: &Shared, tail_bytes: usize) -> bool {
     shared.options.manifest_limits.is_worth_a_chunk(tail_bytes)
 }
 
@@ -279,7 +279,7 @@ impl Roller {
     }
 
     /// Whether this process has made all the latest appends to this version.
-    pub(super) fn is_sole_writer(&self, version: &Manifest) -> bool {
+    pub(crate) fn is_sole_writer(&self, version: &Manifest) -> bool {
         self.own_commits_up_to(version) >= SOLE_WRITER_COMMITS
     }
 

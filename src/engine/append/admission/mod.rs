@@ -8,9 +8,12 @@
 //! The outcomes are provisional. They count once their commit has succeeded or, if all are rejections, once the checked
 //! version is known to be current (I-7). After a lost race, the writer discards them and starts a new admission.
 
+pub(super) mod conditions;
+pub(super) mod guards;
+
 use std::collections::HashSet;
 
-use crate::engine::append::conditions::{self, Context};
+use crate::engine::append::admission::conditions::{self, Context};
 use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::manifest::LogState;
 use crate::types::config::{Timestamping, TimestampingMode};

@@ -120,7 +120,7 @@ fn check_order(state: &DurableState, producer: &Producer) -> Result<(), Refusal>
 }
 
 /// The first missing sequence number of a producer, if an append was refused because it skips that number.
-pub(super) fn awaited_seq(refusal: &Refusal) -> Option<u64> {
+pub(crate) fn awaited_seq(refusal: &Refusal) -> Option<u64> {
     match refusal {
         Refusal::ProducerSeqGap { expected, .. } => Some(*expected),
         Refusal::EpochStartsAboveZero { .. } => Some(0),
@@ -130,7 +130,7 @@ pub(super) fn awaited_seq(refusal: &Refusal) -> Option<u64> {
 
 /// The first sequence number that must be stored before this append of a producer. It is `None` if waiting cannot help:
 /// nothing is missing, the epoch is superseded, or the stream is closed.
-pub(super) fn missing_seq(state: &DurableState, producer: &Producer) -> Option<u64> {
+pub(crate) fn missing_seq(state: &DurableState, producer: &Producer) -> Option<u64> {
     if state.is_closed {
         return None;
     }
@@ -138,11 +138,11 @@ pub(super) fn missing_seq(state: &DurableState, producer: &Producer) -> Option<u
 }
 
 /// Whether the state of a producer may be in the producer page, so that the manifest alone cannot tell what is missing.
-pub(super) fn may_be_in_page(state: &DurableState, producer: &Producer) -> bool {
+pub(crate) fn may_be_in_page(state: &DurableState, producer: &Producer) -> bool {
     state.producers.page.is_some() && state.producers.get(producer.id()).is_none()
 }
 
-pub(super) fn producer_of(input: &AppendInput) -> Option<&Producer> {
+pub(crate) fn producer_of(input: &AppendInput) -> Option<&Producer> {
     input.conditions.as_ref()?.producer.as_ref()
 }
 

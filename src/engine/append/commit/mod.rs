@@ -8,6 +8,11 @@
 //! After a lost race nobody is answered, and the uploads that still fit are kept for the next attempt. After an error or an
 //! unconfirmed [`Conflict`] they are left to the sweeper, because the manifest may name them. See `docs/design/commits.md`.
 
+pub(super) mod admit;
+pub(super) mod first;
+mod joined;
+mod next_version;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,14 +20,14 @@ use std::time::Instant;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
-use crate::engine::append::admit::{Facts, admit, outcomes};
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::joined::JoinedGroups;
-use crate::engine::append::next_version::NextVersion;
-use crate::engine::append::prepared::{PreparedGroups, Preparer, was_idle};
-use crate::engine::append::queue::{Queue, WriterMemory};
-use crate::engine::append::roll::is_worth_a_chunk;
-use crate::engine::append::route::Route;
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::batches::prepared::{PreparedGroups, Preparer, was_idle};
+use crate::engine::append::batches::queue::{Queue, WriterMemory};
+use crate::engine::append::commit::admit::{Facts, admit, outcomes};
+use crate::engine::append::commit::joined::JoinedGroups;
+use crate::engine::append::commit::next_version::NextVersion;
+use crate::engine::append::tuning::route::Route;
+use crate::engine::append::uploads::roll::is_worth_a_chunk;
 use crate::engine::deadline::{in_time, unless_late};
 use crate::engine::error::{Error, Result};
 use crate::engine::query::Indexer;

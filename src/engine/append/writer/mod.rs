@@ -8,17 +8,20 @@
 //! callers, because a queued batch may be committed although its client is gone. A crash loses only batches that were not
 //! acknowledged. `docs/design/requests.md` follows an append through these steps.
 
+pub(super) mod scheduler;
+mod submit;
+
 use std::sync::Arc;
 use std::time::Instant;
 
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::batches::prepared::PreparedGroups;
+use crate::engine::append::batches::queue::{Fill, Queue, WriterMemory};
 use crate::engine::append::commit::Committer;
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::prepared::PreparedGroups;
-use crate::engine::append::queue::{Fill, Queue, WriterMemory};
-use crate::engine::append::route::Route;
-use crate::engine::append::submit::{combine, route_among_many, submit};
+use crate::engine::append::tuning::route::Route;
+use crate::engine::append::writer::submit::{combine, route_among_many, submit};
 use crate::engine::contention::{Contention, wait_for_turn, writers_ahead};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;

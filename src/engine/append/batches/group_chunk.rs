@@ -12,8 +12,8 @@ use futures::future::{BoxFuture, Shared as SharedFuture};
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
-use crate::engine::append::queue::QueuedBatch;
-use crate::engine::append::window::UploadSpeed;
+use crate::engine::append::batches::queue::QueuedBatch;
+use crate::engine::append::tuning::window::UploadSpeed;
 use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, discard, finish, put_chunk, start};
 use crate::storage::format::chunk::ChunkWriter;
@@ -26,7 +26,7 @@ use crate::types::time::monotonic;
 
 /// The upload of a group's records, if it has begun. It survives a lost race if it still fits.
 #[derive(Default)]
-pub(super) struct GroupChunk(Option<Upload>);
+pub(crate) struct GroupChunk(Option<Upload>);
 
 /// A running or finished upload.
 type Upload = SharedFuture<BoxFuture<'static, Result<Arc<UploadedChunk>>>>;
@@ -49,7 +49,7 @@ struct UploadedChunk {
 
 impl GroupChunk {
     /// Starts to upload the batches that have timestamps, for a commit over `base` or a later version.
-    pub(super) fn start<'a>(
+    pub(crate) fn start<'a>(
         &mut self,
         shared: &Arc<Shared>,
         base: &Manifest,
@@ -106,18 +106,18 @@ impl GroupChunk {
         self.0.clone()?.now_or_never()?.ok()
     }
 
-    pub(super) fn has_succeeded(&self) -> bool {
+    pub(crate) fn has_succeeded(&self) -> bool {
         self.uploaded().is_some()
     }
 
     /// The speed of the upload, if it has succeeded.
-    pub(super) fn speed(&self) -> Option<UploadSpeed> {
+    pub(crate) fn speed(&self) -> Option<UploadSpeed> {
         Some(self.uploaded()?.speed)
     }
 
     /// Gives up the uploaded chunk. Removes it unless it is named by the manifest that was, or may have been, just committed.
     /// No commit that names it may be under way.
-    pub(super) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
+    pub(crate) fn discard(&mut self, shared: &Arc<Shared>, committed: Option<&Manifest>) {
         let Some(chunk) = self.0.take() else {
             return;
         };
@@ -142,13 +142,13 @@ impl GroupChunk {
     }
 
     /// Leaves the uploaded chunk to the sweeper, because nobody knows whether a commit names it.
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.0 = None;
     }
 
     /// A ref to the accepted records of `batches`, or `None` if they do not lie in the chunk in one piece with the same
     /// timestamps: then they must be uploaded again.
-    pub(super) async fn reference(
+    pub(crate) async fn reference(
         &mut self,
         batches: &[QueuedBatch],
         base: &Manifest,
@@ -164,7 +164,7 @@ impl GroupChunk {
     }
 
     /// Like [`GroupChunk::reference`], but it is also `None` if the upload is still running or has failed.
-    pub(super) fn finished_reference(
+    pub(crate) fn finished_reference(
         &self,
         batches: &[QueuedBatch],
         base: &Manifest,

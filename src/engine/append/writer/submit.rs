@@ -10,11 +10,11 @@
 
 use std::collections::HashSet;
 
-use crate::engine::append::admit::{Facts, admit, outcomes};
+use crate::engine::append::admission::conditions::{may_be_in_page, missing_seq, producer_of};
+use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::commit::Committer;
-use crate::engine::append::conditions::{may_be_in_page, missing_seq, producer_of};
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::route::Route;
+use crate::engine::append::commit::admit::{Facts, admit, outcomes};
+use crate::engine::append::tuning::route::Route;
 use crate::engine::contention::{
     Contention, InboxReader, InboxUse, ListedSubmission, LoadedSubmission, Submission, WaitOutcome,
 };
@@ -28,7 +28,7 @@ use crate::types::limits::COMBINED_BATCHES_MAX;
 
 /// The route of a new group, if the known version shows that several processes use the inbox, or if the group has an
 /// early append of a producer.
-pub(super) async fn route_among_many(
+pub(crate) async fn route_among_many(
     versions: &Versions,
     contention: &Contention,
     group: &BatchGroup,
@@ -56,7 +56,7 @@ pub(super) async fn route_among_many(
 
 /// Puts a group into the inbox, and waits until a commit has decided about it. Batches that were rejected remain in the group:
 /// the caller checks them again, on the version that rejected them or a newer one.
-pub(super) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup) -> Result<()> {
+pub(crate) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup) -> Result<()> {
     let versions = committer.versions;
     let shared = &committer.versions.shared;
     if group.deadline().has_passed() {
@@ -186,7 +186,7 @@ fn is_early(manifest: &Manifest, producer: &Producer) -> bool {
 }
 
 /// Adds the submissions of other processes to a group, unless it has those of the open epoch.
-pub(super) async fn combine(committer: &mut Committer<'_>, group: &mut BatchGroup) {
+pub(crate) async fn combine(committer: &mut Committer<'_>, group: &mut BatchGroup) {
     if !has_listed(committer.versions, group) {
         let listed = list(committer, group).await;
         take_along(committer.versions, group, listed).await;

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use crate::engine::Shared;
-use crate::engine::append::admit::{Facts, admit, outcomes};
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::batches::queue::QueuedBatch;
+use crate::engine::append::commit::admit::{Facts, admit, outcomes};
 use crate::engine::append::commit::count_commit;
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::queue::QueuedBatch;
 use crate::engine::freshness::Ticket;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions};
 use crate::storage::{self, format::draft::Draft, format::manifest::Manifest};

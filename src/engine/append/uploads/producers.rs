@@ -7,7 +7,7 @@
 //! One commit both names the new page and drops its producers from the manifest, so no version lacks a producer. If that
 //! commit fails or loses its race, the page is an orphan for the sweeper.
 
-use crate::engine::append::side_object::put_side_object;
+use crate::engine::append::uploads::side_object::put_side_object;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
 use crate::engine::read::records::Records;

@@ -5,7 +5,7 @@
 //! [`WriteWindow`] starts at one chunk, and grows only to what the last uploads have shown the network to carry.
 //!
 //! Other processes can only commit between the commits of this one. So a stream with a backlog leaves a *gap* after each
-//! commit. Its next commit adds all the chunks that were uploaded meanwhile (`joined.rs`).
+//! commit. Its next commit adds all the chunks that were uploaded meanwhile (`commit/joined.rs`).
 //!
 //! The window never changes the order of batches, their deadlines, or the checks that a commit makes.
 
@@ -22,7 +22,7 @@ use crate::types::machine::chunk_bytes_max;
 use crate::types::time::Deadline;
 
 /// Largest window in chunks. On S3, it carries about the 100 MiB/s that S2 allows for a stream.
-pub(super) const CHUNKS_MAX: usize = 6;
+pub(crate) const CHUNKS_MAX: usize = 6;
 /// Largest backlog in chunks, including the last commit, for which the writer leaves no gap. It soon has to wait for an
 /// upload anyway.
 const GAPLESS_CHUNKS_MAX: usize = 2;
@@ -33,10 +33,10 @@ const YIELD_TIME: Duration = Duration::from_secs(5);
 
 /// The size and the times of a finished upload, or of several together.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct UploadSpeed {
-    pub(super) bytes: usize,
-    pub(super) began: Instant,
-    pub(super) ended: Instant,
+pub(crate) struct UploadSpeed {
+    pub(crate) bytes: usize,
+    pub(crate) began: Instant,
+    pub(crate) ended: Instant,
 }
 
 impl UploadSpeed {
@@ -90,7 +90,7 @@ impl WindowState {
 
 impl WriteWindow {
     /// The size of the window in chunks.
-    pub(super) fn chunks(&self) -> usize {
+    pub(crate) fn chunks(&self) -> usize {
         self.state.lock().grown_chunks().unwrap_or(1)
     }
 
@@ -103,7 +103,7 @@ impl WriteWindow {
 
     /// Sets the window to what could be uploaded in half of the write timeout, at the speed of the first of these finished
     /// uploads or of all together. `put` is the duration of a small PUT.
-    pub(super) fn resize(&self, uploads: &[UploadSpeed], put: Duration, options: &Options) {
+    pub(crate) fn resize(&self, uploads: &[UploadSpeed], put: Duration, options: &Options) {
         let Some((&upload, later)) = uploads.split_first() else {
             return;
         };
@@ -131,7 +131,7 @@ impl WriteWindow {
 
     /// Begins a gap after a commit, if the window has grown. `backlog_bytes` includes the batches of that commit, and `put`
     /// is its duration.
-    pub(super) fn begin_gap(&self, backlog_bytes: usize, put: Duration, options: &Options) {
+    pub(crate) fn begin_gap(&self, backlog_bytes: usize, put: Duration, options: &Options) {
         let mut state = self.state.lock();
         if backlog_bytes > GAPLESS_CHUNKS_MAX * chunk_bytes_max() && state.grown_chunks().is_some()
         {
@@ -142,7 +142,7 @@ impl WriteWindow {
 
     /// Waits until the gap after the last commit ends, or the window shrinks. Most of the time before `deadline` is left
     /// to the commit.
-    pub(super) async fn wait_for_gap(&self, deadline: Deadline) {
+    pub(crate) async fn wait_for_gap(&self, deadline: Deadline) {
         let has_shrunk = self.has_shrunk.notified();
         let gap_end = self.state.lock().gap_end.take();
         if let Some(end) = gap_end.filter(|end| !end.has_passed()) {
@@ -151,7 +151,7 @@ impl WriteWindow {
     }
 
     /// Shrinks the window to one chunk.
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         let mut state = self.state.lock();
         state.grown = None;
         state.gap_end = None;
@@ -160,18 +160,18 @@ impl WriteWindow {
 
     /// Keeps the window at one chunk for a while. In a full window, the small appends of other callers would wait longer,
     /// and a race that is lost to another process could waste several uploads.
-    pub(super) fn yield_to_others(&self) {
+    pub(crate) fn yield_to_others(&self) {
         self.state.lock().yields_until = Some(Deadline::after(YIELD_TIME));
         self.reset();
     }
 
     /// Whether sessions have unanswered inputs.
-    pub(super) fn has_inputs(&self) -> bool {
+    pub(crate) fn has_inputs(&self) -> bool {
         self.state.lock().input_bytes > 0
     }
 
     /// Counts an input of a session, which holds this memory.
-    pub(super) fn enter(self: &Arc<Self>, memory: Held) -> WindowPermit {
+    pub(crate) fn enter(self: &Arc<Self>, memory: Held) -> WindowPermit {
         self.state.lock().input_bytes += memory.bytes();
         WindowPermit {
             window: self.clone(),
@@ -182,7 +182,7 @@ impl WriteWindow {
 
 /// Keeps an input of a session counted against its [`WriteWindow`] and the memory budget.
 #[derive(Debug)]
-pub(super) struct WindowPermit {
+pub(crate) struct WindowPermit {
     window: Arc<WriteWindow>,
     memory: Held,
 }

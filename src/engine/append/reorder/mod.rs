@@ -19,11 +19,13 @@
 //!
 //! `docs/design/producers.md` has the limits and the rates.
 
+pub(super) mod buffer;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::append::conditions::{awaited_seq, may_be_in_page, missing_seq};
-use crate::engine::append::reorder_buffer::{Release, ReorderBuffer, Slot};
+use crate::engine::append::admission::conditions::{awaited_seq, may_be_in_page, missing_seq};
+use crate::engine::append::reorder::buffer::{Release, ReorderBuffer, Slot};
 use crate::engine::append::writer::Writable;
 use crate::engine::contention::InboxReader;
 use crate::engine::error::{AppendFailure, AppendOutcome, Error};

@@ -9,12 +9,12 @@
 use std::time::Duration;
 
 use crate::engine::Shared;
+use crate::engine::append::admission::conditions::may_be_in_page;
+use crate::engine::append::admission::guards::NewestEvents;
 use crate::engine::append::admission::{Admission, Admitted};
-use crate::engine::append::conditions::may_be_in_page;
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::guards::NewestEvents;
-use crate::engine::append::producers::log_with_producers;
-use crate::engine::append::queue::QueuedBatch;
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::batches::queue::QueuedBatch;
+use crate::engine::append::uploads::producers::log_with_producers;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::engine::read::runs::{RunLoader, Runs};
@@ -29,14 +29,14 @@ use crate::types::time::{Deadline, UNCERTAIN_MS_MAX};
 const NEWEST_LOADS_MAX: usize = 4;
 
 /// The state against which the conditions of a group are checked, including the parts that lie outside the manifest.
-pub(super) struct Facts {
+pub(crate) struct Facts {
     log: LogState,
     /// The records that were appended after the oldest search of any guard in the group, newest first.
     newest: Vec<Runs>,
 }
 
 impl Facts {
-    pub(super) async fn load(
+    pub(crate) async fn load(
         versions: &Versions,
         base: &Manifest,
         group: &BatchGroup,
@@ -56,7 +56,7 @@ impl Facts {
     }
 
     /// The facts for a group, if the manifest alone has them.
-    pub(super) fn without_requests(base: &Manifest, group: &BatchGroup) -> Option<Self> {
+    pub(crate) fn without_requests(base: &Manifest, group: &BatchGroup) -> Option<Self> {
         let mut producers = group.batches.iter().filter_map(QueuedBatch::producer);
         let needs_page = base
             .log
@@ -73,7 +73,7 @@ impl Facts {
     }
 
     /// The facts of a stream that is being created. It has no other objects.
-    pub(super) fn of_new_stream(first: &Manifest) -> Self {
+    pub(crate) fn of_new_stream(first: &Manifest) -> Self {
         Self {
             log: first.log.clone(),
             newest: Vec::new(),
@@ -129,7 +129,7 @@ fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> N
 }
 
 /// Decides which batches this version of the stream accepts.
-pub(super) fn admit(
+pub(crate) fn admit(
     shared: &Shared,
     base: &Manifest,
     facts: Facts,
@@ -173,7 +173,7 @@ pub(super) fn admit(
 }
 
 /// Outcomes for the callers. `committed` is the manifest that contains the accepted batches.
-pub(super) fn outcomes(admission: &Admission, committed: Option<&Manifest>) -> Vec<AppendOutcome> {
+pub(crate) fn outcomes(admission: &Admission, committed: Option<&Manifest>) -> Vec<AppendOutcome> {
     let mut outcomes = Vec::with_capacity(admission.outcomes.len());
     for (index, outcome) in admission.outcomes.iter().enumerate() {
         outcomes.push(match outcome {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
 
-use crate::engine::append::roll::{Roller, refs_per_roll};
+use crate::engine::append::uploads::roll::{Roller, refs_per_roll};
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
 use crate::engine::read::records::Records;

@@ -2,7 +2,7 @@
 //!
 //! A group has at most one chunk. If each group needed a commit of its own, a fast stream would commit without a pause, and
 //! other processes would lose all their races for its manifest. So a commit also adds the chunks of the following prepared
-//! groups (`prepared.rs`) whose uploads have finished.
+//! groups (`batches/prepared.rs`) whose uploads have finished.
 //!
 //! A group joins only if that needs no request, and if it and all groups before it are accepted whole. So no batch can follow
 //! a rejected batch of its session. Any other group waits for a commit of its own, which handles every case.
@@ -14,15 +14,15 @@ use std::sync::Arc;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
-use crate::engine::append::admit::{Facts, admit, outcomes};
-use crate::engine::append::group::BatchGroup;
-use crate::engine::append::prepared::PreparedGroups;
+use crate::engine::append::batches::group::BatchGroup;
+use crate::engine::append::batches::prepared::PreparedGroups;
+use crate::engine::append::commit::admit::{Facts, admit, outcomes};
 use crate::engine::error::Error;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
 
 /// The oldest of the [`PreparedGroups`], whose chunks are in the version that is being committed.
-pub(super) struct JoinedGroups<'a> {
+pub(crate) struct JoinedGroups<'a> {
     prepared: &'a PreparedGroups,
     /// The admission of each joined group, oldest first.
     admissions: Vec<Admission>,
@@ -30,7 +30,7 @@ pub(super) struct JoinedGroups<'a> {
 
 impl<'a> JoinedGroups<'a> {
     /// Adds as many prepared groups as possible to `next`, which ends with the batches of the `first` group.
-    pub(super) fn add(
+    pub(crate) fn add(
         shared: &Arc<Shared>,
         prepared: &'a PreparedGroups,
         first: &BatchGroup,
@@ -49,7 +49,7 @@ impl<'a> JoinedGroups<'a> {
     }
 
     /// The number of batches in all joined groups.
-    pub(super) fn batches(&self) -> usize {
+    pub(crate) fn batches(&self) -> usize {
         self.admissions
             .iter()
             .map(|admission| admission.outcomes.len())
@@ -57,7 +57,7 @@ impl<'a> JoinedGroups<'a> {
     }
 
     /// Answers the callers after this version was committed.
-    pub(super) fn acknowledge(self, committed: &Manifest) {
+    pub(crate) fn acknowledge(self, committed: &Manifest) {
         let groups = self.prepared.take_oldest(self.admissions.len());
         for (mut group, admission) in groups.into_iter().zip(&self.admissions) {
             group.answer(outcomes(admission, Some(committed)));
@@ -65,13 +65,13 @@ impl<'a> JoinedGroups<'a> {
     }
 
     /// Leaves the chunks to the sweeper, because the manifest may name them. The next attempt uploads them again.
-    pub(super) fn forget_chunks(self) {
+    pub(crate) fn forget_chunks(self) {
         self.prepared.forget_chunks(self.admissions.len());
     }
 
     /// Handles the failure of the commit. After an indefinite one, another attempt could store the batches twice. Any other
     /// error may hide an unconfirmed conflict, so the chunks are not used again either.
-    pub(super) fn fail_if_indefinite(self, error: &Error) {
+    pub(crate) fn fail_if_indefinite(self, error: &Error) {
         if !matches!(error, Error::Indefinite { .. }) {
             return self.forget_chunks();
         }

@@ -1,7 +1,7 @@
 //! The appends of a stream's producers that this process has received and not yet answered.
 //!
 //! An append is first *held* here, outside the [`Queue`], where it delays no other append. Releasing it puts it into the
-//! queue together with its held successors, so that they share a commit. `reorder.rs` decides when to release.
+//! queue together with its held successors, so that they share a commit. `mod.rs` decides when to release.
 //!
 //! An append whose caller leaves while it is held is dropped, and has no effect.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::engine::append::queue::{Queue, QueuedBatch, Submitted};
+use crate::engine::append::batches::queue::{Queue, QueuedBatch, Submitted};
 use crate::engine::error::Result;
 use crate::runtime::memory::Budget;
 use crate::types::durable::Producer;
@@ -75,7 +75,7 @@ struct HeldAppend {
 
 /// Why a held append goes into the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Release {
+pub(crate) enum Release {
     /// No predecessor is known to be missing.
     InOrder,
     /// The predecessor is probably in another process, and the two can meet in the inbox.
@@ -86,7 +86,7 @@ pub(super) enum Release {
 
 impl ReorderBuffer {
     /// Holds an append. When the append is released, the receiver gets the result of queueing it.
-    pub(super) fn hold(
+    pub(crate) fn hold(
         &self,
         producer: &Producer,
         input: Arc<AppendInput>,
@@ -143,14 +143,14 @@ impl Appends {
 }
 
 /// The place of one append in a [`ReorderBuffer`]. Dropping the slot removes the append from the buffer.
-pub(super) struct Slot<'a> {
+pub(crate) struct Slot<'a> {
     buffer: &'a ReorderBuffer,
     key: Key,
 }
 
 impl Slot<'_> {
     /// Whether this process has queued the predecessor of the append, and has not answered it yet.
-    pub(super) fn has_queued_predecessor(&self) -> bool {
+    pub(crate) fn has_queued_predecessor(&self) -> bool {
         let Some(seq) = self.key.seq.checked_sub(1) else {
             return false;
         };
@@ -160,19 +160,19 @@ impl Slot<'_> {
     }
 
     /// Whether no other append has been in the buffer together with this one.
-    pub(super) fn has_been_alone(&self) -> bool {
+    pub(crate) fn has_been_alone(&self) -> bool {
         self.buffer.0.lock().arrivals == 1
     }
 
     /// Whether the held appends leave room for their predecessors and for other requests, in the budget and in the queue.
-    pub(super) fn leaves_room(&self, budget: &Budget) -> bool {
+    pub(crate) fn leaves_room(&self, budget: &Budget) -> bool {
         let bytes_max = (budget.bytes_max() / 4).min(WRITER_QUEUE_BYTES_MAX / 2);
         !budget.is_short() && self.buffer.0.lock().held_bytes <= bytes_max
     }
 
     /// Queues the append, unless its predecessor has done so. An append that is in order takes its held successors along.
     /// The caller must then make sure that the queue has a writer.
-    pub(super) fn release(&self, queue: &Queue, release: Release) {
+    pub(crate) fn release(&self, queue: &Queue, release: Release) {
         let mut appends = self.buffer.0.lock();
         let mut keys = self.key.clone()..=self.key.clone();
         let mut seq = self.key.seq;

@@ -8,7 +8,7 @@
 //! Outcomes and the uploaded chunk refer to batches by their index in the group. [`GroupChunk`] notices if those indexes
 //! have changed, and the records are then uploaded again.
 //!
-//! An *early append* has overtaken the previous append of its producer (`reorder.rs`). A [`Session`] is a client's series
+//! An *early append* has overtaken the previous append of its producer (`reorder/mod.rs`). A [`Session`] is a client's series
 //! of appends, of which none may be committed after one has failed.
 
 use std::collections::HashMap;
@@ -20,9 +20,9 @@ use bytes::Bytes;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::{Admission, Admitted};
-use crate::engine::append::group_chunk::GroupChunk;
-use crate::engine::append::producer_order::sort_by_producer;
-use crate::engine::append::queue::{QueuedBatch, Session};
+use crate::engine::append::batches::group_chunk::GroupChunk;
+use crate::engine::append::batches::producer_order::sort_by_producer;
+use crate::engine::append::batches::queue::{QueuedBatch, Session};
 use crate::engine::contention::{LoadedSubmission, SubmissionId};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error};
 use crate::engine::freshness::Ticket;
@@ -46,27 +46,27 @@ const SUBMISSION_BYTES_MAX: usize = 1024 * 1024;
 /// Batches that are committed together: those that were taken from the queue of this process, and those of
 /// other processes that the group takes along. The batches of each process lie together.
 pub(crate) struct BatchGroup {
-    pub(super) batches: Vec<QueuedBatch>,
+    pub(crate) batches: Vec<QueuedBatch>,
     /// Submissions of other processes, in the order of their batches.
-    pub(super) taken: Vec<TakenSubmission>,
+    pub(crate) taken: Vec<TakenSubmission>,
     /// The epoch in which the inbox was listed for this group. It is not listed again while that epoch is open.
-    pub(super) listed_in: Option<u64>,
+    pub(crate) listed_in: Option<u64>,
     /// The submission that has the batches of this process, while they are in the inbox.
-    pub(super) pending: Option<PendingSubmission>,
+    pub(crate) pending: Option<PendingSubmission>,
     /// The arrival time for the group's records. It is set when the batches leave the queue, and again when submissions of
     /// other processes join them.
-    pub(super) arrival_ms: u64,
+    pub(crate) arrival_ms: u64,
     /// Taken after the batches have arrived. Only a version that was current after it may reject them (I-7).
     pub(crate) ticket: Ticket,
     /// Upload of the records, if they are too large for the inline tail.
-    pub(super) chunk: GroupChunk,
+    pub(crate) chunk: GroupChunk,
 }
 
 /// A submission of another process that is committed with a group.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TakenSubmission {
+pub(crate) struct TakenSubmission {
     submission: SubmissionId,
-    pub(super) batches: usize,
+    pub(crate) batches: usize,
     /// Whether its batches come after those of this process. They come before, unless the order of a producer demands it.
     follows_own: bool,
 }
@@ -99,20 +99,20 @@ impl BatchGroup {
     }
 
     /// Whether a batch should go into the inbox to meet the earlier appends of its producer.
-    pub(super) fn has_early_append(&self) -> bool {
+    pub(crate) fn has_early_append(&self) -> bool {
         self.batches.iter().any(|batch| batch.is_early)
     }
 
     /// The producer of the early append, if the group has one. From then on the append is an ordinary one, so the writer
     /// submits it only once without its predecessor.
-    pub(super) fn take_early_producer(&mut self) -> Option<Producer> {
+    pub(crate) fn take_early_producer(&mut self) -> Option<Producer> {
         let early = self.batches.iter_mut().find(|batch| batch.is_early)?;
         early.is_early = false;
         early.producer().cloned()
     }
 
     /// Whether a batch of at most `bytes_max` does not belong to the session of the largest batch.
-    pub(super) fn has_small_append_of_other_caller(&self, bytes_max: usize) -> bool {
+    pub(crate) fn has_small_append_of_other_caller(&self, bytes_max: usize) -> bool {
         let largest = self.batches.iter().max_by_key(|batch| batch.encoded_bytes);
         let main_session = largest.and_then(QueuedBatch::session_id);
         self.batches
@@ -151,7 +151,7 @@ impl BatchGroup {
     }
 
     /// The priority of the group's most urgent caller. Clients may queue up behind the commit of background work.
-    pub(super) fn priority(&self) -> Priority {
+    pub(crate) fn priority(&self) -> Priority {
         let priorities = self.batches.iter().map(|batch| batch.priority);
         priorities
             .min()
@@ -222,7 +222,7 @@ impl BatchGroup {
     }
 
     /// Keeps as many batches as one submission may have, and yields the others. A commit must have room for several submissions.
-    pub(super) fn split_for_submission(&mut self) -> Vec<QueuedBatch> {
+    pub(crate) fn split_for_submission(&mut self) -> Vec<QueuedBatch> {
         let mut bytes = 0;
         let fits = |batch: &&QueuedBatch| {
             bytes += batch.encoded_bytes;
@@ -243,7 +243,7 @@ impl BatchGroup {
     }
 
     /// Adds batches that came after those of a submission. If nobody knows what became of it, they must not be committed.
-    pub(super) fn add_later(&mut self, later: Vec<QueuedBatch>, is_decided: bool) {
+    pub(crate) fn add_later(&mut self, later: Vec<QueuedBatch>, is_decided: bool) {
         for batch in later {
             if is_decided {
                 self.batches.push(batch);
@@ -257,7 +257,7 @@ impl BatchGroup {
 
     /// Answers batches that must not be uploaded for this stream. Other processes do not know whether their sessions have
     /// ended.
-    pub(super) fn answer_unfit(&mut self, manifest: &Manifest) {
+    pub(crate) fn answer_unfit(&mut self, manifest: &Manifest) {
         for batch in std::mem::take(&mut self.batches) {
             match batch.check(manifest) {
                 Err(rejection) => batch.fail(rejection.into()),
@@ -267,7 +267,7 @@ impl BatchGroup {
     }
 
     /// Stored form of the batches, for the inbox of this incarnation.
-    pub(super) fn encode_submission(&self, incarnation: Incarnation) -> Bytes {
+    pub(crate) fn encode_submission(&self, incarnation: Incarnation) -> Bytes {
         let mut sessions = HashMap::new();
         let batches = self.own().iter().map(|batch| {
             let next = u32::try_from(sessions.len()).unwrap_or(u32::MAX);
@@ -285,7 +285,7 @@ impl BatchGroup {
     /// Adds submissions of other processes, and sorts them and the batches of this process by their first producers.
     ///
     /// A submission moves as a whole, because the manifest stores outcomes by submission, with ascending positions.
-    pub(super) fn add_taken(&mut self, shared: &Arc<Shared>, taken: Vec<LoadedSubmission>) {
+    pub(crate) fn add_taken(&mut self, shared: &Arc<Shared>, taken: Vec<LoadedSubmission>) {
         self.leave_taken(shared);
         if taken.is_empty() {
             return;
@@ -315,7 +315,7 @@ impl BatchGroup {
     }
 
     /// Leaves the submissions of other processes to later commits.
-    pub(super) fn leave_taken(&mut self, shared: &Arc<Shared>) {
+    pub(crate) fn leave_taken(&mut self, shared: &Arc<Shared>) {
         self.listed_in = None;
         self.retain_taken(shared, |_| false);
     }
@@ -342,7 +342,7 @@ impl BatchGroup {
 
     /// Leaves out submissions that a commit on this version must not contain. Returns whether the group itself may be
     /// committed: not if it lies in the inbox and does not count any more.
-    pub(super) fn keep_open(&mut self, shared: &Arc<Shared>, base: &Manifest) -> bool {
+    pub(crate) fn keep_open(&mut self, shared: &Arc<Shared>, base: &Manifest) -> bool {
         let is_open = |incarnation: Incarnation, epoch, id| {
             incarnation == base.header.incarnation && base.inbox.accepts(epoch, id)
         };
@@ -355,7 +355,7 @@ impl BatchGroup {
     }
 
     /// Outcomes of all submissions in this group, for the manifest.
-    pub(super) fn decided(&self, admission: &Admission) -> Vec<(ObjectId, Vec<BatchOutcome>)> {
+    pub(crate) fn decided(&self, admission: &Admission) -> Vec<(ObjectId, Vec<BatchOutcome>)> {
         if self.taken.is_empty() && self.pending.is_none() {
             return Vec::new();
         }
@@ -386,7 +386,7 @@ impl BatchGroup {
 
     /// Answers the callers whose batches another process has committed. Rejected batches stay in the group, because the
     /// manifest does not record the reason.
-    pub(super) fn decide(&mut self, outcomes: Vec<BatchOutcome>, manifest: &Manifest) {
+    pub(crate) fn decide(&mut self, outcomes: Vec<BatchOutcome>, manifest: &Manifest) {
         let tail = manifest.tail_position();
         let incarnation = manifest.header.incarnation;
         let Range { start, end } = self.own_range();
