@@ -683,11 +683,13 @@
   description: A writer builds segments from the version that it is about to commit.
   test: &events simulation::seeds_pass_with::events
   edits:
-    - file: src/engine/append/commit/mod.rs
+    - file: src/engine/append/tuning/mod.rs
       old: 'Stopwatch::start(&shared.clock)'
       new: |
-        let version = ManifestVersion { doc: (*next).clone(), etag: base.etag.clone() };
-        Indexer::committed(shared, base.doc.log.next_seq_num, Arc::new(version), Stopwatch::start(&shared.clock));
+        if let Some(known) = versions.known() {
+            let version = ManifestVersion { doc: next.clone(), etag: known.etag.clone() };
+            Indexer::committed(shared, base.log.next_seq_num, std::sync::Arc::new(version), Stopwatch::start(&shared.clock));
+        }
         Stopwatch::start(&shared.clock)
 
 - name: segment-without-unreadable-records

@@ -40,6 +40,7 @@ pub(crate) use arrival_clock::ArrivalClock;
 pub(crate) use attachment::APPEND_BYTES_MAX as JOURNAL_APPEND_BYTES_MAX;
 pub use change::{Attempt, ManifestVersion, Updated};
 pub(crate) use change::{Change, CommitOutcome, Purpose, Start};
+pub(crate) use commit::CommitLock;
 pub(crate) use newest::OnResize;
 
 use crate::engine::Shared;
@@ -49,7 +50,6 @@ use crate::engine::journal::JournalWriter;
 use crate::engine::objects::hedge::hedged;
 use crate::engine::places::CopySaver;
 use crate::engine::versions::attachment::{StreamJournal, keeps_journal};
-use crate::engine::versions::commit::CommitLock;
 use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::spare::SpareTail;

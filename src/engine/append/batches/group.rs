@@ -354,11 +354,13 @@ impl BatchGroup {
             .is_none_or(|own| is_open(own.incarnation, own.epoch, own.id))
     }
 
+    /// Whether the group has batches from the inbox. The manifest must then record their outcomes, even if all are rejected.
+    pub(crate) fn has_submissions(&self) -> bool {
+        !self.taken.is_empty() || self.pending.is_some()
+    }
+
     /// Outcomes of all submissions in this group, for the manifest.
     pub(crate) fn decided(&self, admission: &Admission) -> Vec<(ObjectId, Vec<BatchOutcome>)> {
-        if self.taken.is_empty() && self.pending.is_none() {
-            return Vec::new();
-        }
         let mut parts: Vec<_> = self
             .taken
             .iter()

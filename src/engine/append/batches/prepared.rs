@@ -1,4 +1,4 @@
-//! Groups whose uploads begin before their turn to commit.
+//! Pipelining: groups whose uploads begin before their turn to commit.
 //!
 //! A stream makes one commit at a time, but a chunk holds no sequence numbers, so the uploads of later groups need not
 //! wait. During a commit, the writer always prepares the next large group. If the stream's write window has grown
@@ -17,10 +17,10 @@ use crate::engine::Shared;
 use crate::engine::append::admission::assign_timestamps;
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::queue::{Fill, Queue, QueuedBatch};
+use crate::engine::append::uploads::was_idle;
 use crate::engine::freshness::Ticket;
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
-use crate::types::limits::UPLOAD_AGE_MS_MAX;
 use crate::types::machine::chunk_bytes_max;
 
 /// The groups that follow the one that is being committed, oldest first.
@@ -137,13 +137,6 @@ impl Preparer<'_> {
             self.prepared.0.lock().push_back(prepared);
         }
     }
-}
-
-/// Whether the last append is so old that the stream may have been deleted and swept since. Nothing would ever remove an
-/// upload for it.
-pub(crate) fn was_idle(shared: &Shared, known: &Manifest) -> bool {
-    let written_ms = known.log.last_arrival_ms.max(known.created_at_ms);
-    shared.clock.now_ms().saturating_sub(written_ms) > UPLOAD_AGE_MS_MAX
 }
 
 /// Makes a group of these batches, and starts to upload its chunk.

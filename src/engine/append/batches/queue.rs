@@ -16,9 +16,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::engine::append::admission::conditions::producer_of;
+use crate::engine::append::tuning::Tuning;
 use crate::engine::append::tuning::window::{self, WindowPermit, WriteWindow};
 use crate::engine::append::uploads::roll::Roller;
-use crate::engine::contention::{Contention, HintReader};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
 use crate::runtime::memory::Held;
 use crate::runtime::priority::Priority;
@@ -285,21 +285,7 @@ struct QueueState {
 pub(crate) struct WriterMemory {
     /// Uploads that a later commit will swap in.
     pub(crate) roller: Roller,
-    /// What it has seen of writers in other processes.
-    pub(crate) contention: Contention,
-    /// Hints of other processes.
-    pub(crate) hints: HintReader,
-    /// Whether the last commit has failed. Then the stream is loaded first, so that an outage gives definite errors.
-    pub(crate) has_failed: bool,
-}
-
-impl WriterMemory {
-    /// Remembers a commit of this process.
-    pub(crate) fn committed(&mut self, base: &Manifest, next: &Manifest) {
-        self.roller.committed(base, next);
-        self.hints.committed();
-        self.contention.committed(&base.inbox, &next.inbox);
-    }
+    pub(crate) tuning: Tuning,
 }
 
 impl Queue {

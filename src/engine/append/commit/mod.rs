@@ -1,9 +1,14 @@
 //! One attempt to commit a group of batches.
 //!
-//! The [`Committer`] picks the version to replace, admits the batches to it, builds the next version, commits that, and
-//! answers the callers. To save a GET it usually starts from the cached version, which may be outdated. A successful commit
-//! proves that it was current. If it rejects all batches there is no commit, so the stream is loaded before they fail (I-7).
-//! On a fast stream, later groups whose chunks are uploaded join the commit (`joined.rs`).
+//! [`Committer::try_commit`] has five steps:
+//!
+//! 1. **Choose the base,** the version to replace. To save a GET it is usually the cached one, which may be outdated.
+//! 2. **Admit** the batches to the base (`admit.rs`). If it rejects them all, there is no commit that could prove it
+//!    current. So an outdated base is replaced before they fail (I-7).
+//! 3. **Build** the next version, and upload what it names (`next_version.rs`). On a fast stream, later groups whose chunks
+//!    are uploaded join it (`joined.rs`).
+//! 4. **Compare and swap.** One conditional PUT decides, and is never sent after the group's deadline.
+//! 5. **Acknowledge** the batches, if that PUT has succeeded.
 //!
 //! After a lost race nobody is answered, and the uploads that still fit are kept for the next attempt. After an error or an
 //! unconfirmed [`Conflict`] they are left to the sweeper, because the manifest may name them. See `docs/design/commits.md`.
@@ -15,33 +20,28 @@ mod next_version;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
 use crate::engine::append::batches::group::BatchGroup;
-use crate::engine::append::batches::prepared::{PreparedGroups, Preparer, was_idle};
+use crate::engine::append::batches::prepared::{PreparedGroups, Preparer};
 use crate::engine::append::batches::queue::{Queue, WriterMemory};
 use crate::engine::append::commit::admit::{Facts, admit, outcomes};
 use crate::engine::append::commit::joined::JoinedGroups;
 use crate::engine::append::commit::next_version::NextVersion;
 use crate::engine::append::tuning::route::Route;
-use crate::engine::append::uploads::roll::is_worth_a_chunk;
+use crate::engine::append::tuning::{CommitReport, PipelineReport, PlannedCommit, Tuning};
+use crate::engine::append::uploads::was_idle;
 use crate::engine::deadline::{in_time, unless_late};
-use crate::engine::error::{Error, Result};
-use crate::engine::query::Indexer;
+use crate::engine::error::{Error, Result, StorageResult};
 use crate::engine::versions::{
-    Attempt, Change, CommitOutcome, ManifestVersion, Purpose, Start, Versions,
+    Attempt, Change, CommitLock, CommitOutcome, ManifestVersion, Purpose, Start, Versions,
 };
 use crate::runtime::beside::beside;
-use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::frequent::{BATCHES_OF_COMMITS, RECORDS_OF_COMMITS};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::frame::Place;
-use crate::types::time::monotonic;
 use crate::types::usage::Counter;
 
 /// Commits groups for the writer of a stream.
@@ -59,159 +59,124 @@ struct Base {
     is_current: bool,
 }
 
+/// A next version that is ready to be committed, and the batches that it contains.
+struct Proposal<'a> {
+    base: Base,
+    next: Draft,
+    group: &'a mut BatchGroup,
+    admission: Admission,
+    joined: JoinedGroups<'a>,
+}
+
 impl<'a> Committer<'a> {
-    /// Tries once to commit a group, and answers its callers if that succeeds.
-    pub(super) async fn try_commit(
+    /// Locks the stream, and tries to commit a group with at most one compare-and-swap. It starts over only if the base
+    /// turns out to be outdated before that.
+    pub(super) async fn lock_and_try_commit(
         &mut self,
         group: &mut BatchGroup,
         route: &Route,
     ) -> Result<Attempt> {
         let versions = self.versions;
-        let shared = &self.versions.shared;
         let deadline = group.deadline();
         let lock = versions.lock(deadline).await?;
         let mut missing = None;
-        let (base, is_current, admission, mut next) = loop {
-            let Base {
-                version: base,
-                is_current,
-            } = in_time(deadline, self.base(group, route.start())).await?;
-            if !group.keep_open(shared, &base.doc) {
-                return Ok(Attempt::Conflict);
-            }
-            let prepare = Box::pin(self.prepare(&base.doc, group));
-            match in_time(deadline, unless_late(deadline, prepare)).await {
-                Ok((admission, Some(next))) => break (base, is_current, admission, next),
-                Ok((admission, None)) if is_current => {
-                    group.answer(outcomes(&admission, None));
-                    return Ok(Attempt::Committed);
-                }
-                // All batches were rejected, but by a version that may be outdated.
-                Ok((_, None)) => {
+        loop {
+            match self.try_commit(&lock, group, route).await {
+                Ok(Some(attempt)) => return Ok(attempt),
+                Ok(None) => {
                     Box::pin(in_time(deadline, versions.refresh())).await?;
                 }
-                // The sweeper may have removed the object since this version was replaced.
+                // The sweeper may have removed the object since the base was replaced.
                 Err(Error::Missing(id)) if missing != Some(id) => {
                     missing = Some(id);
                     Box::pin(in_time(deadline, versions.reload())).await?;
                 }
                 Err(error) => return Err(error),
             }
-        };
+        }
+    }
+
+    /// Tries once to commit a group, and answers its callers if that succeeds. Returns `None` if a base that may be
+    /// outdated has rejected all batches.
+    async fn try_commit(
+        &mut self,
+        lock: &CommitLock<'_>,
+        group: &mut BatchGroup,
+        route: &Route,
+    ) -> Result<Option<Attempt>> {
+        let versions = self.versions;
+        let shared = &versions.shared;
+        let deadline = group.deadline();
+
+        // 1. Choose the base.
+        let base = in_time(deadline, self.choose_base(group, route.start())).await?;
+        let manifest = &base.version.doc;
+        if !group.keep_open(shared, manifest) {
+            return Ok(Some(Attempt::Conflict));
+        }
+
+        // 2. Admit the batches.
+        let loading = Facts::load(versions, manifest, group);
+        let facts = in_time(deadline, unless_late(deadline, loading)).await?;
+        let admission = admit(shared, manifest, facts, group);
+        if !admission.accepts_any() && !group.has_submissions() {
+            if !base.is_current {
+                return Ok(None);
+            }
+            group.answer(outcomes(&admission, None));
+            return Ok(Some(Attempt::Committed));
+        }
+
+        // 3. Build the next version.
+        let building = Box::pin(self.build(manifest, group, &admission));
+        let mut next = in_time(deadline, unless_late(deadline, building)).await?;
         let joined = JoinedGroups::add(shared, self.prepared, group, &admission, &mut next);
-
-        // Uploads that start ahead serve the next commit of this process. They are wasted if other processes come first.
-        if route.start() == Start::Known
-            && (is_current || !was_idle(shared, &base.doc))
-            && !self.leaves_roll_to_others(&base.doc, &next)
-        {
-            // Records in the express store should reach the main store soon.
-            let may_fill = base.doc.place == Place::Main && matches!(route, Route::Owned(_));
-            self.memory.roller.start_ahead(versions, &next, may_fill);
-        }
-        // Other processes can take a stream from its journal at any time, and need no hint for that.
-        if base.doc.journal.is_none() {
-            self.memory.hints.read_if_busy(shared, &base.doc);
-        }
-        let index_age = next
-            .header
-            .event_index()
-            .map(|_| Stopwatch::start(&shared.clock));
-        let preparer = self.preparer(&base.doc, &next);
-        let change = Change {
-            purpose: Purpose::Append,
-            base: Some(&base),
-            next: &mut next,
-            deadline,
+        let mut proposal = Proposal {
+            base,
+            next,
+            group,
+            admission,
+            joined,
         };
-        let began = monotonic();
-        let attempt = beside(pin!(lock.commit(change)), preparer.during_commit()).await;
 
-        // A load after each commit that the limiter has shed would add to the overload.
-        self.memory.has_failed = attempt.as_ref().is_err_and(|error| !error.is_unsent());
-        let is_guess = !is_current && route.start() == Start::Known;
-        if is_guess && let Ok(attempt) = &attempt {
-            self.note_stale(*attempt != CommitOutcome::Committed);
+        // 4. Compare and swap.
+        let outcome = self.compare_and_swap(lock, &mut proposal, route).await;
+
+        // 5. Acknowledge.
+        let outcome = outcome.map_err(Error::from);
+        match &outcome {
+            Ok(CommitOutcome::Committed) => self.acknowledge(proposal),
+            Ok(CommitOutcome::Conflict(conflict)) => self.prepare_retry(proposal, *conflict),
+            Err(error) => self.give_up(proposal, error),
         }
-        let attempt = attempt.map_err(Error::from);
-        match &attempt {
-            Ok(CommitOutcome::Committed) => {
-                let records = next.log.next_seq_num - base.doc.log.next_seq_num;
-                let batches = admission.accepted().count() + joined.batches();
-                count_commit(shared, &next, batches, records);
-                self.memory.committed(&base.doc, &next);
-                self.resize_window(group, began);
-                group.chunk.discard(shared, Some(&next));
-                if let Some(age) = index_age
-                    && let Some(committed) = versions.known()
-                {
-                    Indexer::committed(shared, base.doc.log.next_seq_num, committed, age);
-                }
-                // The commit proves that its base was current, so rejections by that base are valid, too.
-                group.answer(outcomes(&admission, Some(&next)));
-                joined.acknowledge(&next);
-                versions.recycle(base);
-            }
-            Ok(CommitOutcome::Conflict(conflict)) => {
-                match conflict {
-                    Conflict::Confirmed => self.memory.roller.keep_applied(shared, &base.doc),
-                    Conflict::Unconfirmed => {
-                        self.memory.roller.unknown(shared, &base.doc);
-                        group.chunk.discard(shared, Some(&next));
-                        joined.forget_chunks();
-                    }
-                }
-                let contention = &mut self.memory.contention;
-                // A version from before a pause may have been replaced long ago, which shows no competition.
-                if !is_guess || contention.follows_at_once(versions.latency().estimate()) {
-                    contention.turns.competed();
-                }
-                let newest = versions.known().map(|known| known.doc.inbox.epoch);
-                // The commit that came first contained submissions, so other processes wait, too.
-                if newest > Some(base.doc.inbox.epoch) && self.has_several(group) {
-                    self.memory.contention.combine_next();
-                }
-            }
-            Err(error) => {
-                self.memory.roller.unknown(shared, &base.doc);
-                group.chunk.forget();
-                joined.fail_if_indefinite(error);
-            }
-        }
-        Ok(attempt?.attempt())
+        Ok(Some(outcome?.attempt()))
     }
 
     /// The version to replace: the known one if that is worth a try, or else the current one.
-    async fn base(&mut self, group: &BatchGroup, start: Start) -> Result<Base> {
+    async fn choose_base(&mut self, group: &BatchGroup, start: Start) -> Result<Base> {
+        let versions = self.versions;
+        let tuning = &self.memory.tuning;
         let is_current = self.versions.is_known_since(group.ticket);
-        let known = self.versions.known_live().ok();
+        let known = versions.known_live().ok();
         if let Some(known) = &known
+            && !tuning.has_failed()
             && (is_current
-                || start == Start::Current && self.was_just_loaded(&known.doc)
-                || start == Start::Known
-                    && !self.versions.may_be_far_behind()
+                || Tuning::is_worth_a_try(versions, &known.doc, start)
                     && !self.needs_upload_after_idleness(&known.doc, group))
-            && !self.memory.has_failed
         {
             return Ok(Base {
                 version: known.clone(),
                 is_current,
             });
         }
-        let current = Box::pin(self.versions.refresh_live()).await?;
+        let current = Box::pin(versions.refresh_live()).await?;
         if let Some(known) = known {
-            self.note_stale(known.etag != current.etag);
+            self.memory.tuning.after_load(versions, &known, &current);
         }
         Ok(Base {
             version: current,
             is_current: true,
         })
-    }
-
-    /// Whether a version has only just arrived, as for the search of a condition. Another load would be no more likely to win the race.
-    fn was_just_loaded(&self, known: &Manifest) -> bool {
-        let about_a_get = self.versions.latency().estimate() * 2 / 3;
-        self.versions.is_known_within(about_a_get) && !was_idle(&self.versions.shared, known)
     }
 
     /// Whether a group may need an upload for a stream that was idle.
@@ -227,57 +192,24 @@ impl<'a> Committer<'a> {
                 || self.versions.moves_with_append(known))
     }
 
-    /// Whether another process is probably uploading the inline tail already. Among several writers, only the one
-    /// whose commit makes the tail worth a chunk uploads it, and swaps the chunk in with its next commit.
-    fn leaves_roll_to_others(&self, base: &Manifest, next: &Manifest) -> bool {
-        let is_due =
-            |version: &Manifest| is_worth_a_chunk(&self.versions.shared, version.tail.bytes());
-        let makes_roll_due =
-            || is_due(next) && (!is_due(base) || next.tail_base() > base.tail_base());
-        let has_others =
-            self.memory.contention.has_turn() || !self.memory.roller.is_sole_writer(base);
-        has_others && !makes_roll_due()
-    }
-
-    /// Remembers whether the known version was outdated.
-    fn note_stale(&mut self, was_stale: bool) {
-        let usual = &self.versions.shared.stale_share;
-        let share = self
-            .memory
-            .contention
-            .observe(was_stale, usual.load(Ordering::Relaxed));
-        usual.store(share, Ordering::Relaxed);
-    }
-
-    /// Whether several callers of this process write the stream, so that it is likely to commit again soon.
-    pub(super) fn has_several(&self, group: &BatchGroup) -> bool {
-        group.own().len() > 1 || self.queue.len() > 0
-    }
-
-    /// Admits the group to this version, and builds the next one if that changes anything. A large group also waits for the
-    /// gap of the write window here, so that its own upload and those of later groups run during the gap.
-    async fn prepare(
+    /// Builds the version with the accepted batches, and with the outcomes of the group's submissions. A large group also
+    /// waits for the gap of the write window here, so that its own upload and those of later groups run during the gap.
+    async fn build(
         &mut self,
         base: &Manifest,
         group: &mut BatchGroup,
-    ) -> Result<(Admission, Option<Draft>)> {
+        admission: &Admission,
+    ) -> Result<Draft> {
         let versions = self.versions;
-        let facts = Facts::load(versions, base, group).await?;
-        let admission = admit(&versions.shared, base, facts, group);
-        let decided = group.decided(&admission);
-        if !admission.accepts_any() && decided.is_empty() {
-            return Ok((admission, None));
-        }
         let preparer = self.preparer(base, base);
-        let roller = &mut self.memory.roller;
         let window = self.queue.window();
         let deadline = group.deadline();
         let is_large = group.bytes() > versions.shared.options.manifest_limits.inline_bytes_max;
         let next = NextVersion {
             versions,
-            roller,
+            roller: &mut self.memory.roller,
             base,
-            admission: &admission,
+            admission,
             group,
         };
         let building = async {
@@ -289,22 +221,105 @@ impl<'a> Committer<'a> {
         };
         let mut next = beside(pin!(building), preparer.fill_window()).await?;
         let now_ms = versions.shared.clock.now_ms();
-        if !decided.is_empty() {
+        if group.has_submissions() {
             // A writer that takes turns does not list the inbox again unless it is asked to.
-            let continues = self.has_several(group) && !self.memory.contention.has_turn();
+            let continues = self.has_several(group) && !self.memory.tuning.contention.has_turn();
+            let decided = group.decided(admission);
             next.edit().inbox.close(now_ms, continues, decided);
         } else if next.inbox.has_old_outcomes(now_ms) {
             next.edit().inbox.drop_old_outcomes(now_ms);
         }
-        let turns = &mut self.memory.contention.turns;
-        turns.note_base(base.header.version);
-        if !group.taken.is_empty() {
-            turns.competed();
-        }
-        if let Some(id) = turns.commit_id() {
+        if let Some(id) = self.memory.tuning.signed_commit_id(base, group.taken.len()) {
             next.set_commit_id(id);
         }
-        Ok((admission, Some(next)))
+        Ok(next)
+    }
+
+    /// Sends the commit, and prepares later groups meanwhile. The tuning learns the outcome, but cannot change it.
+    async fn compare_and_swap(
+        &mut self,
+        lock: &CommitLock<'_>,
+        proposal: &mut Proposal<'_>,
+        route: &Route,
+    ) -> StorageResult<CommitOutcome> {
+        let base = &*proposal.base.version;
+        let planned = PlannedCommit {
+            base: &base.doc,
+            is_base_current: proposal.base.is_current,
+            next: &proposal.next,
+            route,
+        };
+        let WriterMemory { tuning, roller } = &mut *self.memory;
+        let sent = tuning.before_commit(self.versions, roller, &planned);
+
+        let preparer = self.preparer(&base.doc, &proposal.next);
+        let change = Change {
+            purpose: Purpose::Append,
+            base: Some(base),
+            next: &mut proposal.next,
+            deadline: proposal.group.deadline(),
+        };
+        let outcome = beside(pin!(lock.commit(change)), preparer.during_commit()).await;
+
+        let report = CommitReport {
+            sent,
+            base: &base.doc,
+            next: &proposal.next,
+            outcome: &outcome,
+            has_several_callers: self.has_several(proposal.group),
+            pipeline: self.pipeline_report(proposal.group),
+        };
+        let tuning = &mut self.memory.tuning;
+        tuning.after_commit(self.versions, self.queue.window(), report);
+        outcome
+    }
+
+    /// Answers all callers after their commit.
+    fn acknowledge(&mut self, proposal: Proposal<'_>) {
+        let Proposal {
+            base: Base { version: base, .. },
+            next,
+            group,
+            admission,
+            joined,
+        } = proposal;
+        let shared = &self.versions.shared;
+        let records = next.log.next_seq_num - base.doc.log.next_seq_num;
+        let batches = admission.accepted().count() + joined.batches();
+        count_commit(shared, &next, batches, records);
+        self.memory.roller.committed(&base.doc, &next);
+        group.chunk.discard(shared, Some(&next));
+        // The commit proves that its base was current, so rejections by that base are valid, too.
+        group.answer(outcomes(&admission, Some(&next)));
+        joined.acknowledge(&next);
+        self.versions.recycle(base);
+    }
+
+    /// Decides which uploads the next attempt may use after a lost race.
+    fn prepare_retry(&mut self, proposal: Proposal<'_>, conflict: Conflict) {
+        let shared = &self.versions.shared;
+        let base = &proposal.base.version.doc;
+        match conflict {
+            Conflict::Confirmed => self.memory.roller.keep_applied(shared, base),
+            Conflict::Unconfirmed => {
+                self.memory.roller.unknown(shared, base);
+                proposal.group.chunk.discard(shared, Some(&proposal.next));
+                proposal.joined.forget_chunks();
+            }
+        }
+    }
+
+    /// Leaves the uploads of a failed commit to the sweeper. The writer tells the group's callers the error.
+    fn give_up(&mut self, proposal: Proposal<'_>, error: &Error) {
+        let base = &proposal.base.version.doc;
+        self.memory.roller.unknown(&self.versions.shared, base);
+        proposal.group.chunk.forget();
+        proposal.joined.fail_if_indefinite(error);
+    }
+
+    /// Whether several callers of this process write the stream, so that it is likely to commit again soon.
+    fn has_several(&self, group: &BatchGroup) -> bool {
+        group.own().len() > 1 || self.queue.len() > 0
     }
 
     /// Prepares later groups beside a commit over `base`. `newest` is the next version once that is built, and else `base`.
@@ -321,34 +336,28 @@ impl<'a> Committer<'a> {
         }
     }
 
-    /// Adapts the write window to a group whose commit `began` at this time, and has just ended.
-    fn resize_window(&self, group: &BatchGroup, began: Instant) {
-        let Some(upload) = group.chunk.speed() else {
-            return;
-        };
-        let options = &self.versions.shared.options;
-        let window = self.queue.window();
-        let took = monotonic().saturating_duration_since(group.ticket.taken);
-        if self.memory.contention.turns.is_contended()
-            || group.has_small_append_of_other_caller(options.manifest_limits.inline_bytes_max)
-        {
-            window.yield_to_others();
-        } else if took > options.write_timeout / 2 {
-            // More groups would wait too long behind such slow commits.
-            window.reset();
-        } else {
-            let mut uploads = vec![upload];
-            uploads.extend(self.prepared.map_while(|later| later.chunk.speed()));
-            window.resize(&uploads, self.versions.latency().estimate(), options);
-            let backlog_bytes = group.bytes() + self.prepared.bytes() + self.queue.bytes();
-            let put = monotonic().saturating_duration_since(began);
-            window.begin_gap(backlog_bytes, put, options);
-        }
+    /// Describes a group and those behind it, if the group has uploaded a chunk.
+    fn pipeline_report(&self, group: &BatchGroup) -> Option<PipelineReport> {
+        let mut uploads = vec![group.chunk.speed()?];
+        uploads.extend(self.prepared.map_while(|later| later.chunk.speed()));
+        let small_bytes_max = self
+            .versions
+            .shared
+            .options
+            .manifest_limits
+            .inline_bytes_max;
+        Some(PipelineReport {
+            uploads,
+            backlog_bytes: group.bytes() + self.prepared.bytes() + self.queue.bytes(),
+            taken: group.ticket.taken,
+            has_small_append_of_other_caller: group
+                .has_small_append_of_other_caller(small_bytes_max),
+        })
     }
 }
 
 /// Counts the batches and records that a commit has added.
-pub(super) fn count_commit(shared: &Shared, committed: &Manifest, batches: usize, records: u64) {
+fn count_commit(shared: &Shared, committed: &Manifest, batches: usize, records: u64) {
     BATCHES_OF_COMMITS.with(|histogram| histogram.record(batches as f64));
     RECORDS_OF_COMMITS.with(|histogram| histogram.record(records as f64));
     shared.meter.count(&[(

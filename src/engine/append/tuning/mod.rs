@@ -1,4 +1,283 @@
 //! Decisions that only affect how long an append takes, and how many requests it needs.
+//!
+//! [`Tuning`] watches the commits of a stream's writer. From their outcomes it learns whether the cached version is worth
+//! a try, whether other processes compete, and how many chunks the network carries at once. It also starts uploads that a
+//! later commit will probably need.
+//!
+//! None of this can affect which records are stored, or what a caller is told. This folder lies below `batches`, so it
+//! never sees a batch, and it can only read versions and outcomes. A commit checks again whatever the tuning has suggested.
+//!
+//! | file | content |
+//! |---|---|
+//! | `route` | journal, manifest or inbox |
+//! | `window` | how many chunks may be in flight, and the gaps between their commits |
 
 pub(super) mod route;
 pub(super) mod window;
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use crate::engine::append::tuning::route::Route;
+use crate::engine::append::tuning::window::{UploadSpeed, WriteWindow};
+use crate::engine::append::uploads::roll::{Roller, is_worth_a_chunk};
+use crate::engine::append::uploads::was_idle;
+use crate::engine::contention::{Contention, HintReader, writers_ahead};
+use crate::engine::error::StorageResult;
+use crate::engine::query::Indexer;
+use crate::engine::versions::{CommitOutcome, ManifestVersion, Start, Versions};
+use crate::runtime::freeze::Stopwatch;
+use crate::storage::format::manifest::Manifest;
+use crate::storage::frame::Place;
+use crate::types::id::CommitId;
+use crate::types::time::monotonic;
+
+/// Lost races after which a group gives up its turn. Writers of similar speed hardly ever lose so many in a row.
+const TURN_CONFLICTS_MAX: u32 = 6;
+
+/// What the writer of a stream has learnt from its commits.
+#[derive(Debug, Default)]
+pub(crate) struct Tuning {
+    /// What it has seen of writers in other processes.
+    pub(super) contention: Contention,
+    pub(super) hints: HintReader,
+    has_failed: bool,
+}
+
+/// A commit that is about to be sent.
+pub(super) struct PlannedCommit<'a> {
+    pub(super) base: &'a Manifest,
+    /// Whether the base is known to have been current after the group was taken.
+    pub(super) is_base_current: bool,
+    pub(super) next: &'a Manifest,
+    pub(super) route: &'a Route,
+}
+
+/// What the tuning remembers while a commit is under way.
+pub(super) struct SentCommit {
+    began: Instant,
+    /// Whether the cached version was tried in the hope that it is current.
+    is_guess: bool,
+    /// The age of the next version, if the stream has an event index.
+    index_age: Option<Stopwatch>,
+}
+
+/// A commit that has ended.
+pub(super) struct CommitReport<'a> {
+    pub(super) sent: SentCommit,
+    pub(super) base: &'a Manifest,
+    pub(super) next: &'a Manifest,
+    pub(super) outcome: &'a StorageResult<CommitOutcome>,
+    /// Whether several callers of this process write the stream.
+    pub(super) has_several_callers: bool,
+    /// It is `None` unless the group has uploaded a chunk.
+    pub(super) pipeline: Option<PipelineReport>,
+}
+
+/// The group of a commit, and the groups behind it.
+pub(super) struct PipelineReport {
+    /// The finished uploads, beginning with the group's own.
+    pub(super) uploads: Vec<UploadSpeed>,
+    /// Encoded size of all unanswered batches, including the group's.
+    pub(super) backlog_bytes: usize,
+    /// When the group left the queue.
+    pub(super) taken: Instant,
+    pub(super) has_small_append_of_other_caller: bool,
+}
+
+impl Tuning {
+    /// Whether the last commit has failed. Then the stream is loaded first, so that an outage gives definite errors.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Whether a commit should try to replace the known version without a load, although that may be outdated.
+    pub(super) fn is_worth_a_try(versions: &Versions, known: &Manifest, start: Start) -> bool {
+        match start {
+            Start::Known => !versions.may_be_far_behind(),
+            // If the version has only just arrived, as for the search of a condition, another load would be no more likely
+            // to win the race.
+            Start::Current => {
+                let about_a_get = versions.latency().estimate() * 2 / 3;
+                versions.is_known_within(about_a_get) && !was_idle(&versions.shared, known)
+            }
+        }
+    }
+
+    /// Learns from the load before a commit whether the known version was outdated.
+    pub(super) fn after_load(
+        &mut self,
+        versions: &Versions,
+        known: &ManifestVersion,
+        current: &ManifestVersion,
+    ) {
+        self.note_stale(versions, known.etag != current.etag);
+    }
+
+    /// A random commit id that also tells other writers about this one, if they compete. The commit replaces `base`, and
+    /// contains this many submissions of other processes.
+    pub(super) fn signed_commit_id(
+        &mut self,
+        base: &Manifest,
+        submissions: usize,
+    ) -> Option<CommitId> {
+        let turns = &mut self.contention.turns;
+        turns.note_base(base.header.version);
+        if submissions > 0 {
+            turns.competed();
+        }
+        turns.commit_id()
+    }
+
+    /// Starts the requests that run beside a commit, and serve the next one.
+    pub(super) fn before_commit(
+        &mut self,
+        versions: &Versions,
+        roller: &mut Roller,
+        commit: &PlannedCommit<'_>,
+    ) -> SentCommit {
+        let shared = &versions.shared;
+        let PlannedCommit {
+            base,
+            is_base_current,
+            next,
+            route,
+        } = *commit;
+        let starts_from_known = route.start() == Start::Known;
+        // Uploads that start ahead are wasted if other processes come first.
+        if starts_from_known
+            && (is_base_current || !was_idle(shared, base))
+            && !self.leaves_roll_to_others(versions, roller, commit)
+        {
+            // Records in the express store should reach the main store soon.
+            let may_fill = base.place == Place::Main && matches!(route, Route::Owned(_));
+            roller.start_ahead(versions, next, may_fill);
+        }
+        // Other processes can take a stream from its journal at any time, and need not ask for that.
+        if base.journal.is_none() {
+            self.hints.read_if_busy(shared, base);
+        }
+        let index = next.header.event_index();
+        SentCommit {
+            began: monotonic(),
+            is_guess: starts_from_known && !is_base_current,
+            index_age: index.map(|_| Stopwatch::start(&shared.clock)),
+        }
+    }
+
+    /// Whether another process is probably uploading the inline tail already. Among several writers, only the one
+    /// whose commit makes the tail worth a chunk uploads it, and swaps the chunk in with its next commit.
+    fn leaves_roll_to_others(
+        &self,
+        versions: &Versions,
+        roller: &Roller,
+        commit: &PlannedCommit<'_>,
+    ) -> bool {
+        let PlannedCommit { base, next, .. } = *commit;
+        let is_due = |version: &Manifest| is_worth_a_chunk(&versions.shared, version.tail.bytes());
+        let makes_roll_due =
+            || is_due(next) && (!is_due(base) || next.tail_base() > base.tail_base());
+        let has_others = self.contention.has_turn() || !roller.is_sole_writer(base);
+        has_others && !makes_roll_due()
+    }
+
+    /// Learns from the outcome of a commit.
+    pub(super) fn after_commit(
+        &mut self,
+        versions: &Versions,
+        window: &WriteWindow,
+        report: CommitReport<'_>,
+    ) {
+        // A load after each commit that the limiter has shed would add to the overload.
+        self.has_failed = report
+            .outcome
+            .as_ref()
+            .is_err_and(|error| !error.is_unsent());
+        let Ok(outcome) = report.outcome else {
+            return;
+        };
+        if report.sent.is_guess {
+            self.note_stale(versions, *outcome != CommitOutcome::Committed);
+        }
+        match outcome {
+            CommitOutcome::Committed => self.after_success(versions, window, report),
+            CommitOutcome::Conflict(_) => self.after_conflict(versions, window, &report),
+        }
+    }
+
+    fn after_success(
+        &mut self,
+        versions: &Versions,
+        window: &WriteWindow,
+        report: CommitReport<'_>,
+    ) {
+        let CommitReport {
+            sent, base, next, ..
+        } = report;
+        self.hints.committed();
+        self.contention.committed(&base.inbox, &next.inbox);
+        if let Some(pipeline) = &report.pipeline {
+            let options = &versions.shared.options;
+            let now = monotonic();
+            if self.contention.turns.is_contended() || pipeline.has_small_append_of_other_caller {
+                window.yield_to_others();
+            } else if now.saturating_duration_since(pipeline.taken) > options.write_timeout / 2 {
+                // More groups would wait too long behind such slow commits.
+                window.reset();
+            } else {
+                window.resize(&pipeline.uploads, versions.latency().estimate(), options);
+                let put = now.saturating_duration_since(sent.began);
+                window.begin_gap(pipeline.backlog_bytes, put, options);
+            }
+        }
+        if let Some(age) = sent.index_age
+            && let Some(committed) = versions.known()
+        {
+            Indexer::committed(&versions.shared, base.log.next_seq_num, committed, age);
+        }
+    }
+
+    fn after_conflict(
+        &mut self,
+        versions: &Versions,
+        window: &WriteWindow,
+        report: &CommitReport<'_>,
+    ) {
+        window.yield_to_others();
+        let contention = &mut self.contention;
+        // A version from before a pause may have been replaced long ago, which shows no competition.
+        if !report.sent.is_guess || contention.follows_at_once(versions.latency().estimate()) {
+            contention.turns.competed();
+        }
+        let newest = versions.known().map(|known| known.doc.inbox.epoch);
+        // The commit that came first contained submissions, so other processes wait, too.
+        if newest > Some(report.base.inbox.epoch) && report.has_several_callers {
+            contention.combine_next();
+        }
+    }
+
+    /// Decides whether a group that has lost this many races in its turn retries at once, or may use the inbox like any
+    /// other group. It has left the queue at the time `taken`.
+    pub(super) fn reconsider_turn(&mut self, versions: &Versions, taken: Instant, conflicts: u32) {
+        let contention = &mut self.contention;
+        if !contention.has_turn() {
+            return;
+        }
+        // On a slow store, the retries must leave enough time for the inbox.
+        let elapsed = monotonic().saturating_duration_since(taken);
+        if conflicts >= TURN_CONFLICTS_MAX || elapsed > versions.shared.options.write_timeout / 8 {
+            contention.give_up_turn();
+        } else if writers_ahead(versions, contention).is_none() {
+            contention.cancel_turn();
+        }
+    }
+
+    /// Remembers whether the known version was outdated.
+    fn note_stale(&mut self, versions: &Versions, was_stale: bool) {
+        let usual = &versions.shared.stale_share;
+        let share = self
+            .contention
+            .observe(was_stale, usual.load(Ordering::Relaxed));
+        usual.store(share, Ordering::Relaxed);
+    }
+}

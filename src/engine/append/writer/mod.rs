@@ -20,9 +20,10 @@ use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::prepared::PreparedGroups;
 use crate::engine::append::batches::queue::{Fill, Queue, WriterMemory};
 use crate::engine::append::commit::Committer;
+use crate::engine::append::tuning::Tuning;
 use crate::engine::append::tuning::route::Route;
 use crate::engine::append::writer::submit::{combine, route_among_many, submit};
-use crate::engine::contention::{Contention, wait_for_turn, writers_ahead};
+use crate::engine::contention::{Contention, wait_for_turn};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::journal::JournalWriter;
@@ -30,9 +31,6 @@ use crate::engine::versions::hint::Hint;
 use crate::engine::versions::{Attempt, Versions};
 use crate::runtime::timeout::within;
 use crate::types::time::monotonic;
-
-/// Lost races after which a group gives up its turn. Writers of similar speed hardly ever lose so many in a row.
-const TURN_CONFLICTS_MAX: u32 = 6;
 
 /// The parts of a stream's handle that its writer needs. The writer keeps the whole handle in memory, so that a process never has
 /// two handles of one stream.
@@ -98,7 +96,11 @@ impl Writer {
         };
         let batches = group.len();
         let bytes = group.bytes();
-        self.memory.contention.turns.note_size(batches, bytes);
+        self.memory
+            .tuning
+            .contention
+            .turns
+            .note_size(batches, bytes);
         let began = monotonic();
         if let Err(error) = group.priority().scope(self.commit(&mut group)).await {
             self.lease.stream.queue().window().reset();
@@ -117,7 +119,7 @@ impl Writer {
         }
         let journal = self.likely_journal(bytes);
         // Among writers that take turns, batches gather during the turns of the others.
-        if journal.is_none() && batches >= 2 && !self.memory.contention.has_turn() {
+        if journal.is_none() && batches >= 2 && !self.memory.tuning.contention.has_turn() {
             Box::pin(self.wait_for_more(batches, began)).await;
         }
         Some(self.end_if_idle()?.ready(journal))
@@ -134,7 +136,7 @@ impl Writer {
     /// The journal that is likely to get the next group, assuming that the group has at least `bytes`.
     fn likely_journal(&self, bytes: usize) -> Option<Arc<JournalWriter>> {
         let stream = &self.lease.stream;
-        Route::choose(stream.versions(), &self.memory.contention, 0)
+        Route::choose(stream.versions(), &self.memory.tuning.contention, 0)
             .into_journal(bytes.max(stream.queue().bytes()))
     }
 
@@ -168,9 +170,9 @@ impl Writer {
         if self.prepared.is_empty() && queue.len() == 0 {
             return;
         }
-        let WriterMemory {
+        let Tuning {
             contention, hints, ..
-        } = &mut *self.memory;
+        } = &mut self.memory.tuning;
         contention.begin(
             versions.shared.clock.local_ms(),
             versions.latency().estimate(),
@@ -233,9 +235,9 @@ impl Writer {
             prepared,
         };
         let clock = &versions.shared.clock;
-        let mut route = first_route(versions, &mut committer.memory.contention, group);
+        let mut route = first_route(versions, &mut committer.memory.tuning.contention, group);
         if let Route::Submit = route {
-            let contention = &committer.memory.contention;
+            let contention = &committer.memory.tuning.contention;
             route = Box::pin(route_among_many(versions, contention, group)).await?;
         }
         let mut conflicts = 0;
@@ -247,16 +249,16 @@ impl Writer {
                 queue.window().yield_to_others();
                 Box::pin(submit(&mut committer, group)).await?;
                 conflicts = 0;
-            } else if committer.try_commit(group, &route).await? == Attempt::Conflict {
+            } else if committer.lock_and_try_commit(group, &route).await? == Attempt::Conflict {
                 conflicts += 1;
-                queue.window().yield_to_others();
-                reconsider_turn(versions, &mut committer.memory.contention, group, conflicts);
+                let tuning = &mut committer.memory.tuning;
+                tuning.reconsider_turn(versions, group.ticket.taken, conflicts);
             }
             if group.is_empty() {
-                committer.memory.contention.end(clock.local_ms());
+                committer.memory.tuning.contention.end(clock.local_ms());
                 return Ok(());
             }
-            route = Route::choose(versions, &committer.memory.contention, conflicts);
+            route = Route::choose(versions, &committer.memory.tuning.contention, conflicts);
         }
     }
 
@@ -286,23 +288,4 @@ fn first_route(versions: &Versions, contention: &mut Contention, group: &BatchGr
         return Route::Submit;
     }
     Route::choose(versions, contention, 0)
-}
-
-/// Decides whether a group that has lost a race in its turn retries at once, or may use the inbox like any other group.
-fn reconsider_turn(
-    versions: &Versions,
-    contention: &mut Contention,
-    group: &BatchGroup,
-    conflicts: u32,
-) {
-    if !contention.has_turn() {
-        return;
-    }
-    // On a slow store, the retries must leave enough time for the inbox.
-    let elapsed = monotonic().saturating_duration_since(group.ticket.taken);
-    if conflicts >= TURN_CONFLICTS_MAX || elapsed > versions.shared.options.write_timeout / 8 {
-        contention.give_up_turn();
-    } else if writers_ahead(versions, contention).is_none() {
-        contention.cancel_turn();
-    }
 }

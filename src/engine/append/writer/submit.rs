@@ -64,7 +64,7 @@ pub(crate) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup
             "other writers came first until the deadline",
         ));
     }
-    committer.memory.contention.submitted();
+    committer.memory.tuning.contention.submitted();
     group.leave_taken(shared);
     // Under an old epoch the submission would count for a shorter time.
     if !versions.is_known_within(versions.latency().estimate()) || versions.known_live().is_err() {
@@ -100,7 +100,7 @@ pub(crate) async fn submit(committer: &mut Committer<'_>, group: &mut BatchGroup
     let batches = group.encode_submission(base.doc.header.incarnation);
     let mut submission = Submission::upload(
         versions,
-        &committer.memory.contention,
+        &committer.memory.tuning.contention,
         &base.doc,
         batches,
         group.deadline(),
@@ -134,7 +134,7 @@ async fn wait_or_commit(
                 .as_ref()
                 .is_some_and(|producer| !is_early(manifest, producer) || queue.len() > 0)
         };
-        let contention = &mut committer.memory.contention;
+        let contention = &mut committer.memory.tuning.contention;
         let version = match submission.wait(contention, is_urgent).await? {
             WaitOutcome::Decided(outcomes, version) => {
                 group.decide(outcomes, &version.doc);
@@ -149,16 +149,21 @@ async fn wait_or_commit(
         if !has_listed(versions, group) {
             let listed = list(committer, group).await;
             if may_postpone
-                && submission.postpone_if_unexpected(&committer.memory.contention, listed.len())
+                && submission
+                    .postpone_if_unexpected(&committer.memory.tuning.contention, listed.len())
             {
                 continue;
             }
             take_along(versions, group, listed).await;
         }
-        let route = Route::with(InboxUse::Combine, versions, &committer.memory.contention);
-        match committer.try_commit(group, &route).await {
+        let route = Route::with(
+            InboxUse::Combine,
+            versions,
+            &committer.memory.tuning.contention,
+        );
+        match committer.lock_and_try_commit(group, &route).await {
             Ok(Attempt::Committed) => {
-                submission.note_own_commit(&mut committer.memory.contention);
+                submission.note_own_commit(&mut committer.memory.tuning.contention);
                 return Ok(());
             }
             // The winning commit took nothing from the inbox, so the submissions are still undecided.
@@ -173,7 +178,7 @@ async fn wait_or_commit(
                     early = None;
                 }
                 group.leave_taken(&versions.shared);
-                submission.wait_again(&committer.memory.contention);
+                submission.wait_again(&committer.memory.tuning.contention);
             }
         }
     }
