@@ -3,7 +3,7 @@
 //! A decision is valid only for the state that it has seen, and other processes append at any time. This is solved by
 //! optimistic concurrency control. The append carries the condition that no event which matters to the model has
 //! arrived since the read. If that fails, the command reads and decides again, with randomised exponential backoff, for
-//! up to [`RETRY_TIME_MAX`]. Commands of one process take turns (`turns.rs`) to avoid such conflicts.
+//! up to [`RETRY_TIME_MAX`]. Commands of one process take turns (`command_queues.rs`) to avoid such conflicts.
 //!
 //! A model can have several parts, which are read separately. The condition catches appends between those reads, but a
 //! refusal appends nothing and so has no condition. It is returned only if the state was current, and all its parts
@@ -21,10 +21,10 @@ use crate::library::Stream;
 use crate::library::command_id::{
     CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
 };
+use crate::library::command_queues::{HOLD_TIME_MAX, Turn};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::folding::{Bounds, FoldPlan, FoldState, Folding, turn_key};
 use crate::library::model::{Model, Part, Provisional, matches};
-use crate::library::turns::{HOLD_TIME_MAX, Turn};
 use crate::runtime::priority::Priority;
 use crate::service::Error;
 use crate::types::event::{
@@ -159,7 +159,12 @@ impl<'a, S> Command<'a, S> {
         let mut failures = 0;
         let mut needs_current_state = false;
         loop {
-            let turn = self.stream.local.turns.take(&keys, wait_deadline).await;
+            let turn = self
+                .stream
+                .local
+                .command_queues
+                .take(&keys, wait_deadline)
+                .await;
             // A stale state is safe, because the append condition then fails. That does not hold if the model has
             // narrowed its condition.
             let may_be_old = turn.has_waited && !needs_current_state && !self.model.is_narrowed;

@@ -495,7 +495,7 @@ fn cut_before(page: &mut EventPage, before: u64) {
     }
 }
 
-/// The key under which commands queue in `turns.rs`. It leaves out the code version, which does not affect conflicts.
+/// The key under which commands queue in `command_queues.rs`. It leaves out the code version, which does not affect conflicts.
 pub(super) fn turn_key(stream: &Stream, part: &Part) -> String {
     key_of(stream, &part.name, part)
 }

@@ -15,6 +15,7 @@ mod builder;
 mod command;
 mod command_id;
 mod command_input;
+mod command_queues;
 mod event_error;
 mod feed;
 mod folding;
@@ -28,7 +29,6 @@ mod stream;
 mod subscription;
 mod subscription_status;
 pub mod testing;
-mod turns;
 pub mod typed;
 mod warnings;
 
@@ -129,7 +129,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct LocalState {
     states: folding::StateCache,
-    turns: turns::Turns,
+    command_queues: command_queues::CommandQueues,
     handlers: reactions::HandlerState,
 }
 

@@ -39,7 +39,7 @@
 //! | `journal/<hh>/<id>/<number>` | entry of a journal: appends to many streams |
 //! | `journal/<hh>/<id>/index` | which entry has the newest records of each stream |
 //! | `inbox/<hh>/<incarnation>/<epoch>/<id>` | submission: batches that another process may commit |
-//! | `inbox/<hh>/<incarnation>/hint` | asks busy writers to let others commit |
+//! | `inbox/<hh>/<incarnation>/hint` | a yield request: asks busy writers to let others commit |
 //! | `feeds/<feed>` | checkpoint of a feed |
 //! | `feed-markers/<feed>/s-<time>-<hash>-<version>` | a stream has changes that its feed may lack |
 //! | `feed-markers/<feed>/j-<id>` | the same for a journal |
@@ -609,7 +609,7 @@ pub fn parse_submission(key: &str) -> Option<(u64, ObjectId)> {
     Some((u64::from_str_radix(parts.next()?, 16).ok()?, id))
 }
 
-/// Key of the hint to busy writers in an inbox. It sorts after all submissions.
+/// Key of the yield request to busy writers in an inbox. It sorts after all submissions.
 #[must_use]
 pub fn hint(inbox: &str) -> String {
     format!("{inbox}hint")

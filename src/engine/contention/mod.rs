@@ -12,19 +12,19 @@
 //! | `signature`, `turns`, `turn_timer` | who writes the stream, whose turn it is, and the wait for that turn |
 //! | `submission`, `commit_timer` | a submission of this process, and when this process commits it itself |
 //! | `inbox` | lists and loads the submissions of other processes |
-//! | `hint_reader` | requests of slower processes to a busy one |
+//! | `yield_reader` | requests of slower processes to a busy one |
 
 mod commit_timer;
-mod hint_reader;
 mod inbox;
 mod policy;
 mod signature;
 mod submission;
 mod turn_timer;
 mod turns;
+mod yield_reader;
 
-pub(super) use hint_reader::HintReader;
 pub(super) use inbox::{InboxReader, ListedSubmission, LoadedSubmission, SubmissionId};
 pub(super) use policy::{Contention, InboxUse};
 pub(super) use submission::{Submission, WaitOutcome};
 pub(super) use turn_timer::{wait_for_turn, writers_ahead};
+pub(super) use yield_reader::YieldReader;

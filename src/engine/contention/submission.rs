@@ -18,7 +18,9 @@ use crate::engine::contention::policy::Contention;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{UploadTask, discard, finish, start};
-use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
+use crate::engine::versions::yield_request::{
+    CONFLICTS_BEFORE_YIELD_REQUEST, YieldRequest, request_yield,
+};
 use crate::engine::versions::{ManifestVersion, Versions};
 use crate::storage::format::inbox::{BatchOutcome, PendingSubmission, SubmissionState};
 use crate::storage::format::manifest::Manifest;
@@ -48,7 +50,7 @@ pub(crate) struct Submission<'a> {
     /// Races for the manifest that this process has lost to direct commits.
     conflicts: u32,
     /// Version from which on a busy writer is asked to look into the inbox.
-    hint_at: Option<u64>,
+    request_at: Option<u64>,
 }
 
 impl<'a> Submission<'a> {
@@ -76,7 +78,7 @@ impl<'a> Submission<'a> {
         });
         let timer = CommitTimer::start(versions, contention, pending.epoch, deadline);
         // Unless several processes use the inbox, a busy writer does not look into it. Such a writer soon reaches this version.
-        let hint_at = if timer.writers <= 1 {
+        let request_at = if timer.writers <= 1 {
             versions.known().map(|known| known.doc.header.version + 2)
         } else {
             None
@@ -92,7 +94,7 @@ impl<'a> Submission<'a> {
             timer,
             poll_interval,
             conflicts: 0,
-            hint_at,
+            request_at,
         }
     }
 
@@ -142,11 +144,11 @@ impl<'a> Submission<'a> {
             }
             if inbox.epoch == self.pending.epoch
                 && self
-                    .hint_at
+                    .request_at
                     .take_if(|at| version.doc.header.version >= *at)
                     .is_some()
             {
-                send_hint(&versions.shared, &version.doc, Hint::Combine);
+                request_yield(&versions.shared, &version.doc, YieldRequest::Combine);
             }
             let left = self.timer.time_left(contention, inbox.epoch);
             if left.is_zero() || is_urgent(&version.doc) {
@@ -171,8 +173,11 @@ impl<'a> Submission<'a> {
     /// Remembers that a direct commit came first. After several, asks the busy writer to commit the inbox.
     pub(crate) fn lost_to_direct_commit(&mut self, base: &Manifest) {
         self.conflicts += 1;
-        if self.conflicts.is_multiple_of(CONFLICTS_BEFORE_HINT) {
-            send_hint(&self.versions.shared, base, Hint::Combine);
+        if self
+            .conflicts
+            .is_multiple_of(CONFLICTS_BEFORE_YIELD_REQUEST)
+        {
+            request_yield(&self.versions.shared, base, YieldRequest::Combine);
         }
     }
 

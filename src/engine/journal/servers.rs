@@ -1,7 +1,7 @@
 //! Finds the other servers that write journals.
 //!
 //! Servers forward requests to each other, but have no registry. Each journal has a due marker, and its index has the
-//! URL of its owner, so recent markers lead to the busy servers. The result is only a hint: it lacks idle servers, and
+//! URL of its owner, so recent markers lead to the busy servers. The result is only an estimate: it lacks idle servers, and
 //! may name a dead one. `api/http/forward` verifies a server before it sends requests there.
 
 use futures::future::{join_all, try_join_all};

@@ -15,7 +15,7 @@
 //! | `spare` | the tail that a commit to a journal leaves for the next version |
 //! | `arrival_clock`, `commit_times` | the times by which a feed orders changes |
 //! | `due` | markers that ask the sweeper to visit a stream |
-//! | `hint` | asks busy writers in other processes to let this one commit |
+//! | `yield_request` | asks busy writers in other processes to let this one commit |
 
 mod arrival_clock;
 mod attachment;
@@ -23,10 +23,10 @@ mod change;
 mod commit;
 mod commit_times;
 pub(crate) mod due;
-pub(crate) mod hint;
 mod newest;
 mod ownership;
 mod spare;
+pub(crate) mod yield_request;
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,9 +50,11 @@ use crate::engine::journal::JournalWriter;
 use crate::engine::objects::hedge::hedged;
 use crate::engine::places::CopySaver;
 use crate::engine::versions::attachment::{StreamJournal, keeps_journal};
-use crate::engine::versions::hint::{CONFLICTS_BEFORE_HINT, Hint, send_hint};
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::spare::SpareTail;
+use crate::engine::versions::yield_request::{
+    CONFLICTS_BEFORE_YIELD_REQUEST, YieldRequest, request_yield,
+};
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::count_cache;
@@ -522,11 +524,11 @@ impl Versions {
                 }
                 Attempt::Conflict => conflicts += 1,
             }
-            if conflicts % CONFLICTS_BEFORE_HINT == 0 {
-                // Several writers read a hint at different times, so short pauses may not overlap. Each hint asks for more.
-                let hints = conflicts / CONFLICTS_BEFORE_HINT;
-                let pause = self.latency().estimate() * 3 * hints;
-                send_hint(&self.shared, &base.doc, Hint::Pause(pause));
+            if conflicts % CONFLICTS_BEFORE_YIELD_REQUEST == 0 {
+                // Several writers read a request at different times, so short pauses may not overlap. Each one asks for more.
+                let requests = conflicts / CONFLICTS_BEFORE_YIELD_REQUEST;
+                let pause = self.latency().estimate() * 3 * requests;
+                request_yield(&self.shared, &base.doc, YieldRequest::Pause(pause));
             }
         }
     }

@@ -111,6 +111,10 @@ const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::engine::query::segments",
         "leat::engine::query::segment_object",
     ),
+    (
+        "leat::engine::versions::hint",
+        "leat::engine::versions::yield_request",
+    ),
     ("leat::engine::versions::journal", "leat::engine::journal"),
     ("leat::engine::versions::places", "leat::engine::places"),
     ("leat::freeze", "leat::runtime::freeze"),
@@ -119,6 +123,10 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("leat::recover", "leat::tools::recover"),
     ("leat::repair", "leat::tools::repair"),
     ("leat::root_token", "leat::config::root_token"),
+    (
+        "leat::service::feed::hints",
+        "leat::service::feed::evidence",
+    ),
     ("leat::setup", "leat::tools::setup"),
     ("leat::stores", "leat::config::stores"),
     ("leat::telemetry", "leat::runtime::telemetry"),

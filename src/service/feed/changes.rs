@@ -19,7 +19,7 @@ use crate::engine::{
 };
 use crate::service::error::{Result as ServiceResult, stream_error};
 use crate::service::feed::Feed;
-use crate::service::feed::hints::ChangeHints;
+use crate::service::feed::evidence::ChangeEvidence;
 use crate::service::feed::merge::{Change, Changes};
 use crate::service::feed::repeats::RepeatSearch;
 use crate::storage::feed_role::{FeedCoverage, Membership, Repeats};
@@ -50,7 +50,7 @@ impl Backlog {
     pub(super) async fn load(
         feed: &Feed,
         hash: StreamHash,
-        hints: Option<&ChangeHints>,
+        evidence: Option<&ChangeEvidence>,
     ) -> ServiceResult<Option<Self>> {
         let found = feed.engine.find_stream(&hash).await;
         let stream = match found.map_err(|error| feed.error(error))? {
@@ -71,8 +71,8 @@ impl Backlog {
                 return Ok(Self::of(feed, stream, version, collected));
             }
         }
-        if let Some(hints) = hints {
-            Box::pin(hints.check_not_lost(feed, hash)).await?;
+        if let Some(evidence) = evidence {
+            Box::pin(evidence.check_not_lost(feed, hash)).await?;
         }
         Ok(None)
     }

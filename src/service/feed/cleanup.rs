@@ -16,7 +16,7 @@ use futures::{FutureExt, StreamExt};
 
 use crate::engine::{self, Attempt, FoundByHash, Stream};
 use crate::service::error::{Result, stream_error};
-use crate::service::feed::hints::{ListedMarker, load_marker};
+use crate::service::feed::evidence::{ListedMarker, load_marker};
 use crate::service::feed::{Feed, Feeds, STREAMS_AT_ONCE};
 use crate::storage::cas::header::State;
 use crate::storage::feed_role::MarkerId;

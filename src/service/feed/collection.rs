@@ -19,7 +19,7 @@ use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
 use crate::service::error::Error;
 use crate::service::feed::Feed;
 use crate::service::feed::cleanup::{MarkerCount, PendingCleanup};
-use crate::service::feed::hints::{ChangeHints, ListedMarker, NewestHint};
+use crate::service::feed::evidence::{ChangeEvidence, ListedMarker, NewestEvidence};
 use crate::service::feed::journals;
 use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::merge::Change;
@@ -50,7 +50,7 @@ pub(super) struct Collection {
     /// Streams to read, ordered by a lower bound for the arrival time of their next uncollected change.
     queue: BTreeSet<(u64, StreamHash)>,
     /// The markers and journal entries that have led to each stream in the queue.
-    hints: BTreeMap<StreamHash, ChangeHints>,
+    evidence: BTreeMap<StreamHash, ChangeEvidence>,
     journals: Vec<JournalChanges>,
     /// Streams that are damaged, or have changes after the cutoff.
     unfinished: BTreeSet<StreamHash>,
@@ -141,10 +141,10 @@ impl Collection {
             if left_from_ms.is_some() {
                 self.unfinished.insert(hash);
             }
-            if let Some(hints) = self.hints.remove(&hash)
-                && !hints.markers.is_empty()
+            if let Some(evidence) = self.evidence.remove(&hash)
+                && !evidence.markers.is_empty()
             {
-                pending.streams.push((hash, hints.markers));
+                pending.streams.push((hash, evidence.markers));
             }
         }
 
@@ -193,7 +193,7 @@ impl Collection {
                     self.unlisted_ms = id.at_ms;
                     self.queue.insert((id.at_ms, hash));
                     let is_abandoned = listed.last_modified_ms + ABANDONED_MS < feed.now_ms();
-                    self.hints
+                    self.evidence
                         .entry(hash)
                         .or_default()
                         .markers
@@ -217,7 +217,7 @@ impl Collection {
                 Ok((journal, streams)) => {
                     for stream in streams {
                         self.queue.insert((stream.from_ms, stream.hash));
-                        self.hints.entry(stream.hash).or_default().entry = Some(stream.entry);
+                        self.evidence.entry(stream.hash).or_default().entry = Some(stream.entry);
                     }
                     self.journals.push(journal);
                 }
@@ -246,7 +246,7 @@ impl Collection {
             .filter(|hash| !self.skips(feed, Subject::Stream(**hash)));
         let (first, others) = wanted.partition(|hash| Some(**hash) == blocking);
         for part in [first, others] {
-            step.read(feed, part, &self.hints).await;
+            step.read(feed, part, &self.evidence).await;
         }
 
         // Reading stops at a failure that blocks the feed, so only the last one can be of that kind. Handle it first.
@@ -258,9 +258,9 @@ impl Collection {
             let mut name = feed.obstacles.name_of(Subject::Stream(hash));
             if name.is_none()
                 && index < NAMED_MAX
-                && let Some(hints) = self.hints.get(&hash)
+                && let Some(evidence) = self.evidence.get(&hash)
             {
-                name = hints.name(feed, hash).await;
+                name = evidence.name(feed, hash).await;
             }
             let obstacle = Obstacle::new(feed, Subject::Stream(hash), name, error);
             self.note_obstacle(feed, &obstacle)?;
@@ -272,7 +272,10 @@ impl Collection {
     /// Leaves out a damaged stream or journal, unless it is time to try it again. Returns
     /// whether it is left out.
     fn skips(&mut self, feed: &Feed, subject: Subject) -> bool {
-        if feed.obstacles.is_paused(subject, self.newest_hint(subject)) {
+        if feed
+            .obstacles
+            .is_paused(subject, self.newest_evidence(subject))
+        {
             self.damaged.insert(subject);
         }
         self.damaged.contains(&subject)
@@ -282,7 +285,7 @@ impl Collection {
     /// damage.
     fn note_obstacle(&mut self, feed: &Feed, obstacle: &Arc<Obstacle>) -> Result<(), StepError> {
         feed.obstacles
-            .note(feed, obstacle, self.newest_hint(obstacle.subject));
+            .note(feed, obstacle, self.newest_evidence(obstacle.subject));
         self.damaged.insert(obstacle.subject);
         if obstacle.blocks() {
             Err(StepError::Obstacle(obstacle.clone()))
@@ -291,13 +294,13 @@ impl Collection {
         }
     }
 
-    fn newest_hint(&self, subject: Subject) -> NewestHint {
+    fn newest_evidence(&self, subject: Subject) -> NewestEvidence {
         let Subject::Stream(hash) = subject else {
-            return NewestHint::default();
+            return NewestEvidence::default();
         };
-        self.hints
+        self.evidence
             .get(&hash)
-            .map(ChangeHints::newest)
+            .map(ChangeEvidence::newest)
             .unwrap_or_default()
     }
 }

@@ -10,7 +10,7 @@
 use crate::engine::JournalChanges;
 use crate::service::context::Context;
 use crate::service::error::Result;
-use crate::service::feed::hints::load_marker;
+use crate::service::feed::evidence::load_marker;
 use crate::storage::feed_role::FeedRef;
 use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
 use crate::storage::{self, key};

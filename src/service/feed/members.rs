@@ -11,7 +11,7 @@ use crate::engine::{self, Attempt, ManifestVersion, Stream};
 use crate::service::context::Context;
 use crate::service::error::{Cause, Error, Result, stream_error};
 use crate::service::feed::continuation::Continuation;
-use crate::service::feed::hints::load_marker;
+use crate::service::feed::evidence::load_marker;
 use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::owner::Owner;
 use crate::service::feed::{Feeds, LinkedFeed, STREAMS_AT_ONCE, has_events_of};

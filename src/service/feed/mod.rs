@@ -10,10 +10,9 @@
 //! A *step* is one such append. The *ledger* says how far each stream is collected, and a *checkpoint* is its stored
 //! copy. The *record* of a basin or bucket is its stored document.
 //!
-//! Five words have another meaning here than in `docs/design/glossary.md`:
+//! Four words have another meaning here than in `docs/design/glossary.md`:
 //!
 //! - The *link* is the field of that record which names the feed.
-//! - A *hint* is a marker or journal entry which suggests that a stream has changed.
 //! - A *view* is the part of a feed that a caller may read.
 //! - A *repeat* is a record that the feed shows a second time, after a restore or repair.
 //! - The *owner* of a stream is its basin or bucket.
@@ -22,7 +21,7 @@
 //! |---|---|
 //! | `collector` | runs the collections of one feed, shared by all requests of a process |
 //! | `collection` | one collection: markers, streams, appends |
-//! | `hints`, `journals` | the markers and entries that lead a collection to streams |
+//! | `evidence`, `journals` | the markers and entries that lead a collection to streams |
 //! | `step`, `changes`, `merge` | the streams of one append, the events of each, and their order |
 //! | `obstacles` | streams that cannot be read, and what the operator can do |
 //! | `ledger` | what is collected already: checkpoint and later events |
@@ -43,8 +42,8 @@ mod collection;
 mod collector;
 mod continuation;
 mod enable;
+mod evidence;
 mod filter;
-mod hints;
 mod journals;
 mod ledger;
 mod markers;

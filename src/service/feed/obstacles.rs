@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::runtime::telemetry::FEED_OBSTACLES;
 use crate::service::error::{Cause, Error};
 use crate::service::feed::Feed;
-use crate::service::feed::hints::NewestHint;
+use crate::service::feed::evidence::NewestEvidence;
 use crate::storage::frame::Place;
 use crate::storage::placement::is_lost;
 use crate::storage::{self, key};
@@ -121,7 +121,8 @@ impl StepError {
             other => return other,
         };
         let obstacle = Obstacle::new(feed, Subject::Feed, None, cause);
-        feed.obstacles.note(feed, &obstacle, NewestHint::default());
+        feed.obstacles
+            .note(feed, &obstacle, NewestEvidence::default());
         Self::Obstacle(obstacle)
     }
 
@@ -227,9 +228,9 @@ pub(super) struct Obstacles(Mutex<BTreeMap<Subject, ObstacleEntry>>);
 struct ObstacleEntry {
     obstacle: Arc<Obstacle>,
     /// End of the backoff. Another attempt is likely to fail before it, unless the stream gets a newer marker or entry
-    /// than `hint`.
+    /// than `evidence`.
     until: Deadline,
-    hint: NewestHint,
+    evidence: NewestEvidence,
     next_pause: Duration,
     gauge: metrics::Gauge,
 }
@@ -242,7 +243,7 @@ impl Drop for ObstacleEntry {
 
 impl Obstacles {
     /// Remembers an obstacle. A blocking obstacle replaces every other blocking one.
-    pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, hint: NewestHint) {
+    pub(super) fn note(&self, feed: &Feed, obstacle: &Arc<Obstacle>, evidence: NewestEvidence) {
         let mut all = self.0.lock();
         let container = feed.container().as_str();
         let earlier = all
@@ -274,7 +275,7 @@ impl Obstacles {
             ObstacleEntry {
                 obstacle: obstacle.clone(),
                 until,
-                hint,
+                evidence,
                 next_pause,
                 gauge,
             },
@@ -287,10 +288,10 @@ impl Obstacles {
     }
 
     /// Whether a stream or journal is damaged, and its backoff has not ended.
-    pub(super) fn is_paused(&self, subject: Subject, hint: NewestHint) -> bool {
+    pub(super) fn is_paused(&self, subject: Subject, evidence: NewestEvidence) -> bool {
         let all = self.0.lock();
         all.get(&subject).is_some_and(|noted| {
-            !noted.obstacle.blocks() && noted.hint == hint && !noted.until.has_passed()
+            !noted.obstacle.blocks() && noted.evidence == evidence && !noted.until.has_passed()
         })
     }
 

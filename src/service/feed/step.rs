@@ -15,7 +15,7 @@ use crate::engine::{HeldRange, Stream};
 use crate::runtime::memory::Held;
 use crate::service::error::{Error, Result};
 use crate::service::feed::changes::Backlog;
-use crate::service::feed::hints::ChangeHints;
+use crate::service::feed::evidence::ChangeEvidence;
 use crate::service::feed::merge::{Change, Changes, Merge};
 use crate::service::feed::{Feed, STREAMS_AT_ONCE};
 use crate::storage::format::amount::Amount;
@@ -109,7 +109,7 @@ impl Step {
         &mut self,
         feed: &Feed,
         streams: Vec<StreamHash>,
-        hints: &BTreeMap<StreamHash, ChangeHints>,
+        evidence: &BTreeMap<StreamHash, ChangeEvidence>,
     ) {
         let until_ms = &AtomicU64::new(self.merge.until_ms());
         let mut in_chunks = Vec::new();
@@ -117,7 +117,7 @@ impl Step {
         // not in the loop below, where it would leave the other loads unpolled with their streams locked.
         let reading = &Mutex::new(());
         let load = |hash| async move {
-            match Backlog::load(feed, hash, hints.get(&hash)).await? {
+            match Backlog::load(feed, hash, evidence.get(&hash)).await? {
                 None => Ok(LoadedStream::Unchanged),
                 Some(backlog) if backlog.has_chunks() => {
                     Ok(LoadedStream::InChunks(Box::new(backlog)))

@@ -218,7 +218,7 @@ async fn keep_all_busy(processes: &[Arc<Process>], secs: u64) -> Vec<u128> {
     durations
 }
 
-/// Submissions and hints that the processes have written.
+/// Submissions and yield requests that the processes have written.
 fn inbox_puts(processes: &[Arc<Process>]) -> usize {
     processes
         .iter()
@@ -291,7 +291,7 @@ fn all_processes_change_between_turns_and_the_inbox_together() {
 
 #[test]
 fn a_far_process_can_change_a_stream_whose_writers_take_turns() {
-    // With these seeds, the pauses that the first hint asks for never overlap for long enough.
+    // With these seeds, the pauses that the first yield request asks for never overlap for long enough.
     for seed in [3, 13, 14] {
         change_from_afar(seed);
     }

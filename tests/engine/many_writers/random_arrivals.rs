@@ -130,7 +130,7 @@ fn occasional_writers_leave_the_inbox_again() {
 }
 
 #[test]
-fn the_answer_of_a_busy_function_does_not_wait_for_a_hint() {
+fn the_answer_of_a_busy_function_does_not_wait_for_a_yield_request() {
     simulate(STANDARD.with_get_ms(6.0), async |cluster| {
         let process = cluster.process_with_basin().await;
         process.append("s", &["first"]).await.expect("created");

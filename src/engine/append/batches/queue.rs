@@ -330,7 +330,7 @@ impl Queue {
         };
         // This batch waits behind the whole window, but the next ones of its caller should not.
         if is_single_or_small_beside_session {
-            self.window.yield_to_others();
+            self.window.suspend_growth();
         }
         if state.bytes + encoded_bytes > QUEUE_BYTES_MAX {
             if let Some(session) = session {

@@ -22,7 +22,7 @@ use crate::engine::append::tuning::route::Route;
 use crate::engine::append::tuning::window::{UploadSpeed, WriteWindow};
 use crate::engine::append::uploads::roll::{Roller, is_worth_a_chunk};
 use crate::engine::append::uploads::was_idle;
-use crate::engine::contention::{Contention, HintReader, writers_ahead};
+use crate::engine::contention::{Contention, YieldReader, writers_ahead};
 use crate::engine::error::StorageResult;
 use crate::engine::query::Indexer;
 use crate::engine::versions::{CommitOutcome, ManifestVersion, Start, Versions};
@@ -40,7 +40,7 @@ const TURN_CONFLICTS_MAX: u32 = 6;
 pub(crate) struct Tuning {
     /// What it has seen of writers in other processes.
     pub(super) contention: Contention,
-    pub(super) hints: HintReader,
+    pub(super) yield_requests: YieldReader,
     has_failed: bool,
 }
 
@@ -155,7 +155,7 @@ impl Tuning {
         }
         // Other processes can take a stream from its journal at any time, and need not ask for that.
         if base.journal.is_none() {
-            self.hints.read_if_busy(shared, base);
+            self.yield_requests.read_if_busy(shared, base);
         }
         let index = next.header.event_index();
         SentCommit {
@@ -214,13 +214,13 @@ impl Tuning {
         let CommitReport {
             sent, base, next, ..
         } = report;
-        self.hints.committed();
+        self.yield_requests.committed();
         self.contention.committed(&base.inbox, &next.inbox);
         if let Some(pipeline) = &report.pipeline {
             let options = &versions.shared.options;
             let now = monotonic();
             if self.contention.turns.is_contended() || pipeline.has_small_append_of_other_caller {
-                window.yield_to_others();
+                window.suspend_growth();
             } else if now.saturating_duration_since(pipeline.taken) > options.write_timeout / 2 {
                 // More groups would wait too long behind such slow commits.
                 window.reset();
@@ -243,7 +243,7 @@ impl Tuning {
         window: &WriteWindow,
         report: &CommitReport<'_>,
     ) {
-        window.yield_to_others();
+        window.suspend_growth();
         let contention = &mut self.contention;
         // A version from before a pause may have been replaced long ago, which shows no competition.
         if !report.sent.is_guess || contention.follows_at_once(versions.latency().estimate()) {

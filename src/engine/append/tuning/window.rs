@@ -28,8 +28,8 @@ pub(crate) const CHUNKS_MAX: usize = 6;
 const GAPLESS_CHUNKS_MAX: usize = 2;
 /// Length of a gap, in PUTs. A process that has lost its race to the last commit then has time for a GET and another PUT.
 const GAP_PUTS: f64 = 1.25;
-/// Time for which the window does not grow after it has yielded to other writers.
-const YIELD_TIME: Duration = Duration::from_secs(5);
+/// Time for which the window does not grow after it was in the way of other writers.
+const SUSPENSION: Duration = Duration::from_secs(5);
 
 /// The size and the times of a finished upload, or of several together.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +74,7 @@ struct WindowState {
     /// The size in chunks, and the time at which it is outdated. It is `None` unless the window has grown.
     grown: Option<(usize, Deadline)>,
     /// The time before which the window must not grow.
-    yields_until: Option<Deadline>,
+    suspended_until: Option<Deadline>,
     /// Memory of the unanswered inputs of all sessions.
     input_bytes: usize,
     /// The end of the gap after the last commit, if the next commit has to wait for it.
@@ -119,7 +119,10 @@ impl WriteWindow {
             .min(options.memory.bytes_max() / 4 / chunk_bytes_max())
             .min(CHUNKS_MAX);
         let mut state = self.state.lock();
-        if state.yields_until.is_some_and(|until| !until.has_passed()) {
+        if state
+            .suspended_until
+            .is_some_and(|until| !until.has_passed())
+        {
             return;
         }
         // A short upload underestimates the bandwidth, so it does not shrink the window.
@@ -160,8 +163,8 @@ impl WriteWindow {
 
     /// Keeps the window at one chunk for a while. In a full window, the small appends of other callers would wait longer,
     /// and a race that is lost to another process could waste several uploads.
-    pub(crate) fn yield_to_others(&self) {
-        self.state.lock().yields_until = Some(Deadline::after(YIELD_TIME));
+    pub(crate) fn suspend_growth(&self) {
+        self.state.lock().suspended_until = Some(Deadline::after(SUSPENSION));
         self.reset();
     }
 

@@ -27,7 +27,7 @@ use crate::engine::contention::{Contention, wait_for_turn};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
 use crate::engine::journal::JournalWriter;
-use crate::engine::versions::hint::Hint;
+use crate::engine::versions::yield_request::YieldRequest;
 use crate::engine::versions::{Attempt, Versions};
 use crate::runtime::timeout::within;
 use crate::types::time::monotonic;
@@ -171,13 +171,15 @@ impl Writer {
             return;
         }
         let Tuning {
-            contention, hints, ..
+            contention,
+            yield_requests,
+            ..
         } = &mut self.memory.tuning;
         contention.begin(
             versions.shared.clock.local_ms(),
             versions.latency().estimate(),
         );
-        let hint = hints.hint().await;
+        let request = yield_requests.take().await;
         if contention.turns.is_busy() {
             // A prepared group is too large for turns.
             if !self.prepared.is_empty() || queue.must_skip_turns() {
@@ -186,9 +188,9 @@ impl Writer {
                 Box::pin(wait_for_turn(versions, contention, deadline)).await;
             }
         }
-        match hint {
-            Some(Hint::Combine) => contention.combine_next(),
-            Some(Hint::Pause(time)) => {
+        match request {
+            Some(YieldRequest::Combine) => contention.combine_next(),
+            Some(YieldRequest::Pause(time)) => {
                 // Only a pause in this writer's own turn leaves a gap between the commits.
                 tokio::time::sleep(time).await;
                 contention.cancel_turn();
@@ -246,7 +248,7 @@ impl Writer {
                 Box::pin(combine(&mut committer, group)).await;
             }
             if let Route::Submit = route {
-                queue.window().yield_to_others();
+                queue.window().suspend_growth();
                 Box::pin(submit(&mut committer, group)).await?;
                 conflicts = 0;
             } else if committer.lock_and_try_commit(group, &route).await? == Attempt::Conflict {

@@ -1,8 +1,8 @@
-//! Hints to busy writers, so that slower processes can commit, too.
+//! Yield requests, which ask busy writers to let slower processes commit, too.
 //!
 //! A writer that commits a stream without a pause may win every race, above all against processes that are further from
 //! the store. The losers overwrite one small object in the inbox of the stream, and busy writers read it five times a
-//! second (`contention/hint_reader.rs`). A hint may be lost or overwritten, so only waiting times depend on it, and a process
+//! second (`contention/yield_reader.rs`). A yield request may be lost or overwritten, so only waiting times depend on it, and a process
 //! that keeps losing sends it again.
 
 use std::time::Duration;
@@ -13,20 +13,20 @@ use crate::storage::key;
 use crate::types::id::random_hex;
 
 /// Conflicts after which a process asks busy writers to let it commit, or to take its submissions.
-pub(crate) const CONFLICTS_BEFORE_HINT: u32 = 2;
+pub(crate) const CONFLICTS_BEFORE_YIELD_REQUEST: u32 = 2;
 /// Longest pause that a busy writer makes for another process.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// What a process asks busy writers of a stream to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hint {
+pub(crate) enum YieldRequest {
     /// Commit the submissions in the inbox.
     Combine,
     /// Commit nothing for this time, which the waiting process needs to read the manifest and to replace it.
     Pause(Duration),
 }
 
-impl Hint {
+impl YieldRequest {
     fn text(self) -> String {
         match self {
             Self::Combine => "combine".to_owned(),
@@ -34,7 +34,7 @@ impl Hint {
         }
     }
 
-    /// Reads the content of the hint object. Returns `None` for a hint that this release does not know.
+    /// Reads the content of the object. Returns `None` for a yield request that this release does not know.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         match words.next()? {
@@ -47,11 +47,11 @@ impl Hint {
     }
 }
 
-/// Writes a hint for the busy writers of a stream, in the background.
-pub(crate) fn send_hint(shared: &Shared, manifest: &Manifest, hint: Hint) {
+/// Writes a yield request for the busy writers of a stream, in the background.
+pub(crate) fn request_yield(shared: &Shared, manifest: &Manifest, request: YieldRequest) {
     let key = key::hint(&shared.places.inbox(manifest));
     // The content must differ each time, because its ETag may be a hash.
-    let text = format!("{} {}", hint.text(), random_hex());
+    let text = format!("{} {}", request.text(), random_hex());
     let store = shared.store.clone();
     shared.tasks.spawn(async move {
         if let Err(error) = store.put(&key, text.into()).await {

@@ -42,22 +42,22 @@ impl Queue {
 
 /// The queues of commands, by model. A key is present only while a command has its turn.
 #[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<HashMap<String, Queue>>);
+pub(super) struct CommandQueues(Mutex<HashMap<String, Queue>>);
 
 /// An advisory lock on the models that one command reads. Dropping it lets the next command run.
 pub(super) struct Turn<'a> {
-    turns: &'a Turns,
+    queues: &'a CommandQueues,
     keys: &'a [String],
     waiter: Waiter,
     pub(super) has_waited: bool,
 }
 
-impl Turns {
+impl CommandQueues {
     /// Waits for the turn on each key. At the deadline, the command goes on without the turns that it lacks. The keys
     /// must be sorted, which prevents deadlocks.
     pub(super) async fn take<'a>(&'a self, keys: &'a [String], deadline: Deadline) -> Turn<'a> {
         let mut turn = Turn {
-            turns: self,
+            queues: self,
             keys,
             waiter: Waiter::default(),
             has_waited: false,
@@ -97,7 +97,7 @@ impl Turns {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let mut queues = self.turns.0.lock();
+        let mut queues = self.queues.0.lock();
         for key in self.keys {
             let Some(queue) = queues.get_mut(key) else {
                 continue;

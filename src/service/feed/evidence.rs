@@ -1,7 +1,7 @@
-//! The markers and journal entries that show a stream has changed.
+//! Evidence of a change: the markers and journal entries which suggest that a stream has changed.
 //!
-//! A hint only tells a collection which manifest to load: a marker is written before its commit, which may never
-//! follow. If that manifest is missing, the hints also help to tell an unfinished creation, which can be ignored, from
+//! Evidence only tells a collection which manifest to load: a marker is written before its commit, which may never
+//! follow. If that manifest is missing, the evidence also helps to tell an unfinished creation, which can be ignored, from
 //! a lost stream, which must be reported.
 
 use crate::service::error::Result;
@@ -26,7 +26,7 @@ pub(super) struct ListedMarker {
 
 /// The markers and the journal entry which show that one stream may have changes.
 #[derive(Debug, Default)]
-pub(super) struct ChangeHints {
+pub(super) struct ChangeEvidence {
     /// The stream's markers, oldest first.
     pub(super) markers: Vec<ListedMarker>,
     /// The newest entry of the stream in a journal.
@@ -36,14 +36,14 @@ pub(super) struct ChangeHints {
 /// The newest marker and journal entry of a stream. If they change, a damaged stream was written again, and is retried
 /// at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct NewestHint {
+pub(super) struct NewestEvidence {
     marker: Option<MarkerId>,
     entry: Option<u64>,
 }
 
-impl ChangeHints {
-    pub(super) fn newest(&self) -> NewestHint {
-        NewestHint {
+impl ChangeEvidence {
+    pub(super) fn newest(&self) -> NewestEvidence {
+        NewestEvidence {
             marker: self.markers.last().map(|marker| marker.id),
             entry: self.entry,
         }

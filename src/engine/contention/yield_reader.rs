@@ -1,7 +1,7 @@
-//! Reads the hints that slower processes leave for a busy writer.
+//! Reads the yield requests that slower processes leave for a busy writer.
 //!
 //! A writer that wins every race never learns from its commits that others wait. So while it is busy, it polls the stream's
-//! [`Hint`] in the background. A read that fails is ignored, and so is an old hint, whose sender no longer waits.
+//! [`YieldRequest`] in the background. A read that fails is ignored, and so is an old yield request, whose sender no longer waits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,22 +9,26 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use crate::engine::Shared;
-use crate::engine::versions::hint::Hint;
+use crate::engine::versions::yield_request::YieldRequest;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store::{ETag, Fetched};
 use crate::types::time::monotonic;
 
-/// Age at which the first hint that a writer reads counts as a leftover. Later hints are recognised by their ETag.
+/// Age at which the first yield request that a writer reads counts as a leftover. Later yield requests are recognised by their ETag.
 const IGNORED_AFTER_MS: u64 = 3_000;
 
 /// A writer is busy if it commits again within this time.
 const BUSY: Duration = Duration::from_secs(1);
-/// Time between two reads of the hint by a busy writer.
+/// Time between two reads of the yield request by a busy writer.
 const READ_EVERY: Duration = Duration::from_millis(200);
 
-/// Fetches the hint object unless its ETag is still `last`. Returns its ETag, and its hint if that is recent and valid.
-async fn read(shared: &Shared, key: &str, last: Option<ETag>) -> Option<(ETag, Option<Hint>)> {
+/// Fetches the object unless its ETag is still `last`. Returns its ETag, and its yield request if that is recent and valid.
+async fn read(
+    shared: &Shared,
+    key: &str,
+    last: Option<ETag>,
+) -> Option<(ETag, Option<YieldRequest>)> {
     let (object, is_new) = match last {
         Some(etag) => match shared.store.get_if_changed(key, &etag).await {
             Ok(Fetched::Changed(object)) => (object, true),
@@ -39,20 +43,20 @@ async fn read(shared: &Shared, key: &str, last: Option<ETag>) -> Option<(ETag, O
             (object, age_ms < IGNORED_AFTER_MS)
         }
     };
-    let hint = std::str::from_utf8(&object.bytes)
+    let request = std::str::from_utf8(&object.bytes)
         .ok()
-        .and_then(Hint::parse);
-    let new_hint = if is_new { hint } else { None };
-    Some((object.etag, new_hint))
+        .and_then(YieldRequest::parse);
+    let new_request = if is_new { request } else { None };
+    Some((object.etag, new_request))
 }
 
 /// A background task that runs [`read`].
-type ReadTask = JoinHandle<Option<(ETag, Option<Hint>)>>;
+type ReadTask = JoinHandle<Option<(ETag, Option<YieldRequest>)>>;
 
-/// Polls the hint object of one stream for its writer.
+/// Polls the object of one stream for its writer.
 #[derive(Debug, Default)]
-pub(crate) struct HintReader {
-    /// ETag of the hint object at the last read, so that each hint is followed once.
+pub(crate) struct YieldReader {
+    /// ETag of the object at the last read, so that each yield request is followed once.
     seen: Option<ETag>,
     reading: Option<ReadTask>,
     /// Time of the last read, or since when the writer has been busy.
@@ -60,13 +64,13 @@ pub(crate) struct HintReader {
     committed_at: Option<Instant>,
 }
 
-impl HintReader {
+impl YieldReader {
     /// Remembers a commit of this process.
     pub(crate) fn committed(&mut self) {
         self.committed_at = Some(monotonic());
     }
 
-    /// While the writer is busy, reads new hints now and then. The read runs beside a commit, because the answer of a function
+    /// While the writer is busy, reads new yield requests now and then. The read runs beside a commit, because the answer of a function
     /// would wait for one that follows it.
     pub(crate) fn read_if_busy(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
         let now = monotonic();
@@ -89,16 +93,16 @@ impl HintReader {
         }
     }
 
-    /// Takes the new hint that a finished read has found, if any. It never waits for the store.
-    pub(crate) async fn hint(&mut self) -> Option<Hint> {
-        let (seen, hint) = self
+    /// Takes the new yield request that a finished read has found, if any. It never waits for the store.
+    pub(crate) async fn take(&mut self) -> Option<YieldRequest> {
+        let (seen, request) = self
             .reading
             .take_if(|reading| reading.is_finished())?
             .await
             .ok()??;
         self.seen = Some(seen);
-        let hint = hint?;
+        let request = request?;
         let age = monotonic().saturating_duration_since(self.read_at?);
-        (age < BUSY).then_some(hint)
+        (age < BUSY).then_some(request)
     }
 }
