@@ -1,8 +1,9 @@
 //! Decides when a journal is worth its cost, and when a second one is (*pure*).
 //!
 //! A journal saves PUTs only if several streams share each entry. Otherwise it just adds latency, and makes reads by
-//! other processes dearer. [`Demand`] counts appends and streams per second. Attaching a stream costs a PUT, so the
-//! thresholds have hysteresis. A wrong decision affects only cost and latency.
+//! other processes dearer. [`Demand`] counts appends and streams per second, and decides whether a journal is opened,
+//! whether streams are attached, and whether there is a second journal. A stream that is attached stays so at any load.
+//! A wrong decision affects only cost and latency.
 
 use std::collections::HashSet;
 
@@ -24,7 +25,7 @@ const CROWDED_FOR_MS: u64 = 60 * PERIOD_MS;
 /// One of the journals that a process can write at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lane {
-    pub(super) place: Place,
+    pub(crate) place: Place,
     /// The second journal takes half of the streams of a crowded server. Each entry is then prepared in half the time, and a client
     /// that appends without a pause less often arrives just after the entry for its stream has left.
     pub(super) is_second: bool,

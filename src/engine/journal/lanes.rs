@@ -17,7 +17,7 @@ use crate::types::id::Incarnation;
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     pub(super) demand: Demand,
-    first: Slot,
+    pub(super) first: Slot,
     pub(super) second: Slot,
     pub(super) is_closed: bool,
 }

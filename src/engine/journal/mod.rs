@@ -68,10 +68,10 @@ use crate::types::error::describe;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::time::{Clock, Deadline, monotonic};
 
-/// Age and size at which a journal is replaced by a new one, so that the sweeper can remove it.
+/// Age and size at which a journal ends, so that the sweeper can remove it.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// Entries at which a journal in the main store is replaced. Only a local folder gets so many, and lists them slowly.
+/// Entries at which a journal in the main store ends. Only a local folder gets so many, and lists them slowly.
 const ENTRIES_MAX: u64 = 100_000;
 /// Time between the opening of a journal and the first visit of the sweeper.
 const VISIT_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
@@ -86,7 +86,7 @@ const EXPRESS_APPENDS_FACTOR: u64 = 15;
 pub struct JournalOptions {
     /// Shortest time between two entries, unless the first has very many streams. An append waits half of it on average.
     pub interval: Duration,
-    /// Appends per second from which on the server uses a journal. With an interval and 300 times as many, it uses two.
+    /// Appends per second from which on the server opens a journal and attaches streams. With an interval and 300 times as many, it uses two.
     pub appends_min: u64,
     /// Fewest streams that those appends must go to. Without an interval, the streams must be written at the same time.
     pub streams_min: usize,
@@ -220,9 +220,9 @@ impl Journals {
         self.writers.token()
     }
 
-    /// Counts an append to a stream in this store. Returns the stream's lane, or `None` if the load is too low for a
-    /// journal.
-    pub(super) fn lane_for(&self, hash: &StreamHash, place: Place) -> Option<Lane> {
+    /// Counts a small append to a stream in this store, and ends the journals there that are used up or no longer needed.
+    /// Returns the lane to which the stream should be attached, or `None` if the load is too low for that.
+    pub(super) fn note_append(&self, hash: &StreamHash, place: Place) -> Option<Lane> {
         let JournalOptions {
             mut appends_min,
             streams_min,
@@ -233,9 +233,14 @@ impl Journals {
             appends_min = appends_min.saturating_mul(EXPRESS_APPENDS_FACTOR);
         }
         let now_ms = self.shared.clock.now_ms();
-        let Lanes { demand, second, .. } = &mut *self.lanes(place);
+        let Lanes {
+            demand,
+            first,
+            second,
+            ..
+        } = &mut *self.lanes(place);
         // Without an interval, only simultaneous appends share an entry. A journal makes appends faster, so fewer of
-        // them overlap. The lower threshold keeps the journal in use then.
+        // them overlap. With the lower threshold, the server still counts as busy then.
         let writers_min = if demand.is_high(now_ms) {
             streams_min / 4
         } else {
@@ -248,9 +253,12 @@ impl Journals {
         };
         // A local folder, which has no interval, gets no second journal: both would wait for the same disk.
         let has_two = demand.is_crowded(now_ms) && !interval.is_zero();
-        if !has_two {
-            self.retire(second.writer.take());
-        }
+        self.retire(first.writer.take_if(|writer| is_used_up(writer)));
+        self.retire(
+            second
+                .writer
+                .take_if(|writer| !has_two || is_used_up(writer)),
+        );
         let is_odd = hash.as_bytes().last().is_some_and(|byte| byte % 2 == 1);
         pays.then_some(Lane {
             place,
@@ -277,12 +285,7 @@ impl Journals {
         let is_closed = lanes.is_closed;
         let slot = lanes.slot(lane);
         if let Some(writer) = &slot.writer {
-            let (age, bytes) = writer.age_and_bytes();
-            let is_long = lane.place == Place::Main && writer.log.next() >= ENTRIES_MAX;
-            if writer.is_open() && age < AGE_MAX && bytes < BYTES_MAX && !is_long {
-                return Some(writer.clone());
-            }
-            self.retire(slot.writer.take());
+            return Some(writer.clone());
         }
         let pause = self
             .options
@@ -364,4 +367,12 @@ impl Journals {
             .map(|place| [false, true].map(|is_second| Lane { place, is_second }));
         join_all(all.into_iter().flatten().map(close)).await;
     }
+}
+
+/// Whether a journal must not get further records. Its entries keep copies of records that retention or an erasure has removed
+/// from their streams, and the sweeper can delete entries only after the end.
+fn is_used_up(writer: &JournalWriter) -> bool {
+    let (age, bytes) = writer.age_and_bytes();
+    let is_long = writer.lane.place == Place::Main && writer.log.next() >= ENTRIES_MAX;
+    !writer.is_open() || age >= AGE_MAX || bytes >= BYTES_MAX || is_long
 }

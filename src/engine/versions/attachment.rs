@@ -49,6 +49,19 @@ pub(super) enum Destination {
 }
 
 impl Destination {
+    /// Lets the next version name a journal of this process.
+    fn attaching(writer: Arc<JournalWriter>, next: &mut Draft) -> Self {
+        // The next entry may be under way. It has nothing of this stream.
+        let from = writer.log.next();
+        let attached = Attachment {
+            journal: writer.log.id,
+            from,
+            included: from,
+        };
+        next.set_journal(Some(attached));
+        Self::ManifestWithOwnJournal(OwnAttachment { writer, attached })
+    }
+
     /// Writes the marker that the feed of a stream needs before a change is written here.
     pub(super) async fn mark(
         &self,
@@ -96,6 +109,19 @@ pub(super) fn keeps_journal(purpose: Purpose, base: &Manifest) -> bool {
         purpose == Purpose::Position
             || purpose == Purpose::Maintenance && key::journal_place(at.journal) == Place::Main
     })
+}
+
+/// Whether the records that a commit adds are inline, and take at most [`APPEND_BYTES_MAX`]. Earlier records do not count, also
+/// if the commit rolls them into a chunk.
+///
+/// Any other commit leaves its stream detached. The stream's next append is probably large, too, so the journal would save
+/// nothing, and other writers would need a release before each of their attempts.
+fn is_small(base: Option<&Manifest>, next: &Manifest) -> bool {
+    let added = next.log.next_seq_num - base.map_or(0, |base| base.log.next_seq_num);
+    let newest = next.tail.0.last();
+    added == 0
+        || newest
+            .is_some_and(|commit| commit.count == added && commit.run.len() <= APPEND_BYTES_MAX)
 }
 
 /// The version whose records show whether a stream is in use. On a folder, the first append to an empty stream is enough,
@@ -287,62 +313,57 @@ impl StreamJournal {
         })))
     }
 
-    /// Decides where a commit is written, and lets the next version name its journal. On a busy server, small appends go into
-    /// its journal.
+    /// Decides where a commit is written, and lets the next version name its journal.
     pub(super) fn destination(
         &self,
         purpose: Purpose,
         base: Option<&Manifest>,
         next: &mut Draft,
     ) -> Destination {
-        let journals = &self.shared.journals;
         if let Some(base) = base.filter(|base| keeps_journal(purpose, base)) {
             next.set_journal(base.journal);
             return Destination::ManifestKeepingJournal;
         }
-        let is_small = next
-            .tail
-            .0
-            .last()
-            .is_none_or(|commit| commit.run.len() <= APPEND_BYTES_MAX);
-        let mut destination = Destination::Manifest;
-        if purpose == Purpose::Append
-            && is_small
-            && !next.is_feed()
-            && let Some(lane) = journals.lane_for(&self.hash, next.place)
-        {
-            let mut entry = base.and_then(|base| {
-                let own = self.own(base)?;
-                Some((
-                    own,
-                    next.addition()
-                        .filter(|addition| Portion::can_have(&base.log, &addition.log))?,
-                ))
-            });
-            if let Some((own, addition)) = entry.take_if(|(own, _)| own.writer.lane == lane) {
-                return Destination::Journal(own, addition);
-            }
-            if let Some(writer) = journals.writer(lane)
-                && self.may_attach(judged_version(&writer, base, next), next.place)
-            {
-                // The next entry may be under way. It has nothing of this stream.
-                let from = writer.log.next();
-                let attached = Attachment {
-                    journal: writer.log.id,
-                    from,
-                    included: from,
-                };
-                next.set_journal(Some(attached));
-                destination =
-                    Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached });
-            } else if let Some((own, addition)) = entry {
-                // The stream remains in the other lane until it can move.
-                return Destination::Journal(own, addition);
-            }
+        let destination = if purpose == Purpose::Append && is_small(base, next) && !next.is_feed() {
+            self.small_append_destination(base, next)
+        } else {
+            Destination::Manifest
+        };
+        if !matches!(destination, Destination::Journal(..)) {
+            // Until the commit is confirmed, this process may not append to its journal.
+            self.leave();
         }
-        // Until the commit is confirmed, this process may not append to its journal.
-        self.leave();
         destination
+    }
+
+    /// The load of the server decides whether a small append attaches its stream, or moves it to the other lane. Otherwise an
+    /// attached stream stays in its journal, however low the load is: its followers on other servers then need no polls of
+    /// the manifest, and the stream needs no further PUT to return.
+    fn small_append_destination(&self, base: Option<&Manifest>, next: &mut Draft) -> Destination {
+        let journals = &self.shared.journals;
+        let lane = journals.note_append(&self.hash, next.place);
+        // A stream cannot stay in a journal of the express store while its manifest moves to the main store.
+        let own = base
+            .and_then(|base| self.own(base))
+            .filter(|own| own.writer.lane.place == next.place);
+        if let Some(lane) = lane
+            && own.as_ref().is_none_or(|own| own.writer.lane != lane)
+            && let Some(writer) = journals.writer(lane)
+            && self.may_attach(judged_version(&writer, base, next), next.place)
+        {
+            return Destination::attaching(writer, next);
+        }
+        let (Some(base), Some(own)) = (base, own) else {
+            return Destination::Manifest;
+        };
+        match next.addition() {
+            Some(addition) if Portion::can_have(&base.log, &addition.log) => {
+                Destination::Journal(own, addition)
+            }
+            // The commit changes more than an entry can store, as a roll does.
+            _ if self.may_attach(base, next.place) => Destination::attaching(own.writer, next),
+            _ => Destination::Manifest,
+        }
     }
 
     /// Whether the stream is likely to get more small appends, from this process only.
