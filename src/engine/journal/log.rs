@@ -39,6 +39,8 @@ use crate::types::time::{Clock, Deadline};
 
 /// Entries that are requested at the same time.
 const READS_AT_ONCE_MAX: u64 = 32;
+/// Entries that are requested together after the journal index, which is usually a few entries behind.
+const READS_AFTER_INDEX: u64 = 4;
 /// Entries that one gap check covers. A gap check looks for records beyond the apparent end of the journal.
 const LOOK_AHEAD: u8 = 32;
 /// Maximum rounds of one gap check, which is repeated if the journal grows meanwhile.
@@ -307,8 +309,7 @@ impl Log {
             if !has_loaded_index && found >= before_index {
                 self.load_index().await?;
                 has_loaded_index = true;
-                found = 0;
-                at_once = READS_AT_ONCE_MAX / 8;
+                at_once = at_once.max(READS_AFTER_INDEX);
             }
             let next = self.next();
             let entries = join_all((next..next + at_once).map(|number| self.entry(number))).await;
@@ -320,11 +321,11 @@ impl Log {
                 self.known().add(&entry);
                 found += 1;
             }
-            // Read more entries in parallel as more are found. Grow more slowly after loading the journal index: it is
-            // seldom far behind, and each request beyond the end is wasted.
-            at_once = at_once
-                .max(if has_loaded_index { found / 2 } else { found })
-                .min(READS_AT_ONCE_MAX);
+            // A reader that finds more than one entry is behind. It must gain on an owner that keeps writing, also if a
+            // request takes as long as several entries.
+            if found > 1 {
+                at_once = (2 * at_once).min(READS_AT_ONCE_MAX);
+            }
         }
         Ok(())
     }
