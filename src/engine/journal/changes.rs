@@ -10,6 +10,7 @@ use futures::future::join_all;
 
 use crate::engine::Engine;
 use crate::engine::freshness::Ticket;
+use crate::engine::journal::gaps::CheckedReader;
 use crate::storage::Error;
 use crate::storage::format::journal::{Content, Entry};
 use crate::types::id::{Incarnation, StreamHash};
@@ -36,7 +37,9 @@ impl JournalChanges {
     /// Reads a journal to its end.
     pub(crate) async fn read(engine: &Engine, id: Incarnation, from: u64) -> Result<Self, Error> {
         let log = engine.shared.journals.log(id);
-        log.catch_up_for_read(from, Ticket::take()).await?;
+        CheckedReader::new(&log)
+            .catch_up_for_read(from, Ticket::take())
+            .await?;
         // Read the end before the list of streams. If the journal grows in between, the list still covers all entries
         // below `end`.
         let has_ended = log.has_ended();
@@ -69,7 +72,7 @@ impl JournalChanges {
             let numbers = from..self.end.min(from + at_once);
             let mut bytes = 0;
             from = numbers.end;
-            for entry in join_all(numbers.map(|number| log.entry(number))).await {
+            for entry in join_all(numbers.map(|number| log.entries.get(number))).await {
                 let Ok(Some(Entry { content, .. })) = entry else {
                     return arrivals;
                 };

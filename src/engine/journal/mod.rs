@@ -14,7 +14,11 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `log`, `known` | reads a journal, and releases streams from it |
+//! | `entry_store` | loads and caches entries |
+//! | `log`, `known` | follows a journal to its end, and keeps a summary of it |
+//! | `gaps` | tells the end from a lost entry |
+//! | `release` | takes a stream from the owner |
+//! | `index` | writes the checkpoint from which others read |
 //! | `recent` | the journals that stay in memory |
 //! | `lanes`, `writer` | the journals of this process, and how one is written |
 //! | `probes` | confirms for reads that no other process has written into it |
@@ -26,12 +30,16 @@
 
 mod changes;
 mod demand;
+mod entry_store;
 mod feed_markers;
+mod gaps;
+mod index;
 mod known;
 mod lanes;
 mod log;
 mod probes;
 mod recent;
+mod release;
 mod servers;
 mod show;
 mod writer;
@@ -45,7 +53,10 @@ use tokio::sync::Notify;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 pub(crate) use changes::JournalChanges;
+pub(super) use gaps::CheckedReader;
+pub(super) use index::IndexWriter;
 pub(super) use log::Log;
+pub(super) use release::Release;
 pub(crate) use servers::find_servers;
 pub use show::JournalSummary;
 pub(crate) use show::list_journals;
@@ -342,10 +353,10 @@ impl Journals {
             .put(&key, marker.encode())
             .await
             .map_err(Error::Store)?;
-        let log = self.new_log(id);
-        log.create_index(options.address, Deadline::after(self.write_timeout))
-            .await?;
-        Ok(JournalWriter::new(log, lane, interval, self.tasks.clone()))
+        let writer = JournalWriter::new(self.new_log(id), lane, interval, self.tasks.clone());
+        let deadline = Deadline::after(self.write_timeout);
+        writer.index.create(options.address, deadline).await?;
+        Ok(writer)
     }
 
     /// Ends the journals of this process, and opens no others. Their streams can be used by others without a release.

@@ -112,8 +112,9 @@ impl Probes {
         let first = self.log.next();
         let log = self.log.clone();
         let is_being_written = self.state.lock().entry == Some(first);
-        let request =
-            async move { timeout(log.latency().hedge_after(), log.request(first + 1)).await };
+        let request = async move {
+            timeout(log.latency().hedge_after(), log.entries.request(first + 1)).await
+        };
         // While entry `first` is being written, request the next one in parallel. The request is a task, because
         // dropping it unfinished would close its connection.
         let mut second = is_being_written.then(|| self.tasks.spawn(request));
@@ -124,7 +125,7 @@ impl Probes {
             {
                 request.await.ok()?.ok()?
             } else {
-                self.log.request(number).await
+                self.log.entries.request(number).await
             };
             if self.log.take_answer(found.ok()?.as_ref(), sent) {
                 break;

@@ -22,6 +22,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::engine::journal::demand::Lane;
 use crate::engine::journal::feed_markers::MarkedFeeds;
+use crate::engine::journal::index::IndexWriter;
 use crate::engine::journal::known::SMALL_INDEX_STREAMS;
 use crate::engine::journal::log::Log;
 use crate::engine::journal::probes::Probes;
@@ -67,6 +68,7 @@ pub(crate) enum JournalOutcome {
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     pub(crate) log: Arc<Log>,
+    pub(super) index: Arc<IndexWriter>,
     pub(crate) lane: Lane,
     pub(crate) probes: Arc<Probes>,
     pub(crate) feeds: MarkedFeeds,
@@ -187,6 +189,7 @@ impl JournalWriter {
         let (state, has_append, writing, feeds) = Default::default();
         let probes = Arc::new(Probes::new(log.clone(), tasks.clone()));
         Self {
+            index: Arc::new(IndexWriter::new(log.clone())),
             log,
             lane,
             probes,
@@ -409,10 +412,10 @@ impl JournalWriter {
         if is_due && state.indexing.as_ref().is_none_or(JoinHandle::is_finished) {
             state.indexed = number + 1;
             state.indexed_at = Some(monotonic());
-            let log = self.log.clone();
+            let index = self.index.clone();
             let deadline = Deadline::after(INDEX_TIMEOUT);
             state.indexing = Some(self.tasks.spawn(async move {
-                if let Err(error) = Priority::Background.scope(log.write_index(deadline)).await {
+                if let Err(error) = Priority::Background.scope(index.write(deadline)).await {
                     tracing::debug!(%error, "writing the index of the journal failed; it will be repeated");
                 }
             }));
@@ -425,7 +428,7 @@ impl JournalWriter {
         self.log.abandon();
         // Unlock first, so that queued appends are refused at once instead of waiting for the end entry.
         drop(writing);
-        let ended = match self.log.write_index(deadline).await {
+        let ended = match self.index.write(deadline).await {
             Ok(()) => self.log.end(deadline).await,
             Err(error) => Err(error),
         };
@@ -488,6 +491,7 @@ fn portion(
 mod tests {
     use super::*;
     use crate::engine::journal::log::Resources;
+    use crate::engine::journal::release::Release;
     use crate::engine::objects::cache::ObjectCache;
     use crate::storage::cas::commit::PutLatency;
     use crate::storage::cas::document::load;
@@ -509,20 +513,13 @@ mod tests {
             objects,
         };
         let log = Log::new(Incarnation::fresh(), resources.clone());
-        log.create_index(None, deadline).await.unwrap();
         let lane = Lane {
             place: Place::Main,
             is_second: false,
         };
-        (
-            Arc::new(JournalWriter::new(
-                log,
-                lane,
-                Duration::ZERO,
-                TaskTracker::new(),
-            )),
-            resources,
-        )
+        let writer = JournalWriter::new(log, lane, Duration::ZERO, TaskTracker::new());
+        writer.index.create(None, deadline).await.unwrap();
+        (Arc::new(writer), resources)
     }
 
     /// An append without records, and its outcome.
@@ -626,8 +623,13 @@ mod tests {
             };
             let append = tokio::spawn(append);
             let read = tokio::spawn(read);
-            Log::new(id, resources.clone())
-                .release(&hash, 0, deadline, deadline.remaining())
+            let release = Release {
+                log: Log::new(id, resources.clone()),
+                hash,
+                from: 0,
+            };
+            release
+                .ensure(deadline, deadline.remaining())
                 .await
                 .unwrap();
             append.await.unwrap();

@@ -10,7 +10,7 @@
 use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::error::Result;
-use crate::engine::journal::Log;
+use crate::engine::journal::{CheckedReader, IndexWriter, Log};
 use crate::engine::{Engine, Updated};
 use crate::storage::Error;
 use crate::storage::cas::header::Document;
@@ -62,10 +62,10 @@ pub(crate) async fn settle_journal(engine: &Engine, id: Incarnation) -> Result<S
     if log.has_vanished() {
         journal_survey::mark_vanished(&*engine.store, id, now_ms).await?;
     }
-    log.catch_up_checked().await?;
+    CheckedReader::new(&log).catch_up().await?;
     log.end(deadline()).await?;
     // Move the journal index to the end, so that readers start after the entries that will be removed.
-    log.write_index(deadline()).await?;
+    IndexWriter::new(log.clone()).write(deadline()).await?;
     let streams = futures::stream::iter(log.newest());
     let mut settled = std::pin::pin!(
         streams

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::engine::Shared;
 use crate::engine::error::StorageResult;
 use crate::engine::freshness::Ticket;
-use crate::engine::journal::{JournalOutcome, JournalWriter, Log};
+use crate::engine::journal::{CheckedReader, JournalOutcome, JournalWriter, Log, Release};
 use crate::engine::versions::ownership::Ownership;
 use crate::engine::versions::{ManifestVersion, Purpose};
 use crate::storage::cas::document::Versioned;
@@ -265,9 +265,10 @@ impl StreamJournal {
         } else {
             Box::pin(log.read_announced()).await;
         }
-        Box::pin(log.catch_up_for_read(attached.from, arrived)).await?;
+        let reader = CheckedReader::new(&log);
+        Box::pin(reader.catch_up_for_read(attached.from, arrived)).await?;
         if log.has_vanished() {
-            Box::pin(log.check_exists()).await?;
+            Box::pin(reader.check_exists()).await?;
         }
         Ok(Some(JournalRead {
             newest: log.newest_of(&self.hash),
@@ -303,7 +304,8 @@ impl StreamJournal {
         let Some(number) = newest.filter(|number| *number >= attached.included) else {
             return Ok(Some(version.clone()));
         };
-        let mut portion = Box::pin(log.portion(&self.hash, number, attached.included)).await?;
+        let mut portion =
+            Box::pin(log.entries.portion(&self.hash, number, attached.included)).await?;
         portion.commits.detach();
         let doc = version.doc.with_portion(number, portion);
         let doc = doc.map_err(|why| Error::damaged(key::journal_entry(log.id, number), why))?;
@@ -403,7 +405,12 @@ impl StreamJournal {
         // Nobody else appends to the own journal, and this process does not while it commits the stream.
         if self.shared.journals.writer_of(attached.journal).is_none() {
             let time_limit = self.shared.options.write_timeout;
-            Box::pin(log.release(&self.hash, attached.from, deadline, time_limit))
+            let release = Release {
+                log: log.clone(),
+                hash: self.hash,
+                from: attached.from,
+            };
+            Box::pin(release.ensure(deadline, time_limit))
                 .await
                 .map_err(|error| match error {
                     // A release changes no records, so the commit has definitely failed even if the release was stored.

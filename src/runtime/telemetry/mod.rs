@@ -108,6 +108,10 @@ const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::engine::append::uploads::roll",
     ),
     (
+        "leat::engine::journal::log",
+        "leat::engine::journal::entry_store",
+    ),
+    (
         "leat::engine::query::segments",
         "leat::engine::query::segment_object",
     ),
@@ -116,6 +120,10 @@ const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::engine::versions::yield_request",
     ),
     ("leat::engine::versions::journal", "leat::engine::journal"),
+    (
+        "leat::engine::versions::journal::log",
+        "leat::engine::journal::entry_store",
+    ),
     ("leat::engine::versions::places", "leat::engine::places"),
     ("leat::freeze", "leat::runtime::freeze"),
     ("leat::inspect", "leat::tools::inspect"),
