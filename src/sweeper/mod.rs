@@ -7,7 +7,9 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `sweep` | one sweep: the order of its work, its concurrency and its deadline |
 //! | `work_list` | lists the due markers, and chooses their order |
+//! | `marker_work` | what each kind of due marker stands for |
 //! | `turns` | limits the visits that need much memory |
 //! | `due_stream` | the stream of a due marker, and commits to it |
 //! | `visit` | visit of one stream: the order of its steps |
@@ -22,15 +24,17 @@
 //! | `garbage` | lists and removes objects |
 //! | `erasure` | finishes erasures, and removes their last bytes |
 //! | `states` | removes saved states that are outdated, or that an erasure has touched |
-//! | `report` | result of a sweep |
+//! | `report`, `error` | result of a sweep |
 
 mod catalog;
 mod compaction;
 mod due_stream;
 mod erasure;
+mod error;
 mod event_index;
 mod garbage;
 mod index_edit;
+mod marker_work;
 mod orphans;
 mod plan;
 mod purge;
@@ -38,37 +42,28 @@ mod report;
 mod rewrites;
 mod search;
 mod states;
+mod sweep;
 mod turns;
 mod visit;
 mod work_list;
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::Semaphore;
 
+pub use error::{Error, Result};
 pub use report::Report;
 
-use crate::engine::Settled;
 use crate::runtime::priority::Priority;
-use crate::runtime::telemetry::{
-    SWEEP_FAILURES, SWEEP_LAG, SWEEP_LAST_SUCCESS, SWEEP_OBJECTS_REMOVED, SWEEPS,
-};
-use crate::runtime::timeout::{until, within};
-use crate::service::{Service, s2::DeletionProgress};
-use crate::storage;
-use crate::storage::basin_catalog::Comparison;
-use crate::storage::format::{
-    catalog_marker::CatalogMarker, due_marker::DueMarker, identity::Identity, usage::UsageStream,
-};
-use crate::storage::index_page::PageError;
-use crate::storage::key;
-use crate::store::{BoundedStore, BulkStore, Listed, Purpose, Store, Trouble, watched};
-use crate::sweeper::{due_stream::DueStream, erasure::ErasureVisit, garbage::GRACE_MS};
-use crate::sweeper::{turns::Turns, visit::DoneBy, work_list::WorkList};
-use crate::types::error::{ErrorWithCause, describe};
+use crate::runtime::telemetry::{SWEEP_LAST_SUCCESS, SWEEPS};
+use crate::service::Service;
+use crate::storage::format::{manifest::Manifest, manifest_limits::ManifestLimits};
+use crate::store::{BoundedStore, BulkStore, Purpose};
+use crate::sweeper::sweep::Sweep;
+use crate::sweeper::turns::{MemoryPermit, Turns};
+use crate::types::error::describe;
 use crate::types::id::random_below;
-use crate::types::time::{Clock, Deadline, monotonic};
+use crate::types::time::{Clock, Deadline};
 
 /// Keys in one LIST request.
 const LIST_KEYS: usize = 1_000;
@@ -84,86 +79,8 @@ const CONCURRENT_REQUESTS: usize = 16;
 /// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function,
 /// which must also suffice for the handshakes and idle connections of two stores (`store/sockets.rs`).
 pub(crate) const REQUESTS_MAX: usize = 512;
-/// Retries of a visit that has failed while the store throttled. Its loads and commits have deadlines.
-const THROTTLED_RETRIES_MAX: usize = 3;
-/// Time after which a sweep that has only long visits left looks for further markers.
-const LIST_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// Longest time for which visits wait for the work on feeds and subscriptions. A visit after it need not collect a feed.
-const FEEDS_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Visits may go on after the deadline for this part of a sweep's time. That is half the margin of a function.
-const OVERTIME_PART: u32 = 20;
-/// Shortest time for which visits may go on after the deadline.
-const OVERTIME_MIN: Duration = Duration::from_secs(1);
-/// Largest difference between local and store clock with which the sweeper removes data by its age.
-const OFFSET_MS_MAX: u64 = 60_000;
-/// Time between two searches for basins that are not listed, and for expired access tokens.
-const DAILY_WORK_EVERY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The time that two further sweeps are assumed to need if something outside this process schedules them.
 const LOOKAHEAD_DEFAULT: Duration = Duration::from_hours(48);
-
-/// Error of a sweep or a visit. No data is lost, and the next sweep tries again.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The local clock and that of the store differ too much.
-    #[error(
-        "the clocks of this machine and the store differ by {} s; a sweep needs a difference of at most {} s",
-        offset_ms.unsigned_abs() / 1_000, OFFSET_MS_MAX / 1_000
-    )]
-    ClocksDisagree {
-        /// Time of the store minus local time.
-        offset_ms: i64,
-    },
-    /// The time of the store cannot be measured.
-    #[error(
-        "cannot measure the time of the store: `{}` is missing directly after it was written",
-        key::CLOCK
-    )]
-    NoClock,
-    /// Other processes changed the stream during every attempt.
-    #[error("stream `{0}` changed too often during the visit")]
-    Busy(String),
-    /// A manifest refers to an object that does not exist.
-    #[error("object `{0}` is missing")]
-    Missing(String),
-    /// Bug in the sweeper. Nothing was changed.
-    #[error("internal error of the sweeper: {0}")]
-    Invariant(String),
-    /// A request to the store or a commit failed.
-    #[error(transparent)]
-    Storage(#[from] storage::Error),
-    /// A stream or basin could not be loaded, changed or ended.
-    #[error(transparent)]
-    Service(#[from] ErrorWithCause),
-}
-
-impl Error {
-    /// Whether an object is damaged or missing. If it is missing, the manifest that named it may be old.
-    fn is_damage(&self) -> bool {
-        match self {
-            Self::Missing(_) => true,
-            Self::Storage(error) => error.is_damaged(),
-            _ => false,
-        }
-    }
-}
-
-impl From<crate::store::Error> for Error {
-    fn from(error: crate::store::Error) -> Self {
-        Self::Storage(storage::Error::Store(error))
-    }
-}
-
-impl From<PageError> for Error {
-    fn from(error: PageError) -> Self {
-        match error {
-            PageError::Missing(key) => Self::Missing(key),
-            PageError::Failed(error) => Self::Storage(error),
-        }
-    }
-}
-
-/// Result of a step of a sweep.
-pub type Result<T> = std::result::Result<T, Error>;
 
 /// Options of the sweeper.
 #[derive(Clone, Copy, Debug)]
@@ -185,16 +102,6 @@ impl Default for Options {
         }
     }
 }
-
-/// Outcome of the work for one marker.
-struct FinishedVisit {
-    /// Key of the marker.
-    marker: String,
-    done_by: DoneBy,
-    report: Report,
-}
-
-type RunningVisits<'a> = FuturesUnordered<BoxFuture<'a, FinishedVisit>>;
 
 /// Sweeper of a store.
 #[derive(Debug)]
@@ -237,7 +144,7 @@ impl Sweeper {
 
     /// Makes one sweep, which two more follow within `lookahead`. It leaves later work of subscriptions to those.
     async fn sweep_with(&self, deadline: Option<Deadline>, lookahead: Duration) -> Result<Report> {
-        let sweep = Purpose::Reclaim.scope(self.visit_all_due(deadline, lookahead));
+        let sweep = Purpose::Reclaim.scope(Sweep::new(self, deadline, lookahead).run());
         let swept = Priority::Background.scope(sweep).await;
         if !self.options.dry_run {
             self.count_sweep(&swept);
@@ -257,91 +164,6 @@ impl Sweeper {
         metrics::counter!(SWEEPS, "outcome" => outcome).increment(1);
     }
 
-    async fn visit_all_due(
-        &self,
-        deadline: Option<Deadline>,
-        lookahead: Duration,
-    ) -> Result<Report> {
-        let started = monotonic();
-        let cutoff = deadline.map(|deadline| {
-            let time = deadline.remaining();
-            Deadline::after(time + OVERTIME_MIN.max(time / OVERTIME_PART))
-        });
-        let now_ms = self.read_clock().await?;
-        let mut report = Report {
-            dry_run: self.options.dry_run,
-            ..Report::default()
-        };
-        let mut work = WorkList::new(self.options.visits_max);
-        work.refill(&*self.store, now_ms).await?;
-        report.lag_seconds = now_ms.saturating_sub(work.oldest_ms.unwrap_or(now_ms)) / 1_000;
-        let mut running = RunningVisits::new();
-        if work.may_have_feeds && !self.options.dry_run {
-            running.push(
-                self.sweep_feeds_and_subscriptions(deadline, lookahead)
-                    .boxed(),
-            );
-            if let Some(feeds) = within(FEEDS_WAIT_MAX, running.next()).await.flatten() {
-                report.add(&feeds.report);
-            }
-        }
-        let visits = self
-            .process_all(&mut work, running, deadline, &mut report)
-            .boxed();
-        let finished = match cutoff {
-            Some(cutoff) => until(cutoff, visits).await,
-            None => Some(visits.await),
-        };
-        let is_interrupted = finished.transpose()?.is_none();
-        report.more_is_due |= is_interrupted || work.has_next() || work.has_more;
-        report.markers = work.found() as u64;
-        if !self.options.dry_run && !report.more_is_due {
-            self.do_daily_work(now_ms, deadline, cutoff, &mut report)
-                .boxed()
-                .await;
-        }
-        report.elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        metrics::gauge!(SWEEP_LAG).set(report.lag_seconds as f64);
-        metrics::counter!(SWEEP_OBJECTS_REMOVED).increment(report.objects_removed);
-        metrics::counter!(SWEEP_FAILURES).increment(report.failures);
-        Ok(report)
-    }
-
-    /// Completes the list of basins and removes expired access tokens, unless some process has done so within a day. The
-    /// stored time of the first task stands for both.
-    async fn do_daily_work(
-        &self,
-        now_ms: u64,
-        deadline: Option<Deadline>,
-        cutoff: Option<Deadline>,
-        report: &mut Report,
-    ) {
-        let since_ms = now_ms.saturating_sub(DAILY_WORK_EVERY_MS);
-        match self.service.basins().complete_basin_catalog(since_ms).await {
-            Ok(Comparison::NotDue) => {}
-            Ok(Comparison::Made) => {
-                let removal = self.service.tokens().sweep(deadline).boxed();
-                let finished = match cutoff {
-                    Some(cutoff) => until(cutoff, removal).await,
-                    None => Some(removal.await),
-                };
-                if deadline.is_some_and(|deadline| deadline.has_passed()) {
-                    tracing::warn!(
-                        "the sweep ran out of time, so expired access tokens may remain; a listing of all tokens removes them"
-                    );
-                }
-                if let Some(Err(error)) = finished {
-                    report.failures += 1;
-                    tracing::error!(error = %describe(&error), "the removal of expired access tokens failed");
-                }
-            }
-            Err(error) => {
-                report.failures += 1;
-                tracing::error!(error = %describe(&error), "the search for basins that are not listed failed");
-            }
-        }
-    }
-
     /// Makes one sweep in a process that does nothing else, and writes the usage of the process.
     pub async fn sweep_once(&self, deadline: Option<Deadline>) -> Result<Report> {
         let report = self.sweep(deadline).await;
@@ -349,126 +171,6 @@ impl Sweeper {
             self.service.metering().writer().write_usage().await;
         }
         report
-    }
-
-    /// Collects the feeds, and then checks the subscriptions, which read them.
-    async fn sweep_feeds_and_subscriptions(
-        &self,
-        deadline: Option<Deadline>,
-        lookahead: Duration,
-    ) -> FinishedVisit {
-        let swept = Box::pin(self.service.feeds().sweep().sweep_feeds(deadline)).await;
-        let mut failures = swept.unwrap_or_else(|error| {
-            tracing::error!(error = %describe(&error), "listing the feeds failed");
-            1
-        });
-        failures += self
-            .service
-            .subscriptions()
-            .sweep(deadline, lookahead)
-            .boxed()
-            .await;
-        FinishedVisit {
-            marker: key::ANY_FEED.to_owned(),
-            done_by: DoneBy::ThisSweep,
-            report: Report {
-                failures,
-                ..Report::default()
-            },
-        }
-    }
-
-    /// Processes markers, several at a time, until none is due or a limit is reached. It lists further markers while
-    /// visits are running, so that a long visit keeps no other stream waiting.
-    async fn process_all<'a>(
-        &'a self,
-        work: &mut WorkList,
-        mut visits: RunningVisits<'a>,
-        deadline: Option<Deadline>,
-        report: &mut Report,
-    ) -> Result<()> {
-        let is_late = || deadline.is_some_and(|deadline| deadline.has_passed());
-        let mut listed = Ok(());
-        loop {
-            while visits.len() < CONCURRENT_VISITS
-                && !is_late()
-                && let Some(marker) = work.take()
-            {
-                visits.push(self.process_and_report(marker).boxed());
-            }
-            if visits.is_empty() {
-                return listed;
-            }
-            let finished = within(LIST_AGAIN_AFTER, visits.next()).await.flatten();
-            if let Some(visit) = &finished {
-                report.add(&visit.report);
-                match visit.done_by {
-                    DoneBy::ThisSweep => {}
-                    DoneBy::OtherProcess => work.note_lost(&visit.marker),
-                    DoneBy::Nobody => work.note_failed(&visit.marker),
-                }
-            }
-            let may_find_more = work.has_more || finished.is_none() || visits.is_empty();
-            if may_find_more && !work.has_next() && !work.is_at_limit() && listed.is_ok() {
-                listed = self.refill_beside(work, &mut visits, report).await;
-            }
-        }
-    }
-
-    /// Lists the next markers, while the running visits go on.
-    async fn refill_beside(
-        &self,
-        work: &mut WorkList,
-        visits: &mut RunningVisits<'_>,
-        report: &mut Report,
-    ) -> Result<()> {
-        let had_visits = !visits.is_empty();
-        let mut failed = Vec::new();
-        let mut refill = work.refill(&*self.store, self.clock.now_ms()).boxed();
-        loop {
-            tokio::select! {
-                biased;
-                listed = &mut refill => break listed?,
-                Some(visit) = visits.next() => {
-                    report.add(&visit.report);
-                    if visit.done_by == DoneBy::Nobody {
-                        failed.push(visit.marker);
-                    }
-                }
-            }
-        }
-        drop(refill);
-        for marker in &failed {
-            work.note_failed(marker);
-        }
-        // The last visit may have left a marker that this listing has missed.
-        if had_visits && visits.is_empty() && !work.has_next() {
-            work.refill(&*self.store, self.clock.now_ms()).await?;
-        }
-        Ok(())
-    }
-
-    /// Processes a marker, and logs a failure.
-    async fn process_and_report(&self, marker: Listed) -> FinishedVisit {
-        let mut report = Report::default();
-        let mut retries = 0;
-        let processed = loop {
-            match watched(self.process(&marker, &mut report)).await {
-                (Err(_), Trouble::Throttled) if retries < THROTTLED_RETRIES_MAX => retries += 1,
-                (processed, _) => break processed,
-            }
-        };
-        let done_by = processed.unwrap_or_else(|error| {
-            let has_progress = report.objects_removed + report.chunks_copied + report.chunks_merged > 0;
-            report.failures += 1;
-            tracing::error!(marker = %marker.key, error = %describe(&error), "a visit of the sweeper failed");
-            if has_progress { DoneBy::ThisSweep } else { DoneBy::Nobody }
-        });
-        FinishedVisit {
-            marker: marker.key,
-            done_by,
-            report,
-        }
     }
 
     /// Sweeps regularly, forever. The pauses are random, so that several servers do not sweep at the same time.
@@ -486,139 +188,32 @@ impl Sweeper {
         }
     }
 
-    /// Returns the time of the store. Fails if the local clock differs too much from it.
-    async fn read_clock(&self) -> Result<u64> {
-        // A dry run writes nothing, and uses the time measured when the store was opened.
-        let mut offset_ms = self.clock.offset_ms();
-        if !self.options.dry_run {
-            let sent = self.clock.read();
-            self.store.put(key::CLOCK, bytes::Bytes::new()).await?;
-            let object = self.store.get(key::CLOCK).await?.ok_or(Error::NoClock)?;
-            offset_ms = self.clock.smallest_offset_ms(sent, object.last_modified_ms);
-            // Use the object's time only if responses have no `Date`. Other processes correct their clocks by that
-            // header, and all should follow one source.
-            if object.response_date_ms.is_none() {
-                self.clock.observe_since(sent, object.last_modified_ms);
-            }
-        }
-        if offset_ms.unsigned_abs() > OFFSET_MS_MAX {
-            return Err(Error::ClocksDisagree { offset_ms });
-        }
-        Ok(self.clock.now_ms())
+    /// Makes a search for orphans due for every stream that has had chunks. The following sweeps, of any process, make
+    /// these searches. This reads every manifest, and does nothing in a dry run.
+    ///
+    /// Returns the number of streams that were left out because of an error, which is logged.
+    pub async fn request_orphan_searches(&self) -> Result<u64> {
+        search::request_all(self).await
     }
 
-    /// Processes a due marker: visits a stream, or continues the deletion of a basin.
-    async fn process(&self, listed: &Listed, report: &mut Report) -> Result<DoneBy> {
-        // If the marker is gone, another sweeper has processed it.
-        let Some(object) = self.store.get(&listed.key).await? else {
-            return Ok(DoneBy::OtherProcess);
-        };
-        if let Some(marker) = CatalogMarker::parse(&listed.key) {
-            if !self.options.dry_run {
-                catalog::check(self.service.engine(), marker, &object.bytes).await?;
-            }
-            return Ok(DoneBy::ThisSweep);
-        }
-        if key::is_due_erasure(&listed.key) {
-            let visit = ErasureVisit {
-                service: &self.service,
-                turns: &self.cleanups,
-                report,
-            };
-            let key = String::from_utf8_lossy(&object.bytes);
-            if !self.options.dry_run {
-                visit.run(listed, &key).boxed().await?;
-            }
-            return Ok(DoneBy::ThisSweep);
-        }
-        let marker = decode_marker(&listed.key, &object.bytes)?;
-        match marker.clone() {
-            DueMarker::Stream {
-                kind,
-                container,
-                name,
-                incarnation,
-                is_final,
-            } => {
-                let store = Arc::new(BulkStore(self.service.engine().store_of(container)));
-                let due = DueStream {
-                    key: listed.key.clone(),
-                    written_ms: listed.last_modified_ms,
-                    stream: self.service.engine().stream(&Identity {
-                        kind,
-                        container,
-                        name,
-                    }),
-                    store: Arc::new(self.store.share_with(store)),
-                    incarnation,
-                    is_final,
-                };
-                if UsageStream::Minutes.has(&due.stream.identity) && !self.options.dry_run {
-                    self.service
-                        .metering()
-                        .sum_up()
-                        .await
-                        .map_err(|error| due.failed(error))?;
-                }
-                self.visit(&due, report).await
-            }
-            DueMarker::Journal { id } if self.options.dry_run => {
-                tracing::debug!(journal = %id, "a journal is left out of the dry run");
-                Ok(DoneBy::ThisSweep)
-            }
-            DueMarker::Journal { id } => {
-                let settled = self.service.engine().settle_journal(id).await;
-                let settled = settled.map_err(|error| {
-                    ErrorWithCause::new(format!("cannot remove journal {id}"), error)
-                })?;
-                match settled {
-                    Settled::Removed { entries } => report.objects_removed += entries,
-                    Settled::Later { at_ms } => {
-                        let key = marker.key(key::due_not_before(at_ms));
-                        self.store.put(&key, marker.encode()).await?;
-                    }
-                }
-                self.store.delete(&listed.key).await?;
-                Ok(DoneBy::ThisSweep)
-            }
-            DueMarker::Basin { name, incarnation } => {
-                if self.options.dry_run {
-                    report.basins_deleted += 1;
-                    return Ok(DoneBy::ThisSweep);
-                }
-                let progress = self
-                    .service
-                    .basin_deletion()
-                    .continue_basin_deletion(&name, incarnation)
-                    .await;
-                let progress = progress.map_err(|error| {
-                    ErrorWithCause::new(
-                        format!("cannot complete the deletion of basin `{name}`"),
-                        error,
-                    )
-                })?;
-                let is_old = listed.last_modified_ms.saturating_add(GRACE_MS) < self.clock.now_ms();
-                if progress != DeletionProgress::NotBegun || is_old {
-                    self.store.delete(&listed.key).await?;
-                }
-                report.basins_deleted += u64::from(progress == DeletionProgress::Completed);
-                Ok(DoneBy::ThisSweep)
-            }
-        }
+    fn manifest_limits(&self) -> &ManifestLimits {
+        &self.service.engine().options().manifest_limits
     }
-}
 
-/// Decodes a due marker. The marker of a journal is read from its key alone, so that damaged content cannot keep the
-/// journal's records in the store.
-fn decode_marker(key: &str, bytes: &bytes::Bytes) -> Result<DueMarker> {
-    match key::due_journal_id(key) {
-        Some(id) => Ok(DueMarker::Journal { id }),
-        None => Ok(DueMarker::decode(bytes).map_err(|why| storage::Error::damaged(key, why))?),
+    /// Waits for the memory that a stream needs. Returns `false` if its work must be postponed, which a dry run cannot do.
+    async fn admit(&self, memory: &mut MemoryPermit<'_>, base: &Manifest) -> bool {
+        while !memory.try_acquire_for(base).await {
+            if !self.options.dry_run {
+                return false;
+            }
+        }
+        true
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use metrics_exporter_prometheus::PrometheusBuilder;
 
     use super::*;

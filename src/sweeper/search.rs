@@ -17,69 +17,30 @@ use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{CONCURRENT_VISITS, Result, Sweeper, garbage, report::Report};
 use crate::types::error::describe;
 
-impl Sweeper {
-    /// Makes a search for orphans due for every stream that has had chunks. The following sweeps, of any process, make
-    /// these searches. This reads every manifest, and does nothing in a dry run.
-    ///
-    /// Returns the number of streams that were left out because of an error, which is logged.
-    pub async fn request_orphan_searches(&self) -> Result<u64> {
-        if self.options.dry_run {
-            return Ok(0);
-        }
-        let mut pages = garbage::pages(key::MANIFESTS.to_owned());
-        let mut failures = 0;
-        while let Some(page) = pages.next(&*self.store).await? {
-            let mut requests = futures::stream::iter(page)
-                .map(|listed| Purpose::Reclaim.scope(self.request_search(listed.key)))
-                .buffer_unordered(CONCURRENT_VISITS);
-            while let Some(requested) = requests.next().await {
-                if let Err(error) = requested {
-                    tracing::error!(error = %describe(&error), "cannot request a search for orphans");
-                    failures += 1;
-                }
-            }
-        }
-        Ok(failures)
-    }
+/// The search for orphans that a search marker asks for.
+pub(super) struct Search<'a> {
+    pub(super) sweeper: &'a Sweeper,
+    pub(super) due: &'a DueStream,
+}
 
-    async fn request_search(&self, manifest_key: String) -> Result<()> {
-        let Some(object) = self.store.get(&manifest_key).await? else {
-            return Ok(());
-        };
-        let manifest = Manifest::decode_any(&object.bytes)
-            .map_err(|why| storage::Error::damaged(manifest_key, why))?;
-        if let Some(identity) = &manifest.identity
-            && manifest.may_have_chunks()
-        {
-            let stream = self.service.engine().stream(identity);
-            stream
-                .schedule_search(manifest.header.incarnation, self.clock.now_ms())
-                .await?;
-        }
-        Ok(())
-    }
-
+impl Search<'_> {
     /// Removes the orphans of a live stream, and then the search marker.
-    pub(super) async fn search(
-        &self,
-        due: &DueStream,
-        base: &Manifest,
-        report: &mut Report,
-    ) -> Result<Attempt> {
+    pub(super) async fn run(self, base: &Manifest, report: &mut Report) -> Result<Attempt> {
+        let Self { sweeper, due } = self;
         // The permit comes first, so that no erasure waits for a search that is only waiting itself.
-        let mut memory = MemoryPermit::new(&self.large_visits);
-        if !self.admit(&mut memory, base).await {
+        let mut memory = MemoryPermit::new(&sweeper.large_visits);
+        if !sweeper.admit(&mut memory, base).await {
             report.more_is_due = true;
             return Ok(Attempt::Finished);
         }
-        let Some(_turn) = self.cleanups.take(&base.hash).await else {
+        let Some(_turn) = sweeper.cleanups.take(&base.hash).await else {
             report.more_is_due = true;
             return Ok(Attempt::Finished);
         };
-        let now_ms = self.clock.now_ms();
+        let now_ms = sweeper.clock.now_ms();
         let prefixes = garbage::prefixes(base, due.incarnation);
         let candidates = Candidates::list(&*due.store, base, prefixes, now_ms).await?;
-        if self.options.dry_run {
+        if sweeper.options.dry_run {
             candidates.count(report);
             report.streams_visited += 1;
             return Ok(Attempt::Finished);
@@ -108,4 +69,42 @@ impl Sweeper {
         report.streams_visited += 1;
         Ok(Attempt::Finished)
     }
+}
+
+/// Writes a search marker for every stream that has had chunks. Returns the number of streams for which that has failed.
+pub(super) async fn request_all(sweeper: &Sweeper) -> Result<u64> {
+    if sweeper.options.dry_run {
+        return Ok(0);
+    }
+    let mut pages = garbage::pages(key::MANIFESTS.to_owned());
+    let mut failures = 0;
+    while let Some(page) = pages.next(&*sweeper.store).await? {
+        let mut requests = futures::stream::iter(page)
+            .map(|listed| Purpose::Reclaim.scope(request(sweeper, listed.key)))
+            .buffer_unordered(CONCURRENT_VISITS);
+        while let Some(requested) = requests.next().await {
+            if let Err(error) = requested {
+                tracing::error!(error = %describe(&error), "cannot request a search for orphans");
+                failures += 1;
+            }
+        }
+    }
+    Ok(failures)
+}
+
+async fn request(sweeper: &Sweeper, manifest_key: String) -> Result<()> {
+    let Some(object) = sweeper.store.get(&manifest_key).await? else {
+        return Ok(());
+    };
+    let manifest = Manifest::decode_any(&object.bytes)
+        .map_err(|why| storage::Error::damaged(manifest_key, why))?;
+    if let Some(identity) = &manifest.identity
+        && manifest.may_have_chunks()
+    {
+        let stream = sweeper.service.engine().stream(identity);
+        stream
+            .schedule_search(manifest.header.incarnation, sweeper.clock.now_ms())
+            .await?;
+    }
+    Ok(())
 }

@@ -25,7 +25,7 @@ use crate::storage::format::expiry::{
 };
 use crate::storage::format::feed_position::kept_from;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::{manifest_limits::ManifestLimits, spare_chunks};
+use crate::storage::format::spare_chunks;
 use crate::storage::frame::Place;
 use crate::storage::key;
 use crate::storage::placement::OUTDATED_MS;
@@ -36,6 +36,7 @@ use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::plan::{Progress, has_pending_copies};
 use crate::sweeper::purge::Purge;
+use crate::sweeper::search::Search;
 use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
 use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
@@ -66,12 +67,18 @@ enum Ending {
     NotDue,
 }
 
-impl Sweeper {
+/// The visit of the stream that a due marker names.
+pub(super) struct Visit<'a> {
+    pub(super) sweeper: &'a Sweeper,
+    pub(super) due: &'a DueStream,
+}
+
+impl Visit<'_> {
     /// Visits the stream of a due marker. Removes the marker when there is another one or none is needed.
-    pub(super) async fn visit(&self, due: &DueStream, report: &mut Report) -> Result<DoneBy> {
+    pub(super) async fn run(&self, report: &mut Report) -> Result<DoneBy> {
         let mut missing = None;
         for _ in 0..ATTEMPTS_MAX {
-            match self.try_visit(due, report).await {
+            match self.try_visit(report).await {
                 Ok(Attempt::Finished) => return Ok(DoneBy::ThisSweep),
                 Ok(Attempt::Overtaken) => return Ok(DoneBy::OtherProcess),
                 Ok(Attempt::Changed) => {}
@@ -81,21 +88,23 @@ impl Sweeper {
             }
         }
         Err(missing.map_or_else(
-            || Error::Busy(due.stream.identity.name.to_string()),
+            || Error::Busy(self.due.stream.identity.name.to_string()),
             Error::Missing,
         ))
     }
 
-    async fn try_visit(&self, due: &DueStream, report: &mut Report) -> Result<Attempt> {
+    async fn try_visit(&self, report: &mut Report) -> Result<Attempt> {
+        let due = self.due;
         let mut found = due.reload().await?;
         // Copies do not wait for a feed, which may be far behind. The visit after them collects it.
         if let Some(version) = &found
             && version.doc.header.feed_role().is_some()
             && !has_pending_copies(&version.doc)
-            && !self.options.dry_run
+            && !self.sweeper.options.dry_run
         {
             match Box::pin(
-                self.service
+                self.sweeper
+                    .service
                     .feeds()
                     .sweep()
                     .release_from_feed(&due.stream, &version.doc),
@@ -113,14 +122,14 @@ impl Sweeper {
         }
         match found {
             Some(found) if found.doc.header.state == State::Deleting => {
-                Ok(if self.options.dry_run {
+                Ok(if self.sweeper.options.dry_run {
                     Attempt::Finished
                 } else {
                     Attempt::Changed
                 })
             }
             None => {
-                Purge::new(self, due, report)
+                Purge::new(self.sweeper, due, report)
                     .end_interrupted_creation()
                     .await
             }
@@ -129,61 +138,56 @@ impl Sweeper {
                     && found.doc.header.is_live() =>
             {
                 if key::is_due_search(&due.key) && found.doc.has_marker() {
-                    return Box::pin(self.search(due, &found.doc, report)).await;
+                    let search = Search {
+                        sweeper: self.sweeper,
+                        due,
+                    };
+                    return Box::pin(search.run(&found.doc, report)).await;
                 }
                 let was_named = found.doc.due == due.key;
-                let attempt = self.visit_live(due, found, report).await?;
+                let attempt = self.visit_live(found, report).await?;
                 let is_replaced = due.stream.known().is_some_and(|now| now.doc.due != due.key);
                 if attempt == Attempt::Changed && was_named && is_replaced {
                     return Ok(Attempt::Overtaken);
                 }
                 Ok(attempt)
             }
-            Some(found) => Purge::new(self, due, report).run(&found.doc).await,
+            Some(found) => Purge::new(self.sweeper, due, report).run(&found.doc).await,
         }
-    }
-
-    pub(super) fn manifest_limits(&self) -> &ManifestLimits {
-        &self.service.engine().options().manifest_limits
     }
 
     async fn visit_live(
         &self,
-        due: &DueStream,
         found: Arc<ManifestVersion>,
         report: &mut Report,
     ) -> Result<Attempt> {
-        let now_ms = self.clock.now_ms();
+        let now_ms = self.sweeper.clock.now_ms();
         // If the marker named by the manifest is missing, it was removed before the commit that names it arrived. Then
         // this marker replaces it. A stream without a marker gets one, because an upload may have followed this one.
         if found.doc.has_marker()
-            && found.doc.due != due.key
-            && due.store.get(&found.doc.due).await?.is_some()
+            && found.doc.due != self.due.key
+            && self.due.store.get(&found.doc.due).await?.is_some()
         {
-            self.remove_replaced_marker(due, now_ms).await?;
+            self.remove_replaced_marker(now_ms).await?;
             return Ok(Attempt::Finished);
         }
-        match self.end_if_over(due, &found, report).await? {
+        match self.end_if_over(&found, report).await? {
             // Another due marker leads to the objects of a stream that has ended.
             Ending::Ended => return Ok(Attempt::Finished),
             Ending::Changed => return Ok(Attempt::Changed),
             Ending::NotDue => {}
         }
-        let attempt = Box::pin(self.visit_used(due, found, report)).await?;
+        let attempt = Box::pin(self.visit_used(found, report)).await?;
         report.streams_visited += u64::from(attempt == Attempt::Finished);
         Ok(attempt)
     }
 
     /// Ends a stream that has expired or was empty for long enough.
-    async fn end_if_over(
-        &self,
-        due: &DueStream,
-        found: &ManifestVersion,
-        report: &mut Report,
-    ) -> Result<Ending> {
-        let now_ms = self.clock.now_ms();
+    async fn end_if_over(&self, found: &ManifestVersion, report: &mut Report) -> Result<Ending> {
+        let due = self.due;
+        let now_ms = self.sweeper.clock.now_ms();
         let is_empty = is_empty_for_too_long(&found.doc, now_ms);
-        let ending = if self.options.dry_run {
+        let ending = if self.sweeper.options.dry_run {
             if is_empty {
                 Ending::Ended
             } else {
@@ -192,6 +196,7 @@ impl Sweeper {
         } else if is_empty {
             let may_end = |now: &Manifest| is_empty_for_too_long(now, now_ms);
             let ended = self
+                .sweeper
                 .service
                 .lifecycle()
                 .end_stream(&due.stream, due.incarnation, may_end)
@@ -204,6 +209,7 @@ impl Sweeper {
             }
         } else if found.doc.log.durable.is_some() {
             let ended = self
+                .sweeper
                 .service
                 .durable()
                 .deletion()
@@ -225,9 +231,10 @@ impl Sweeper {
     }
 
     /// Removes a marker that the manifest does not name, unless it is so new that a running commit may name it.
-    async fn remove_replaced_marker(&self, due: &DueStream, now_ms: u64) -> Result<()> {
+    async fn remove_replaced_marker(&self, now_ms: u64) -> Result<()> {
+        let due = self.due;
         let is_old = due.written_ms.saturating_add(GRACE_MS) < now_ms;
-        if is_old && !self.options.dry_run {
+        if is_old && !self.sweeper.options.dry_run {
             if !due.is_final {
                 // A very late commit may still end this incarnation, so visit it once more.
                 due.stream.schedule_final_visit(due.incarnation).await?;
@@ -240,22 +247,22 @@ impl Sweeper {
     /// Compacts a stream, removes its old records and orphans, and schedules the next visit.
     async fn visit_used(
         &self,
-        due: &DueStream,
         found: Arc<ManifestVersion>,
         report: &mut Report,
     ) -> Result<Attempt> {
+        let due = self.due;
         let base = &found.doc;
-        let mut memory = MemoryPermit::new(&self.large_visits);
-        let is_urgent = has_pending_copies(base) && !self.options.dry_run;
+        let mut memory = MemoryPermit::new(&self.sweeper.large_visits);
+        let is_urgent = has_pending_copies(base) && !self.sweeper.options.dry_run;
         if is_urgent {
             // A wait after the copies would take the place of another stream that has chunks to copy.
             memory.stop_waiting();
-        } else if !self.admit(&mut memory, base).await {
-            return self.postpone(due, base, Progress::UNFINISHED).await;
+        } else if !self.sweeper.admit(&mut memory, base).await {
+            return self.postpone(base, Progress::UNFINISHED).await;
         }
-        let started_ms = self.clock.now_ms();
+        let started_ms = self.sweeper.clock.now_ms();
         let compaction = Compaction {
-            sweeper: self,
+            sweeper: self.sweeper,
             due,
             base,
             started_ms,
@@ -266,13 +273,15 @@ impl Sweeper {
         };
         let awaits_feed = kept_from(base) < base.log.next_seq_num;
         if is_urgent && awaits_feed {
-            return self.postpone(due, base, progress).await;
+            return self.postpone(base, progress).await;
         }
         // A trim that has arrived since needs another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
-        let builds_index = base.header.event_index().is_some() && !self.options.dry_run;
-        if !self.admit(&mut memory, base).await || builds_index && !memory.try_acquire().await {
-            return self.postpone(due, base, progress).await;
+        let builds_index = base.header.event_index().is_some() && !self.sweeper.options.dry_run;
+        if !self.sweeper.admit(&mut memory, base).await
+            || builds_index && !memory.try_acquire().await
+        {
+            return self.postpone(base, progress).await;
         }
         let mut newest = due.stream.known().unwrap_or_else(|| found.clone());
         if !is_unchanged(base, &newest.doc) {
@@ -280,7 +289,7 @@ impl Sweeper {
         }
         let mut candidates = Candidates::default();
         if self.is_collection_due(base, started_ms)
-            || spare_chunks::needs_search(&newest.doc, started_ms, self.manifest_limits())
+            || spare_chunks::needs_search(&newest.doc, started_ms, self.sweeper.manifest_limits())
         {
             let prefixes = garbage::prefixes(base, due.incarnation);
             candidates = Candidates::list(&*due.store, &newest.doc, prefixes, started_ms).await?;
@@ -296,14 +305,14 @@ impl Sweeper {
         );
         if progress.collected_ms.is_some() || states::may_lose_events(base) {
             while let Some(outdated) = states.next_outdated(&*due.store).await? {
-                if self.options.dry_run {
+                if self.sweeper.options.dry_run {
                     garbage::count(&outdated, report);
                 } else {
                     garbage::remove(&*due.store, &outdated, report).await?;
                 }
             }
         }
-        if self.options.dry_run {
+        if self.sweeper.options.dry_run {
             candidates.count(report);
             return Ok(Attempt::Finished);
         }
@@ -342,7 +351,7 @@ impl Sweeper {
         if !candidates.objects.is_empty() {
             search = Some(due.schedule_search(started_ms).await?);
         }
-        let next = self.schedule_next_visit(due, base, progress, &index, search.is_some());
+        let next = self.schedule_next_visit(base, progress, &index, search.is_some());
         let Some(committed) = next.await? else {
             return Ok(Attempt::Changed);
         };
@@ -359,42 +368,28 @@ impl Sweeper {
                 .await
                 .map_err(|error| due.failed(error))?;
         }
-        self.finish(due, base).await
-    }
-
-    /// Waits for the memory that a stream needs. Returns `false` if its work must be postponed, which a dry run cannot do.
-    pub(super) async fn admit(&self, memory: &mut MemoryPermit<'_>, base: &Manifest) -> bool {
-        while !memory.try_acquire_for(base).await {
-            if !self.options.dry_run {
-                return false;
-            }
-        }
-        true
+        self.finish(base).await
     }
 
     /// Ends a visit early, and leaves the rest to one that is due at once, behind the streams that are waiting.
-    async fn postpone(
-        &self,
-        due: &DueStream,
-        base: &Manifest,
-        mut progress: Progress,
-    ) -> Result<Attempt> {
+    async fn postpone(&self, base: &Manifest, mut progress: Progress) -> Result<Attempt> {
         progress.is_unfinished = true;
         let index = IndexWork::default();
-        let next = self.schedule_next_visit(due, base, progress, &index, false);
+        let next = self.schedule_next_visit(base, progress, &index, false);
         match next.await? {
-            Some(_) => self.finish(due, base).await,
+            Some(_) => self.finish(base).await,
             None => Ok(Attempt::Changed),
         }
     }
 
     /// Removes the marker of a visit that has committed the next one.
-    async fn finish(&self, due: &DueStream, base: &Manifest) -> Result<Attempt> {
+    async fn finish(&self, base: &Manifest) -> Result<Attempt> {
+        let due = self.due;
         if base.due == due.key {
             due.store.delete(&due.key).await?;
         } else {
             // The process that wrote this marker may still commit a version that names it.
-            self.remove_replaced_marker(due, self.clock.now_ms())
+            self.remove_replaced_marker(self.sweeper.clock.now_ms())
                 .await?;
         }
         Ok(Attempt::Finished)
@@ -411,9 +406,12 @@ impl Sweeper {
         {
             // Writers leave the index pages that they replace. Those of a week could outweigh a short retention.
             let retention_ms = age_secs.saturating_mul(1_000);
-            self.options.collect_every_ms.min(retention_ms.max(DAY_MS))
+            self.sweeper
+                .options
+                .collect_every_ms
+                .min(retention_ms.max(DAY_MS))
         } else if manifest.may_have_chunks() {
-            self.options.collect_every_ms
+            self.sweeper.options.collect_every_ms
         } else {
             COLLECT_WITHOUT_CHUNKS_MS
         };
@@ -426,13 +424,13 @@ impl Sweeper {
     /// If `ends_uploads` is set, writers must repeat all running uploads, so that they commit none that was listed before.
     async fn schedule_next_visit(
         &self,
-        due: &DueStream,
         base: &Manifest,
         progress: Progress,
         index: &IndexWork,
         ends_uploads: bool,
     ) -> Result<Option<Box<Manifest>>> {
-        let now_ms = self.clock.now_ms();
+        let due = self.due;
+        let now_ms = self.sweeper.clock.now_ms();
         let visited = |now: &Manifest| {
             let mut next = Manifest {
                 maintenance: progress.update(now.maintenance),
@@ -441,7 +439,7 @@ impl Sweeper {
             index.update(&mut next);
             next.log.settle_trims(now_ms);
             Removable::new(now, now_ms).remove_inline(&mut next);
-            spare_chunks::note_removal(now, &mut next, self.manifest_limits());
+            spare_chunks::note_removal(now, &mut next, self.sweeper.manifest_limits());
             next
         };
         let newest = due.stream.known();
