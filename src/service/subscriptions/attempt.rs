@@ -8,7 +8,9 @@
 //! sends a smaller batch when memory is short, and waits only if a single event is too large.
 //!
 //! A timeout may be caused by a bad event or by an outage, and only a bad event should be parked. If parking is
-//! enabled, the attempt tells them apart with a *probe*, which is an empty batch. See `docs/design/subscriptions.md`.
+//! enabled, the attempt tells them apart with a *probe*, which is an empty batch. The probe follows the failure, but
+//! precedes the retry of a resend: an event that crashes its receiver would make each later probe fail, and so would
+//! never return to the parked ones. See `docs/design/subscriptions.md`.
 
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::signing::sign_standard;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::{DueTimers, Steps};
-use crate::service::subscriptions::webhooks::{Answer, Call};
+use crate::service::subscriptions::webhooks::{Answer, Call, CallError};
 use crate::service::subscriptions::{ProcessState, queues, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription, Warnings};
 use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
@@ -94,6 +96,16 @@ pub(super) struct Attempt<'a> {
     warnings: Warnings,
 }
 
+/// How the receiver has responded to an empty batch.
+#[derive(Clone, Copy)]
+enum Probed {
+    /// The receiver works, so the event is to blame for an unclear failure.
+    Accepted,
+    /// The receiver runs, but has failed the empty batch, for example with status 500.
+    Rejected,
+    Unavailable,
+}
+
 /// The body of a call, and the events in it.
 struct Body {
     json: Bytes,
@@ -116,10 +128,7 @@ impl<'a> Attempt<'a> {
             let time = time.min(lease.time_left());
             process_end.map_or(time, |end| time.min(end.remaining()))
         };
-        let limit = Duration::from_millis(doc.settings.timeout_ms);
-        let timeout = available(limit);
-        let collection_epoch = source.collection_epoch();
-        let mut attempt = Self {
+        let start = |timeout: Duration| Self {
             source,
             doc,
             due,
@@ -131,6 +140,22 @@ impl<'a> Attempt<'a> {
             timeout_cause: Cause::Outage,
             warnings: Warnings::default(),
         };
+        let probe = || {
+            let timeout = available(Duration::from_millis(PROBE_TIMEOUT_MS));
+            Box::pin(start(timeout).probe())
+        };
+        let may_probe = doc.settings.park_after.is_some() && doc.settings.queue.is_none();
+        let is_resend = doc.progress.batches.to_resend().is_some();
+        let earlier_probe = if may_probe && is_resend && doc.progress.failures > 0 {
+            Some(probe().await)
+        } else {
+            None
+        };
+
+        let limit = Duration::from_millis(doc.settings.timeout_ms);
+        let timeout = available(limit);
+        let collection_epoch = source.collection_epoch();
+        let mut attempt = start(timeout);
         let sent = tokio::time::timeout(timeout, Box::pin(attempt.send())).await;
         let mut refusal = match sent {
             Ok(Ok(sent)) => return (sent, attempt.warnings),
@@ -151,15 +176,18 @@ impl<'a> Attempt<'a> {
                 refusal,
                 ..
             } if refusal.cause == Cause::Unclear && had_all_time => refusal.cause = Cause::Content,
-            AttemptOutcome::Failed(refusal, Some(span)) if refusal.cause == Cause::Unclear => {
-                let may_park =
-                    doc.settings.park_after.is_some() && span.events == 1 && !span.is_resent;
-                // If a deadline or the lease has cut the request short, no time is left for a probe. The cause then
-                // stays unclear, which does not count towards parking.
-                let probe_timeout = available(Duration::from_millis(PROBE_TIMEOUT_MS));
-                if may_park && !probe_timeout.is_zero() {
-                    refusal.cause = Box::pin(attempt.probe(probe_timeout)).await;
-                }
+            AttemptOutcome::Failed(refusal, Some(span))
+                if refusal.cause == Cause::Unclear && may_probe && span.events == 1 =>
+            {
+                let probed = match earlier_probe {
+                    Some(probed) => probed,
+                    None => probe().await,
+                };
+                refusal.cause = match probed {
+                    Probed::Accepted => Cause::Content,
+                    Probed::Unavailable if span.is_resent => Cause::Outage,
+                    Probed::Unavailable | Probed::Rejected => Cause::Unclear,
+                };
             }
             _ => {}
         }
@@ -182,20 +210,19 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Sends an empty batch after an unclear failure. If the receiver accepts it, it is up, and the failed event is to
-    /// blame.
-    async fn probe(&mut self, timeout: Duration) -> Cause {
+    /// Sends an empty batch, to find out whether the receiver is up. If a deadline or the lease has left no time for
+    /// that, the receiver counts as unavailable, so that no event is blamed.
+    async fn probe(mut self) -> Probed {
         let Ok(origin) = Positions(self.source).origin(self.doc) else {
-            return Cause::Unclear;
+            return Probed::Unavailable;
         };
-        self.end = Deadline::after(timeout);
         let empty = Batch::empty(self.doc.progress.position, origin);
         self.span = Some(Span::of(&empty, 0));
-        self.labels.clear();
         let (body, _) = empty.encode(self.doc, 0..0, u64::MAX);
-        match tokio::time::timeout(timeout, self.call(body.into())).await {
-            Ok(Ok(_)) => Cause::Content,
-            _ => Cause::Unclear,
+        match tokio::time::timeout(self.time_left(), self.call(body.into())).await {
+            Ok(Ok(_)) => Probed::Accepted,
+            Ok(Err(refusal)) if refusal.cause.may_be_event() => Probed::Rejected,
+            _ => Probed::Unavailable,
         }
     }
 
@@ -309,10 +336,11 @@ impl<'a> Attempt<'a> {
             timeout: Some(timeout),
             attempt: self.span.map(|_| self.doc.progress.attempt()),
         };
-        match subscriptions.webhooks()?.call(call).await {
+        match subscriptions.webhooks()?.try_call(call).await {
             Ok(answer) if self.is_success(&answer) => Ok(answer.body),
             Ok(answer) => Err(Refusal::of_answer(answer, &hidden)),
-            Err(why) => Err(Refusal::new(Cause::Unclear, why)),
+            Err(CallError::NotSent(why)) => Err(Refusal::new(Cause::Outage, why)),
+            Err(CallError::NoAnswer(why)) => Err(Refusal::new(Cause::Unclear, why)),
         }
     }
 

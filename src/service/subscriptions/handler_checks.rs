@@ -79,7 +79,10 @@ impl HandlerChecks<'_> {
         let mut next = self.base.doc.clone();
         next.progress.fail_unreported(first_event, now_ms);
         if let Outcome::Committed(_) = self.commit(&mut next).await? {
-            tracing::warn!(container = %next.container, subscription = %next.name, "{EXPIRED_LEASE}");
+            // After a resend, the stored message also says that the event stays parked.
+            let stored = next.progress.last_error.as_ref();
+            let message = stored.map_or(EXPIRED_LEASE, |failure| &failure.message);
+            tracing::warn!(container = %next.container, subscription = %next.name, "{message}");
             metrics::counter!(SUBSCRIPTION_DELIVERIES, "outcome" => "failed").increment(1);
         }
         Ok(())

@@ -38,8 +38,9 @@ impl AttemptLease {
             .saturating_add(slowness_ms)
             .min(TIMEOUT_MS_MAX)
             + COMMITS_MS;
-        // Only an event that has failed alone causes a probe, and a local handler answers that at once.
-        let is_alone = progress.batches.events_max(settings.batch_events) == 1;
+        // Only an event that is sent alone causes a probe, and a local handler answers that at once.
+        let is_alone = progress.batches.events_max(settings.batch_events) == 1
+            || progress.batches.to_resend().is_some();
         if is_alone && settings.park_after.is_some() && !settings.is_for_handler() {
             length_ms += PROBE_TIMEOUT_MS;
         }

@@ -90,7 +90,7 @@ pub(crate) use scheduler::{deliver, deliver_topic};
 pub(crate) use server::{hand_over_deliveries, run_deliveries, run_handler, take_over_deliveries};
 pub(crate) use signing::{Keys, PublishedKey, Ticket};
 pub(crate) use status::Status;
-pub use webhooks::{Answer, Call, Webhooks};
+pub use webhooks::{Answer, Call, CallError, Webhooks};
 pub(crate) use workers::{Lease, Report};
 
 use crate::engine::Stream;

@@ -264,6 +264,11 @@ impl Refusal {
         self.refused.is_some()
     }
 
+    /// Whether this failure returns a resent event to the parked ones. Only an outage leads to a retry.
+    pub(super) fn parks_again(&self, span: Span) -> bool {
+        span.is_resent && self.cause != Cause::Outage
+    }
+
     /// Stores the failure in `doc`, and schedules the retry. A batch of several events that was too large needs no
     /// backoff, because the retry is smaller.
     fn record(&self, span: Option<Span>, doc: &mut Subscription, now_ms: u64) {
@@ -271,12 +276,8 @@ impl Refusal {
         progress.fail(&self.message, now_ms);
         let mut pause_ms = retry_pause_ms(progress.failures);
         match span {
-            Some(Span {
-                is_resent: true,
-                first,
-                ..
-            }) if self.cause != Cause::Outage => {
-                progress.keep_parked(first, &self.message, now_ms);
+            Some(span) if self.parks_again(span) => {
+                progress.keep_parked(span.first, &self.message, now_ms);
                 if self.cause.may_be_event() {
                     progress.end_wake();
                 }

@@ -126,6 +126,11 @@ impl Sender {
     /// Logs a failed attempt with the number of its failed events, and the first of them.
     fn log_refusal(&self, refusal: &Refusal, span: Option<Span>) {
         let event = refusal.event.as_ref();
+        let message = if span.is_some_and(|span| refusal.parks_again(span)) {
+            "a resent event has failed, and stays parked until you resend it again"
+        } else {
+            "a delivery failed and will be repeated"
+        };
         tracing::warn!(
             error = refusal.message,
             container = %self.entry.container,
@@ -133,7 +138,7 @@ impl Sender {
             position = event.map(|event| event.position),
             event_type = event.map(|event| event.event_type.as_str()),
             events = span.map(|span| span.events),
-            "a delivery failed and will be repeated"
+            "{message}"
         );
     }
 

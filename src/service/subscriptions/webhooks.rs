@@ -60,6 +60,18 @@ impl Answer {
     }
 }
 
+/// Why a call has got no answer. Each variant has a text for the operator.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// Nothing was sent, for example because the connection was refused. So the events cannot be the cause.
+    #[error("{0}")]
+    NotSent(String),
+    /// The receiver may have got the call.
+    #[error("{0}")]
+    NoAnswer(String),
+}
+
 /// How a process reaches the receivers of webhooks. Errors are texts for the operator.
 #[async_trait]
 pub trait Webhooks: fmt::Debug + Send + Sync {
@@ -81,5 +93,10 @@ pub trait Webhooks: fmt::Debug + Send + Sync {
             200,
             self.post(call.url, &call.signature, call.body).await?,
         ))
+    }
+
+    /// Like [`Webhooks::call`], but says whether a failed call may have reached the receiver. The default assumes that it may.
+    async fn try_call(&self, call: Call<'_>) -> Result<Answer, CallError> {
+        self.call(call).await.map_err(CallError::NoAnswer)
     }
 }

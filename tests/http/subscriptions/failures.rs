@@ -315,7 +315,7 @@ async fn an_event_whose_failure_looks_like_an_outage_is_parked_if_an_empty_batch
         wait(10).await;
         assert_eq!(
             (leat.positions(url).await, parked(&leat).await),
-            (json!([[1], [2]]), json!([1]))
+            (json!([[1], [], [2]]), json!([1]))
         );
     }
 }

@@ -17,6 +17,7 @@ mod progress;
 mod queries;
 mod receivers;
 mod refusals;
+mod resends;
 mod restarts;
 mod restores;
 mod streams;

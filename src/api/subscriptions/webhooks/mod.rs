@@ -24,7 +24,7 @@ use crate::api::http::{auth::Auth, root_token::TokenText};
 use crate::api::subscriptions::webhooks::address::Reach;
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;
-use crate::service::subscriptions::{Answer, Call, Webhooks};
+use crate::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use crate::types::time::{Clock, Deadline, http_date_ms};
 use crate::types::{error::root_cause, secret::SigningKey};
 
@@ -150,6 +150,10 @@ impl Webhooks for HttpWebhooks {
     }
 
     async fn call(&self, call: Call<'_>) -> Result<Answer, String> {
+        self.try_call(call).await.map_err(|error| error.to_string())
+    }
+
+    async fn try_call(&self, call: Call<'_>) -> Result<Answer, CallError> {
         let Call {
             url,
             signature,
@@ -163,10 +167,16 @@ impl Webhooks for HttpWebhooks {
         let (url, reach) = self
             .receivers
             .parse(url)
-            .map_err(|why| format!("the URL is not allowed: {why}"))?;
+            .map_err(|why| CallError::NotSent(format!("the URL is not allowed: {why}")))?;
         // Errors leave out the URL, which may contain a secret.
         let failed = |error: reqwest::Error| {
-            format!("the call failed: {}", root_cause(&error.without_url()))
+            let is_unsent = error.is_connect();
+            let why = format!("the call failed: {}", root_cause(&error.without_url()));
+            if is_unsent {
+                CallError::NotSent(why)
+            } else {
+                CallError::NoAnswer(why)
+            }
         };
         let request = self
             .client(reach)

@@ -1,0 +1,175 @@
+//! Parked events that are resent while their receiver is down, or that take it down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use bytes::Bytes;
+use http::StatusCode;
+use leat::service::subscriptions::{Answer, Call, CallError, Webhooks};
+use leat::service::{Options, Service};
+use leat::types::{secret::SigningKey, time::Clock};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+use tokio::time::Instant;
+
+use super::{Setup, assert_has, column, wait};
+use crate::support::client::{Client, eventually};
+use crate::support::server::ServerOptions;
+
+/// Time that the receiver needs to start again after a crash. The probe after that crash finds it down.
+const RESTART: Duration = Duration::from_secs(5);
+
+/// How a call fails while the receiver is down.
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Refused,
+    Closed,
+    Silent,
+    Status(u16),
+}
+
+const UNCLEAR: [Outage; 4] = [
+    Outage::Closed,
+    Outage::Silent,
+    Outage::Status(502),
+    Outage::Status(404),
+];
+
+/// A receiver that is down for some time, and that a bad event crashes.
+#[derive(Debug)]
+struct Restarting {
+    outage: Outage,
+    up_at: Mutex<Instant>,
+    handled: Mutex<Vec<Value>>,
+}
+
+#[async_trait]
+impl Webhooks for Restarting {
+    async fn root_keys(&self) -> Vec<SigningKey> {
+        Vec::new()
+    }
+
+    async fn check(&self, _url: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn post(&self, _url: &str, _signature: &str, _body: Bytes) -> Result<Bytes, String> {
+        unreachable!("Leat uses `try_call`")
+    }
+
+    async fn try_call(&self, call: Call<'_>) -> Result<Answer, CallError> {
+        let closed = || Err(CallError::NoAnswer("connection closed".to_owned()));
+        if Instant::now() < *self.up_at.lock() {
+            return match self.outage {
+                Outage::Refused => Err(CallError::NotSent("connection refused".to_owned())),
+                Outage::Closed => closed(),
+                Outage::Silent => std::future::pending().await,
+                Outage::Status(status) => Ok(Answer::new(status, Bytes::new())),
+            };
+        }
+        let batch: Value = serde_json::from_slice(&call.body).unwrap();
+        let events = batch["events"].as_array().unwrap();
+        if events.iter().any(|event| event["body"] == "poison") {
+            *self.up_at.lock() = Instant::now() + RESTART;
+            return closed();
+        }
+        if events.is_empty() && call.url == "needs events" {
+            return Ok(Answer::new(500, Bytes::new()));
+        }
+        let bodies = events.iter().map(|event| event["body"].clone());
+        self.handled.lock().extend(bodies);
+        Ok(Answer::new(200, Bytes::new()))
+    }
+}
+
+/// Parks one event, and resends it to a receiver that is down for `down_secs`. A further event follows. Returns what
+/// the receiver has handled in the end, and the positions that are still parked.
+async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -> (Value, Value) {
+    let leat = Setup::following(&[body], json!({"url": "503"})).await;
+    leat.change(json!({"park": 0})).await;
+    let receiver = Arc::new(Restarting {
+        outage,
+        up_at: Mutex::new(Instant::now() + Duration::from_secs(down_secs)),
+        handled: Mutex::default(),
+    });
+    leat.stop.send_replace(true);
+    wait(1).await;
+    change["resend"] = json!("all");
+    leat.change(change).await;
+    leat.client.append_bodies("a", &["next"]).await;
+
+    let sender = Service::new(leat.store.clone(), Clock::system(), Options::default());
+    sender.set_webhooks(receiver.clone());
+    let (_stop, stopped) = tokio::sync::watch::channel(false);
+    tokio::spawn(sender.run_deliveries(stopped));
+    wait(down_secs + 300).await;
+    assert_has(&leat.show("s").await, json!({"status": "active"}));
+    let parked = column(&leat.show("s/parked").await["parked"], "event");
+    let handled = json!(*receiver.handled.lock());
+    (handled, column(&parked, "position"))
+}
+
+#[apply(simulated_test!)]
+async fn with_park_after_a_resend_outlasts_any_outage() {
+    for outage in UNCLEAR.into_iter().chain([Outage::Refused]) {
+        let outcome = resend("good", json!({"park_after": 1}), outage, 600).await;
+        assert_eq!(outcome, (json!(["good", "next"]), json!([])), "{outage:?}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn without_park_after_a_resend_outlasts_only_a_clear_outage() {
+    for outage in [Outage::Refused, Outage::Status(503)] {
+        let outcome = resend("good", json!({}), outage, 600).await;
+        assert_eq!(outcome, (json!(["good", "next"]), json!([])), "{outage:?}");
+    }
+    for outage in UNCLEAR {
+        let outcome = resend("good", json!({}), outage, 600).await;
+        assert_eq!(outcome, (json!(["next"]), json!([0])), "{outage:?}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_resent_event_that_crashes_its_receiver_is_parked_again() {
+    for change in [
+        json!({}),
+        json!({"park_after": 1}),
+        json!({"park_after": 1, "url": "needs events"}),
+    ] {
+        for outage in [Outage::Refused, Outage::Status(502)] {
+            let outcome = resend("poison", change.clone(), outage, 0).await;
+            let expected = (json!(["next"]), json!([0]));
+            assert_eq!(outcome, expected, "{change} {outage:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn over_http_a_refused_resend_is_retried_and_the_log_says_when_it_stays_parked() {
+    // A socket that does not listen yet keeps its port, and refuses connections.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    let server = ServerOptions::on("memory:").start();
+    let client = Client::with_basin_on(&server, "test-basin").await;
+    client.stream("a").await;
+    client.append_bodies("a", &["1"]).await;
+    let path = "/basins/test-basin/subscriptions/s";
+    let settings = json!({"url": url, "stream": "a", "position": 0});
+    client.put(path).json(&settings).send().await.is(201);
+    for change in [json!({"park": 0}), json!({"resend": "all"})] {
+        client.patch(path).json(&change).send().await.is(200);
+    }
+    let retries = || server.log().matches("will be repeated").count();
+    let before = retries();
+    eventually("the resend is retried", async || retries() >= before + 2).await;
+    assert!(!server.log().contains("stays parked"));
+
+    let fails = Router::new().fallback(async || StatusCode::BAD_GATEWAY);
+    tokio::spawn(axum::serve(socket.listen(8).unwrap(), fails).into_future());
+    let has_given_up = async || server.log().contains("stays parked until you resend it");
+    eventually("the log says that no retry follows", has_given_up).await;
+}
