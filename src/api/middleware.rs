@@ -29,6 +29,7 @@ use crate::api::http::cors::Cors;
 use crate::api::http::drain_body::SharedBody;
 use crate::api::http::error::HttpError;
 use crate::api::http::failure::RequestScope;
+use crate::api::http::forward::Addressee;
 use crate::api::http::gateway::{self, GatewayLimits, MalformedRequest};
 use crate::api::http::memory::hold_body;
 use crate::api::http::request_log::{Audience, RequestLog};
@@ -110,7 +111,8 @@ impl Middleware {
         response
     }
 
-    /// Answers a CORS preflight request, or runs any other. Adds the headers for browsers and caches.
+    /// Answers a CORS preflight request, or runs any other that is meant for this process. Adds the headers for browsers
+    /// and caches.
     async fn run_with_headers(
         &self,
         request: &mut Request,
@@ -120,6 +122,12 @@ impl Middleware {
         let method = request.method().clone();
         let is_durable = (self.rules.is_durable)(request.uri().path());
         let origin = self.cors.allowed_origin(request.headers());
+
+        let forwarder = self.api.options.forwarder.as_ref();
+        let addressee = match Addressee::check(forwarder, request.headers()) {
+            Ok(addressee) => addressee,
+            Err(error) => return error.into_response(),
+        };
 
         let mut response;
         if method == Method::OPTIONS {
@@ -134,6 +142,9 @@ impl Middleware {
             (self.rules.add_durable_headers)(&mut response);
         }
         caching::restrict(&method, response.headers_mut());
+        if let Some(addressee) = addressee {
+            addressee.confirm(&mut response);
+        }
         response
     }
 

@@ -51,8 +51,8 @@ use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS};
 pub(crate) use crate::api::http::failure::RequestScope;
 use crate::api::http::failure::{self, Cause};
 pub use crate::api::http::forward::Forwarder;
-use crate::api::http::forward::HINTS_PATH;
 pub(crate) use crate::api::http::forward::HintClient;
+use crate::api::http::forward::{HINTS_PATH, READ_BACK_PATH};
 use crate::api::http::gateway;
 pub(crate) use crate::api::http::gateway::DecodedPath;
 pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
@@ -99,10 +99,16 @@ pub fn router(service: Service, options: ApiOptions) -> Router {
         routes = routes.route(path, get(index::show));
     }
     if let Some(forwarder) = api.options.forwarder.clone() {
+        let owner = forwarder.clone();
         let hints = move |State(api): State<Api>, request: Request| {
-            forwarder.send_hints(api.service.clone(), request)
+            owner.send_hints(api.service.clone(), request)
         };
-        routes = routes.route(HINTS_PATH, post(hints));
+        let read_back = move |State(api): State<Api>, headers: HeaderMap| {
+            forwarder.read_back(api.service.clone(), headers)
+        };
+        routes = routes
+            .route(HINTS_PATH, post(hints))
+            .route(READ_BACK_PATH, get(read_back));
     }
     with_middleware(routes, api)
 }
@@ -127,8 +133,10 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
 
 /// Whether requests for a path need no token.
 fn is_public(path: &str) -> bool {
-    matches!(path, "/health" | "/ready" | "/ping" | HINTS_PATH)
-        || path.starts_with(console::FILES)
+    matches!(
+        path,
+        "/health" | "/ready" | "/ping" | HINTS_PATH | READ_BACK_PATH
+    ) || path.starts_with(console::FILES)
         || durable::is_for_receivers(path)
         || index::PATHS.contains(&path)
 }
@@ -155,7 +163,7 @@ async fn health(State(api): State<Api>, headers: HeaderMap) -> Response {
     }
     let mut response = "OK".into_response();
     if let Some(forwarder) = &api.options.forwarder {
-        forwarder.prove(&headers, &mut response);
+        forwarder.prove(&api.service, &headers, &mut response);
     }
     response
 }

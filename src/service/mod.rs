@@ -13,7 +13,7 @@
 //! | `events` | appends on a condition, reads by query, saved states, erasures |
 //! | `s2`, `durable`, `usage` | basins, streams and records; buckets and Durable Streams; figures for metrics |
 //! | `feed` | orders the changes of all streams of a basin or bucket |
-//! | `lifecycle`, `access_tokens`, `readiness` | creates and ends streams of both kinds; tokens; health checks |
+//! | `lifecycle`, `access_tokens`, `readiness`, `read_back` | creates and ends streams of both kinds; tokens; health checks; the test for a copy of the store |
 //! | `context` | the engine and the settings |
 //! | `error` | errors |
 
@@ -25,6 +25,7 @@ mod error;
 pub(crate) mod events;
 pub(crate) mod feed;
 mod lifecycle;
+mod read_back;
 mod readiness;
 mod restore;
 pub mod s2;
@@ -50,6 +51,7 @@ pub(crate) use error::{Denial, Error as ServiceError, Result as ServiceResult, s
 pub use events::erasure::Erasures;
 pub(crate) use feed::{Notice, Selection, View, WaitKind};
 pub(crate) use lifecycle::{EntryState, live_version};
+pub(crate) use read_back::ReadBack;
 pub(crate) use restore::Restoration;
 pub(crate) use transfer::{EmptyStream, RecordSearch, append_messages, read_version};
 
@@ -382,6 +384,10 @@ impl Service {
 
     pub(crate) fn readiness(&self) -> &Arc<Readiness> {
         &self.parts.readiness
+    }
+
+    pub(crate) fn read_back(&self) -> ReadBack {
+        ReadBack(self.parts.context.clone())
     }
 
     pub(crate) fn basins(&self) -> &Basins {

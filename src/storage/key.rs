@@ -9,7 +9,7 @@
 //! | key | content |
 //! |---|---|
 //! | `meta/store` | store record: id, result of the consistency probe |
-//! | `meta/probe/<id>` | object of a running consistency probe |
+//! | `meta/probe/<id>` | object of a running consistency probe, or a random value that another server must read back |
 //! | `meta/place` | URL of the store, by which a server notices a copy |
 //! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |

@@ -254,6 +254,81 @@ async fn a_server_that_only_reads_gets_hints_instead_of_polling_manifests() {
     assert_eq!(unsigned.status(), 403);
 }
 
+/// The copy has the id of the original, and a journal that names the original's server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_appends_nor_hints_pass_between_a_store_and_its_copy() {
+    let _alone = PROCESSORS.lock().await;
+    let bucket = SharedStore::bucket().await;
+    let [original] = start([bucket.server()]).await;
+    let clients = [original.client.clone(), original.client.clone()];
+    let load = Load::start(&clients).await;
+    load.has_few_puts(&clients).await;
+    load.end(&original.client).await;
+    let copied = bucket.copy().await;
+    let tails = async |client: &Client| {
+        let mut sum = 0;
+        for stream in 0..STREAMS {
+            sum += client.tail(&format!("s{stream}")).await as usize;
+        }
+        sum
+    };
+    let before = tails(&original).await;
+    let has_noticed = async |process: &Process| {
+        let noticed = async || process.server.log().contains("it uses another store");
+        eventually("the server notices the other store", noticed).await;
+    };
+
+    let reader = copied.server().flag("--journal", "off");
+    let reader = join(reader.flag("--log", "leat=debug")).await;
+    let mut followers = Vec::new();
+    for stream in 0..STREAMS {
+        followers.push(reader.follow(&format!("s{stream}"), "tail_offset=0").await);
+    }
+    has_noticed(&reader).await;
+    drop(followers);
+
+    let copy = join(copied.server()).await;
+    assert_eq!(append_to_all(&copy).await, (0, 0));
+    has_noticed(&copy).await;
+    has_noticed(&original).await;
+    for _ in 0..5 {
+        assert_eq!(append_to_all(&copy).await, (0, 0));
+        assert_eq!(append_to_all(&original).await, (0, 0));
+    }
+    assert_eq!(tails(&reader).await, before + 6 * STREAMS);
+    assert_eq!(tails(&original).await, before + 5 * STREAMS);
+    for store in [bucket, copied] {
+        assert_eq!(store.keys("meta/probe/").await, [""; 0]);
+    }
+}
+
+/// The former process at this address may have had another store.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_was_forwarded_to_another_process_is_refused() {
+    let bucket = SharedStore::bucket().await;
+    let servers = start([bucket.server(), bucket.server().flag("--journal", "off")]).await;
+    servers[0].stream("s").await;
+    for server in &servers {
+        let append = server
+            .post(&records("s"))
+            .json(&json!({"records": [{"body": "x"}]}))
+            .header("leat-forwarded", "1")
+            .header("leat-process", "0123456789abcdef");
+        append.send().await.refused(503, "unavailable", "restarted");
+        assert_eq!(server.tail("s").await, 0);
+    }
+    let unsigned = servers[0].root("GET", "/read-back").open().await.unwrap();
+    assert_eq!(unsigned.status(), 403);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_placeholder_in_the_advertised_address_causes_a_warning() {
+    let bucket = SharedStore::bucket().await;
+    let process = join(bucket.server().flag("--advertise", "http://$(POD_IP):4437")).await;
+    let warning = "--advertise is `http://$(POD_IP):4437`";
+    eventually("it warns", async || process.server.log().contains(warning)).await;
+}
+
 /// Ends one of two servers, and appends to both of them as before. Yields the number of records without an acknowledgement, and
 /// that of failed requests at the remaining server.
 async fn lose_one(end: impl FnOnce(&mut Server)) -> (usize, u64) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{any::Any, ops::Deref};
 
+use leat::store::{self, S3Options, Store, list_all};
 use serde_json::{Value, json};
 
 use crate::support::client::{Client, WITHIN, bodies, seq_nums};
@@ -48,6 +49,29 @@ impl SharedStore {
             address: Some(server.address.clone()),
             _held: Box::new(server),
         }
+    }
+
+    /// A plain copy of this bucket's objects.
+    pub(crate) async fn copy(&self) -> Self {
+        let copy = Self::bucket().await;
+        let (from, to) = (self.open(), copy.open());
+        for key in self.keys("").await {
+            if let Some(object) = from.get(&key).await.unwrap() {
+                to.create(&key, object.bytes).await.unwrap();
+            }
+        }
+        copy
+    }
+
+    pub(crate) async fn keys(&self, prefix: &str) -> Vec<String> {
+        let listed = list_all(&*self.open(), prefix.to_owned()).await.unwrap();
+        listed.into_iter().map(|listed| listed.key).collect()
+    }
+
+    fn open(&self) -> Arc<dyn Store> {
+        let endpoint = format!("http://{}", self.address.as_ref().expect("a bucket"));
+        let options = S3Options::at(&endpoint, "test", s3::SECRET_KEY);
+        store::open(&self.url.parse().unwrap(), &options).unwrap()
     }
 
     /// A folder and a bucket.

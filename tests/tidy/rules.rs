@@ -31,6 +31,7 @@ const LAYERS: &[&[&str]] = &[
     &[
         "service::lifecycle",
         "service::access_tokens",
+        "service::read_back",
         "service::readiness",
     ],
     &["service::context"],

@@ -229,13 +229,13 @@ impl Access {
         )))
     }
 
-    /// Finds out who writes a stream. `None` if the client may not do this operation.
+    /// Finds out who writes a stream, and returns that with the service. `None` if the client may not do this operation.
     pub(crate) async fn writers(
         &self,
         operation: Operation,
         container: &ContainerName,
         name: &StreamName,
-    ) -> Option<Writers> {
+    ) -> Option<(&Service, Writers)> {
         // This lookup must not count as usage: the request may be forwarded, and the server that handles it counts it.
         let uncounted = Self {
             called: Arc::default(),
@@ -244,7 +244,8 @@ impl Access {
         let (service, name) = uncounted
             .stream(&[operation], container.clone(), name)
             .ok()?;
-        Some(service.writers(operation, container, &name).await)
+        let writers = service.writers(operation, container, &name).await;
+        Some((&self.service, writers))
     }
 
     /// Whether the client has authenticated with a signed link (a read-only credential in the URL).

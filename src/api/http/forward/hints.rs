@@ -4,8 +4,8 @@
 //! their headers. The route is no part of the API for clients, and only a server with an address has it.
 //!
 //! The asking server does not introduce itself, so a server that only reads gets no forwarded appends, and needs no
-//! address. After any failure, its followers poll as they would without hints. That includes the refusal by an owner
-//! of release 0.1.10 or earlier. See `docs/design/followers.md`.
+//! address. After any failure, its followers poll as they would without hints. That includes an owner of release 0.1.11
+//! or earlier, and one that has not passed the [`StoreCheck`]. See `docs/design/followers.md`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,7 +28,8 @@ use crate::api::http::error::{Code, HttpError};
 use crate::api::http::forward::peer::PeerError;
 use crate::api::http::forward::relay::client_builder;
 use crate::api::http::forward::signer::Signer;
-use crate::service::{HintRequest, Service};
+use crate::api::http::forward::store_check::StoreCheck;
+use crate::service::{HintRequest, ReadBack, Service};
 use crate::types::error::describe;
 use crate::types::id::{StreamHash, random_hex};
 use crate::types::owner_hint::OwnerHint;
@@ -41,6 +42,8 @@ pub(crate) const HINTS_PATH: &str = "/hints";
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which an owner is not asked again after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+/// Longest time for which an owner is not asked again while its store is being checked.
+const CHECK_PAUSE: Duration = Duration::from_secs(60);
 const BODY_LIMITS: BodyLimits = BodyLimits {
     idle_timeout: TIMEOUT,
     total_timeout: TIMEOUT,
@@ -87,10 +90,10 @@ pub(super) async fn respond(
 /// Asks the owners of the streams that this server follows for hints.
 #[derive(Debug)]
 pub(crate) struct HintClient {
-    signer: Signer,
+    signer: Arc<Signer>,
     /// Built at the first request, because that loads certificates, and a lone server never needs it.
-    http: OnceCell<reqwest::Client>,
-    /// The owners whose last request has failed, and when they are asked again.
+    clients: OnceCell<(reqwest::Client, Arc<StoreCheck>)>,
+    /// The owners that are being checked or whose last request has failed, and when they are asked again.
     paused: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -98,12 +101,8 @@ impl HintClient {
     /// Creates the client for the store with this id.
     pub(crate) fn new(store: String, auth: Auth) -> Arc<Self> {
         Arc::new(Self {
-            signer: Signer {
-                address: String::new(),
-                store,
-                auth,
-            },
-            http: OnceCell::new(),
+            signer: Arc::new(Signer::new(String::new(), store, auth)),
+            clients: OnceCell::new(),
             paused: Mutex::default(),
         })
     }
@@ -117,37 +116,48 @@ impl HintClient {
             self.paused.lock().retain(|_, until| monotonic() < *until);
             for request in service.hint_requests() {
                 if !self.paused.lock().contains_key(&request.owner) {
-                    running.spawn(self.clone().ask(request));
+                    running.spawn(self.clone().ask(service.read_back(), request));
                 }
             }
         }
     }
 
-    async fn ask(self: Arc<Self>, request: HintRequest) {
-        if let Err(error) = self.receive(&request).await {
+    async fn ask(self: Arc<Self>, store: ReadBack, request: HintRequest) {
+        if let Err(error) = self.receive(&store, &request).await {
             tracing::debug!(
                 server = request.owner,
                 error = describe(&error),
                 "asking another server for hints failed"
             );
             request.revoke_hints();
-            self.paused
-                .lock()
-                .insert(request.owner, monotonic() + FAILURE_PAUSE);
+            self.pause(&request.owner, FAILURE_PAUSE);
         }
     }
 
-    async fn receive(&self, request: &HintRequest) -> Result<(), PeerError> {
+    fn pause(&self, owner: &str, time: Duration) {
+        self.paused
+            .lock()
+            .insert(owner.to_owned(), monotonic() + time);
+    }
+
+    async fn receive(&self, store: &ReadBack, request: &HintRequest) -> Result<(), PeerError> {
+        let (http, store_check) = self.clients().await.map_err(PeerError::Unreachable)?;
         let challenge = random_hex();
         let mut response = self
-            .send(request, &challenge)
+            .send(http, request, &challenge)
             .await
             .map_err(PeerError::Unreachable)?;
-        if !self
+        let process = self
             .signer
-            .is_proven(&request.owner, &challenge, response.headers())
-        {
-            return Err(PeerError::NotAServer);
+            .proven_process(&request.owner, &challenge, response.headers())
+            .ok_or(PeerError::NotAServer)?;
+        if !store_check.has_passed(&process) {
+            // An unread response would hold up others on its connection. A request after the check gets the hints.
+            drop(response);
+            self.pause(&request.owner, CHECK_PAUSE);
+            store_check.run(store, &request.owner, &process).await?;
+            self.paused.lock().remove(&request.owner);
+            return Ok(());
         }
         let mut received = BytesMut::new();
         while let Some(piece) = response.chunk().await.map_err(PeerError::Unreachable)? {
@@ -160,15 +170,21 @@ impl HintClient {
         Ok(())
     }
 
+    async fn clients(&self) -> reqwest::Result<&(reqwest::Client, Arc<StoreCheck>)> {
+        let build = || async {
+            let http = client_builder().build()?;
+            let store_check = StoreCheck::new(http.clone(), self.signer.clone());
+            Ok((http, store_check))
+        };
+        self.clients.get_or_try_init(build).await
+    }
+
     async fn send(
         &self,
+        http: &reqwest::Client,
         request: &HintRequest,
         challenge: &str,
     ) -> reqwest::Result<reqwest::Response> {
-        let http = self
-            .http
-            .get_or_try_init(|| async { client_builder().build() })
-            .await?;
         let body: Vec<u8> = request
             .hashes()
             .flat_map(StreamHash::as_bytes)

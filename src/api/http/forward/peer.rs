@@ -5,13 +5,18 @@
 //!
 //! This is a circuit breaker. While it is open, this server handles the peer's streams itself. A peer that has been
 //! silent gets a health check before a request, because an append to a dead server would have an unknown outcome.
+//!
+//! Requests go only to a process that has passed the [`StoreCheck`]. The probe runs that check for each new process at the
+//! peer's URL, and this server handles the requests until then.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::api::http::forward::signer::Signer;
+use crate::api::http::forward::signer::{ProcessId, Signer};
+use crate::api::http::forward::store_check::StoreCheck;
+use crate::service::{ReadBack, ServiceError};
 use crate::types::error::describe;
 use crate::types::{id::random_hex, time::monotonic};
 
@@ -33,24 +38,40 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60 * 60);
 pub(super) enum PeerError {
     #[error("it cannot be reached")]
     Unreachable(#[source] reqwest::Error),
-    #[error("it is no server of this store with the same root token and this URL in --advertise")]
+    #[error(
+        "it is no server of this store with release 0.1.12 or later, the same root token and this URL in --advertise"
+    )]
     NotAServer,
+    #[error("it uses another store: one of the two stores is a copy of the other")]
+    OtherStore,
+    #[error("this server cannot write to the store")]
+    OwnStore(#[source] ServiceError),
     #[error("it cannot use the store")]
     NotReady(#[source] reqwest::Error),
 }
 
-/// Another server of the same store.
+/// What a server needs to check its peers.
+#[derive(Clone, Debug)]
+pub(super) struct Checks {
+    pub(super) http: reqwest::Client,
+    pub(super) signer: Arc<Signer>,
+    pub(super) store_check: Arc<StoreCheck>,
+}
+
+/// Another server that a journal names, or that has introduced itself.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) url: String,
-    http: reqwest::Client,
-    signer: Arc<Signer>,
+    checks: Checks,
+    store: ReadBack,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
     health: Health,
+    /// The process that has answered the last health check.
+    process: Option<ProcessId>,
     /// Time of the last response, or of the first mention of the server.
     seen: Instant,
     /// Whether the last request got a response.
@@ -70,16 +91,17 @@ enum Health {
 }
 
 impl Peer {
-    pub(super) fn new(url: String, http: reqwest::Client, signer: Arc<Signer>) -> Self {
+    pub(super) fn new(url: String, checks: Checks, store: ReadBack) -> Self {
         let state = State {
             health: Health::Up,
+            process: None,
             seen: monotonic(),
             has_answered: false,
         };
         Self {
             url,
-            http,
-            signer,
+            checks,
+            store,
             state: Mutex::new(state),
         }
     }
@@ -96,8 +118,8 @@ impl Peer {
     }
 
     /// Confirms that a server which is up still runs, unless it has just answered. An append that is sent to a dead server has
-    /// an unknown outcome. Returns whether a request may be sent.
-    pub(super) async fn confirm(self: &Arc<Self>) -> bool {
+    /// an unknown outcome. Returns the process to which a request may be sent.
+    pub(super) async fn confirm(self: &Arc<Self>) -> Option<ProcessId> {
         let has_just_answered = {
             let state = self.state.lock();
             state.has_answered && monotonic() < state.seen + REACHABLE_FOR
@@ -108,7 +130,17 @@ impl Peer {
         {
             self.set_down(&error);
         }
-        self.is_up()
+        self.checked_process().filter(|_| self.is_up())
+    }
+
+    /// The server's process, if that has passed the check of its store. Otherwise this starts a probe, which checks it.
+    pub(super) fn checked_process(self: &Arc<Self>) -> Option<ProcessId> {
+        let process = self.state.lock().process.clone();
+        let checked = process.filter(|process| self.checks.store_check.has_passed(process));
+        if checked.is_none() {
+            self.suspect();
+        }
+        checked
     }
 
     pub(super) fn note_answer(&self) {
@@ -176,34 +208,37 @@ impl Peer {
         self.change(Health::Down, Health::Gone);
     }
 
-    /// Checks that the server runs and belongs to this store.
-    async fn check_health(&self) -> Result<(), PeerError> {
+    /// Checks that the server runs and has the root token. Returns its process.
+    async fn check_health(&self) -> Result<ProcessId, PeerError> {
+        let Checks { http, signer, .. } = &self.checks;
         let challenge = random_hex();
-        let request = self
-            .http
+        let request = http
             .get(format!("{}/health", self.url))
-            .headers(self.signer.ask(&challenge));
+            .headers(signer.ask(&challenge));
         let response = request.timeout(HEALTH_TIMEOUT).send().await;
         let response = response
             .and_then(reqwest::Response::error_for_status)
             .map_err(PeerError::Unreachable)?;
-        if !self
-            .signer
-            .is_proven(&self.url, &challenge, response.headers())
-        {
-            return Err(PeerError::NotAServer);
-        }
+        let process = signer
+            .proven_process(&self.url, &challenge, response.headers())
+            .ok_or(PeerError::NotAServer)?;
+        self.state.lock().process = Some(process.clone());
         self.note_answer();
-        Ok(())
+        Ok(process)
     }
 
-    /// Checks that the server can also use the store.
+    /// Checks that the server also has this store, and can use it.
     async fn check_store(&self) -> Result<(), PeerError> {
-        self.check_health().await?;
-        let request = self
-            .http
+        let Checks {
+            http,
+            signer,
+            store_check,
+        } = &self.checks;
+        let process = self.check_health().await?;
+        store_check.run(&self.store, &self.url, &process).await?;
+        let request = http
             .get(format!("{}/ready", self.url))
-            .headers(self.signer.probe());
+            .headers(signer.probe());
         let response = request.timeout(READY_TIMEOUT).send().await;
         response
             .and_then(reqwest::Response::error_for_status)

@@ -4,6 +4,9 @@
 //! refuses to serve. But if the response to an append is lost, the append may have been stored. It is then reported as
 //! indefinite, and never retried. A session is streamed, and cannot be taken back once it is forwarded.
 //!
+//! Another process, with another store, can start at a checked address at any time. So a request names its process,
+//! and any other process refuses it. Earlier releases ignore that name, so a response counts only if it repeats the name.
+//!
 //! The ordinary requests of all clients share one HTTP/2 connection, which the other server closes after too many resets. So
 //! such a request runs to its end even if its client leaves.
 
@@ -22,6 +25,7 @@ use crate::api::http::body::{BodyLimits, announced_length, read_as_sent};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS, see_log};
 use crate::api::http::failure::{self, Cause};
 use crate::api::http::forward::peer::{HEALTH_TIMEOUT, Peer, PeerError};
+use crate::api::http::forward::signer::{PROCESS, ProcessId};
 use crate::runtime::request_memory::RequestMemory;
 use crate::types::error::describe;
 
@@ -29,7 +33,7 @@ use crate::types::error::describe;
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("leat-forwarded");
 /// Headers that are not passed on, in either direction. Most concern one connection only. This server has checked `origin`,
 /// and its own middleware adds `vary`.
-const OMITTED: [HeaderName; 11] = [
+const OMITTED: [HeaderName; 12] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -41,6 +45,7 @@ const OMITTED: [HeaderName; 11] = [
     header::EXPECT,
     header::ORIGIN,
     header::VARY,
+    PROCESS,
 ];
 
 /// Sessions that are forwarded at the same time. Each takes a connection of the other server. More are served here.
@@ -140,6 +145,7 @@ impl Relay {
     pub(super) async fn send(
         &self,
         peer: &Arc<Peer>,
+        process: ProcessId,
         transfer: Transfer,
         request: Request,
     ) -> Outcome {
@@ -150,6 +156,7 @@ impl Relay {
         let mut headers = parts.headers.clone();
         omit_headers(&mut headers);
         headers.insert(FORWARDED, HeaderValue::from_static("1"));
+        headers.insert(PROCESS, process.0.clone());
         let method = parts.method.clone();
         let request = |http: &reqwest::Client| http.request(method, url).headers(headers);
         let limits = match transfer {
@@ -160,7 +167,7 @@ impl Relay {
                 };
                 let body = reqwest::Body::wrap_stream(protocol.request(body).into_data_stream());
                 let response = self
-                    .exchange(peer, request(&self.sessions).body(body))
+                    .exchange(peer, &process, request(&self.sessions).body(body))
                     .await;
                 let session = Session {
                     peer: peer.clone(),
@@ -190,6 +197,7 @@ impl Relay {
         let request = request(&self.http).body(body.clone());
         let exchange = self.clone().exchange_completely(
             peer.clone(),
+            process,
             parts.method.clone(),
             request,
             RequestMemory::current(),
@@ -208,11 +216,12 @@ impl Relay {
     async fn exchange_completely(
         self,
         peer: Arc<Peer>,
+        process: ProcessId,
         method: Method,
         request: RequestBuilder,
         _memory: Option<RequestMemory>,
     ) -> Result<Response, ForwardFailure> {
-        let response = self.exchange(&peer, request).await?;
+        let response = self.exchange(&peer, &process, request).await?;
         if method == Method::HEAD || is_refusal(&response) {
             return Ok(response);
         }
@@ -232,6 +241,7 @@ impl Relay {
     async fn exchange(
         &self,
         peer: &Arc<Peer>,
+        process: &ProcessId,
         request: RequestBuilder,
     ) -> Result<Response, ForwardFailure> {
         let mut response = pin!(timeout(self.response_timeout, request.send()));
@@ -244,11 +254,18 @@ impl Relay {
         };
         let error: Box<dyn std::error::Error> = match response {
             Ok(Ok(response)) => {
-                peer.note_answer();
-                if response.status().is_server_error() {
-                    peer.suspect();
-                }
                 let mut response = http::Response::from(response).map(Body::new);
+                if response.headers().get(PROCESS) == Some(&process.0) {
+                    peer.note_answer();
+                    if response.status().is_server_error() {
+                        peer.suspect();
+                    }
+                } else if is_refusal(&response) {
+                    peer.note_loss();
+                } else {
+                    let error = PeerError::NotAServer;
+                    return Err(note_lost_response(peer, &error));
+                }
                 omit_headers(response.headers_mut());
                 return Ok(response);
             }

@@ -1,14 +1,17 @@
 //! Signatures by which the servers of a store recognise each other.
 //!
 //! A forwarded request carries the client's token, and the URL of a server may be stale or forged. So a server must
-//! first sign a random challenge, together with its URL and the id of the store. The key is derived from the root
-//! token. Servers without a common root token therefore do not forward to each other.
+//! first sign a random challenge, together with its URL, the id of its process and the id of the store. The key is
+//! derived from the root token. Servers without a common root token therefore do not forward to each other.
+//!
+//! A copy of the store has the same id, so that signature does not show which store a process uses: see `store_check.rs`.
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::api::http::auth::Auth;
+use crate::types::id::random_hex;
 
 /// Header of a health check with a random text that the other server must sign. So no other process gets requests with
 /// tokens, even if it can write to the bucket and names itself in a journal, or has the address of a former server.
@@ -19,22 +22,57 @@ const PROOF: HeaderName = HeaderName::from_static("leat-proof");
 const SERVER: HeaderName = HeaderName::from_static("leat-server");
 /// Header of a readiness check by another server. It has a signature, because such a check costs a write.
 const PROBE: HeaderName = HeaderName::from_static("leat-probe");
+/// Header with the id of the object that the other server must read back.
+const READ_BACK: HeaderName = HeaderName::from_static("leat-read-back");
+/// Header with a [`ProcessId`]: beside a signature, that of the signer, and otherwise that of the process which must
+/// handle a forwarded request, or has handled it.
+pub(super) const PROCESS: HeaderName = HeaderName::from_static("leat-process");
+
+/// The random id of one run of a server.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ProcessId(pub(super) HeaderValue);
+
+impl ProcessId {
+    pub(super) fn random() -> Self {
+        Self(HeaderValue::try_from(random_hex()).expect("digits are a valid header"))
+    }
+
+    /// The process that these headers name.
+    pub(super) fn named_in(headers: &HeaderMap) -> Option<Self> {
+        headers.get(PROCESS).cloned().map(Self)
+    }
+
+    /// The id in a form without spaces, so that it cannot be confused with the rest of a signed statement.
+    fn encoded(&self) -> String {
+        BASE64_URL_SAFE_NO_PAD.encode(self.0.as_bytes())
+    }
+}
 
 /// Signs for this server, and checks the signatures of others.
 #[derive(Debug)]
 pub(super) struct Signer {
     /// URL of this server. It is empty in a signer that only asks for hints.
     pub(super) address: String,
+    pub(super) process: ProcessId,
     /// Id of the store.
-    pub(super) store: String,
+    store: String,
     /// Source of the root token, from which all servers derive the same key.
-    pub(super) auth: Auth,
+    auth: Auth,
 }
 
 impl Signer {
+    pub(super) fn new(address: String, store: String, auth: Auth) -> Self {
+        Self {
+            address,
+            process: ProcessId::random(),
+            store,
+            auth,
+        }
+    }
+
     /// Headers of a health check that asks for a proof and introduces this server.
     pub(super) fn ask(&self, challenge: &str) -> HeaderMap {
-        let mut headers = self.sign(PROOF, &self.statement(&self.address, challenge));
+        let mut headers = self.prove(challenge);
         headers.extend(header(CHALLENGE, challenge));
         headers.extend(header(SERVER, &self.address));
         headers
@@ -42,19 +80,60 @@ impl Signer {
 
     /// Headers with the answer to the challenge in a health check, if it has one.
     pub(super) fn answer(&self, request: &HeaderMap) -> HeaderMap {
-        let sign = |challenge| self.sign(PROOF, &self.statement(&self.address, challenge));
-        text(request, CHALLENGE).map(sign).unwrap_or_default()
+        let challenge = text(request, CHALLENGE);
+        challenge.map(|text| self.prove(text)).unwrap_or_default()
+    }
+
+    fn prove(&self, challenge: &str) -> HeaderMap {
+        let statement = self.statement(&self.process, &self.address, challenge);
+        let mut headers = self.sign(PROOF, &statement);
+        headers.insert(PROCESS, self.process.0.clone());
+        headers
     }
 
     /// URL of the server that has sent a health check, if it proves that.
     pub(super) fn sender<'a>(&self, request: &'a HeaderMap) -> Option<&'a str> {
         let challenge = text(request, CHALLENGE)?;
-        text(request, SERVER).filter(|server| self.is_proven(server, challenge, request))
+        let server = text(request, SERVER)?;
+        self.proven_process(server, challenge, request)?;
+        Some(server)
     }
 
-    /// Whether headers have the answer of the server with this URL to a challenge.
-    pub(super) fn is_proven(&self, address: &str, challenge: &str, headers: &HeaderMap) -> bool {
-        self.is_signed(text(headers, PROOF), &self.statement(address, challenge))
+    /// The process that runs at this URL, if the headers have its answer to a challenge.
+    pub(super) fn proven_process(
+        &self,
+        address: &str,
+        challenge: &str,
+        headers: &HeaderMap,
+    ) -> Option<ProcessId> {
+        let process = ProcessId::named_in(headers)?;
+        let statement = self.statement(&process, address, challenge);
+        self.is_signed(text(headers, PROOF), &statement)
+            .then_some(process)
+    }
+
+    /// Headers of a request to read back the value with this id. They are signed, because the request costs a read.
+    pub(super) fn ask_to_read(&self, id: &str) -> HeaderMap {
+        let mut headers = self.sign(PROOF, &self.read_statement(id));
+        headers.extend(header(READ_BACK, id));
+        headers
+    }
+
+    /// The id of the value that a request asks for, if a server has signed it.
+    pub(super) fn id_to_read<'a>(&self, request: &'a HeaderMap) -> Option<&'a str> {
+        let id = text(request, READ_BACK)?;
+        self.is_signed(text(request, PROOF), &self.read_statement(id))
+            .then_some(id)
+    }
+
+    /// Headers by which this process says that it has read a value from its store.
+    pub(super) fn sign_value(&self, value: &str) -> HeaderMap {
+        self.sign(PROOF, &self.value_statement(&self.process, value))
+    }
+
+    /// Whether a response says that `process` has read this value.
+    pub(super) fn has_read(&self, process: &ProcessId, value: &str, response: &HeaderMap) -> bool {
+        self.is_signed(text(response, PROOF), &self.value_statement(process, value))
     }
 
     /// Headers of a readiness check.
@@ -83,13 +162,25 @@ impl Signer {
         format!("leat hints {} {owner}", self.store)
     }
 
-    /// What a server with this URL signs. The length separates the URL from the challenge, which anybody can choose.
-    fn statement(&self, address: &str, challenge: &str) -> String {
+    /// What a process with this URL signs. The length separates the URL from the challenge, which anybody can choose.
+    ///
+    /// Releases up to 0.1.11 expect another statement. They must not get it, because they would then forward appends
+    /// without checking the store.
+    fn statement(&self, process: &ProcessId, address: &str, challenge: &str) -> String {
         format!(
-            "leat server {} {} {address} {challenge}",
+            "leat process {} {} {} {address} {challenge}",
             self.store,
+            process.encoded(),
             address.len()
         )
+    }
+
+    fn read_statement(&self, id: &str) -> String {
+        format!("leat read {} {id}", self.store)
+    }
+
+    fn value_statement(&self, process: &ProcessId, value: &str) -> String {
+        format!("leat value {} {} {value}", self.store, process.encoded())
     }
 
     fn probe_statement(&self) -> String {
@@ -127,11 +218,7 @@ mod tests {
     const SECOND: &str = "http://127.0.0.1:2";
 
     fn signer(address: &str) -> Signer {
-        Signer {
-            address: address.to_owned(),
-            store: "store".to_owned(),
-            auth: Auth::Open,
-        }
+        Signer::new(address.to_owned(), "store".to_owned(), Auth::Open)
     }
 
     #[test]
@@ -150,7 +237,8 @@ mod tests {
         let asked = signer(SECOND);
         let mut request = asking.ask("random");
         assert_eq!(asked.sender(&request), Some(FIRST));
-        assert!(asking.is_proven(SECOND, "random", &asked.answer(&request)));
+        let process = asking.proven_process(SECOND, "random", &asked.answer(&request));
+        assert_eq!(process.as_ref(), Some(&asked.process));
         request.insert(SERVER, HeaderValue::from_static("http://127.0.0.1:3"));
         assert_eq!(
             asked.sender(&request),
@@ -160,11 +248,33 @@ mod tests {
     }
 
     #[test]
+    fn a_signature_holds_for_one_process_and_one_value() {
+        let [asking, asked, restarted] = [FIRST, SECOND, SECOND].map(signer);
+        let response = asked.sign_value("value");
+        assert!(asking.has_read(&asked.process, "value", &response));
+        assert!(!asking.has_read(&asked.process, "", &response));
+        assert!(!asking.has_read(&restarted.process, "value", &response));
+
+        let mut answer = restarted.answer(&asking.ask("random"));
+        answer.insert(PROCESS, asked.process.0.clone());
+        assert_eq!(asking.proven_process(SECOND, "random", &answer), None);
+    }
+
+    #[test]
+    fn a_server_of_an_earlier_release_gets_no_proof() {
+        let asked = signer(SECOND);
+        let answer = asked.answer(&signer(FIRST).ask("random"));
+        let former = format!("leat server store {} {SECOND} random", SECOND.len());
+        assert!(!asked.is_signed(text(&answer, PROOF), &former));
+    }
+
+    #[test]
     fn a_challenge_leads_to_no_signature_for_another_url_or_a_probe() {
         let asking = signer(FIRST);
         let asked = signer(SECOND);
         let answer = asked.answer(&asking.ask("@127.0.0.9 random"));
-        assert!(!asking.is_proven(&format!("{SECOND} @127.0.0.9"), "random", &answer));
+        let other_url = format!("{SECOND} @127.0.0.9");
+        assert_eq!(asking.proven_process(&other_url, "random", &answer), None);
         assert!(!asking.is_probe(&[(PROBE, answer[PROOF].clone())].into_iter().collect()));
         assert!(asking.is_probe(&asked.probe()));
     }
