@@ -728,6 +728,13 @@ paths:
           in: query
           description: Only events before this position
           schema: { $ref: '#/components/schemas/OptionalPosition' }
+        - name: from_time
+          in: query
+          description: >-
+            Only events with this timestamp or a later one, in milliseconds since 1970. It acts like `after` with the position before the
+            first such event, and the higher of both counts. It gets 409 `events_gone` if the stream has lost its start and keeps no
+            earlier event. It is refused wherever `until` is. Releases before 0.1.12 refuse it with 400
+          schema: { $ref: '#/components/schemas/Number' }
         - name: until
           in: query
           description: >-

@@ -86,7 +86,7 @@ impl RemoteReader {
         if let Some(wait_secs) = wait_secs {
             let timeout = ATTEMPT_TIMEOUT + Duration::from_secs(wait_secs);
             let request = self
-                .request(&self.read, self.limit, Some(wait_secs))
+                .request(&self.read, Some(self.limit), Some(wait_secs))
                 .with_timeout(timeout);
             let began = monotonic();
             match self.stream.connection.send_once::<Page>(&request).await {
@@ -122,7 +122,7 @@ impl RemoteReader {
             .backwards()
             .in_history(self.read.history);
         let request = self
-            .request(&read, 1, None)
+            .request(&read, Some(1), None)
             .with_timeout(LAST_POSITION_TIMEOUT);
         match self.stream.connection.send_once::<Page>(&request).await {
             Ok(response) => Ok(response.body.0.head),
@@ -161,13 +161,16 @@ impl RemoteReader {
 
     async fn fetch(&self, limit: usize) -> Result<Result<EventPage, Declined>, Failure> {
         let read = &self.read;
-        // With a limit, but without a history or a wait, the server would accept a position beyond the end.
-        let wait_secs = (read.after.is_some() && read.history.is_none()).then_some(0);
-        match self
-            .stream
-            .fetch::<Page>(self.request(read, limit, wait_secs))
-            .await
-        {
+        // With a limit, but without a history or a wait, the server would accept a position beyond the end. A read
+        // with a time cannot wait, so it leaves out the limit.
+        let request = if read.after.is_none() || read.history.is_some() {
+            self.request(read, Some(limit), None)
+        } else if read.time_bound().is_some() {
+            self.request(read, None, None)
+        } else {
+            self.request(read, Some(limit), Some(0))
+        };
+        match self.stream.fetch::<Page>(request).await {
             Ok(Page(page)) => Ok(Ok(page)),
             Err(failure) => match failure.declined() {
                 Some(declined) => Ok(Err(declined)),
@@ -176,12 +179,14 @@ impl RemoteReader {
         }
     }
 
-    fn request(&self, read: &EventRead, limit: usize, wait_secs: Option<u64>) -> Request {
+    fn request(&self, read: &EventRead, limit: Option<usize>, wait_secs: Option<u64>) -> Request {
         let is_backwards = read.direction == Direction::Backwards;
         let mut parameters = [
-            parameter("limit", Some(limit)),
+            parameter("limit", limit),
             parameter("after", read.after),
             parameter("before", read.before),
+            parameter("from_time", read.from_time),
+            parameter("until", read.until),
             parameter("history", read.history),
             parameter("backwards", is_backwards.then_some(true)),
             parameter("state", read.state.as_ref().map(StateName::as_str)),

@@ -9,7 +9,7 @@ use tokio::{io::Interest, net::unix::pipe};
 
 use crate::commands::signals::Signals;
 use crate::config::stores::BoxError;
-use crate::config::tools::events::{Action, EventsConfig};
+use crate::config::tools::events::{Action, EventsConfig, TimeArgs};
 use crate::tools::events::read::{self, Mode, ResumePoint};
 use crate::tools::events::{append::Append, client::Client, erase, states, timers};
 use crate::types::display::printable;
@@ -37,14 +37,22 @@ pub(super) async fn run(config: &EventsConfig) -> Result<(), BoxError> {
 async fn run_action(config: &EventsConfig, reached: &mut ResumePoint) -> Result<(), BoxError> {
     let client = &Client::new(config)?;
     match &config.action {
-        Action::Read { args, backwards } if *backwards => {
-            read::run(client, args, Mode::Backwards, reached).await
+        Action::Read {
+            args,
+            times,
+            backwards,
+        } => {
+            let mode = if *backwards {
+                Mode::Backwards
+            } else {
+                Mode::Forwards
+            };
+            read::run(client, args, *times, mode, reached).await
         }
-        Action::Read { args, .. } => read::run(client, args, Mode::Forwards, reached).await,
         Action::Follow(args) => {
             let signals = Signals::for_command()?;
             tokio::select! {
-                outcome = read::run(client, args, Mode::Follow, reached) => outcome,
+                outcome = read::run(client, args, TimeArgs::default(), Mode::Follow, reached) => outcome,
                 () = signals.first() => Ok(()),
                 Ok(()) = closed_stdout() => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
             }

@@ -11,6 +11,7 @@ use crate::library::command_id::{unmark, warn_of_copied_tags};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{ReadStream, Stream, closed};
 use crate::service::{Error, Result};
+use crate::types::error::Invalid;
 use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
 
@@ -58,6 +59,12 @@ impl Matches {
         read: EventRead,
         at_end: AtEnd,
     ) -> EventResult<Self> {
+        if let Some(name) = read.time_bound().filter(|_| at_end == AtEnd::Wait) {
+            return Err(Invalid(format!(
+                "a follower cannot have the bound `{name}`: read with it, and follow after the `head` of that read"
+            ))
+            .into());
+        }
         warn_of_copied_tags(&read.query);
         let mut matches = Self {
             backend: stream.backend.clone(),

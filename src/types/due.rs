@@ -96,22 +96,13 @@ impl DueTime {
         if let Ok(ms) = text.parse() {
             return Self::from_ms(ms);
         }
-        let why = match OffsetDateTime::parse(text, &Rfc3339) {
-            Ok(time) => {
-                let second = time.unix_timestamp() + i64::from(time.nanosecond() > 0);
-                let ms = u64::try_from(second).unwrap_or(0) * 1_000;
-                // A time this early becomes 0, which is just as overdue. Otherwise a read would show a number that an
-                // append refuses, because it looks like seconds.
-                return Self::from_ms(if SECONDS.contains(&ms) { 0 } else { ms });
-            }
-            Err(_) if lacks_zone(text) => {
-                "it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`"
-            }
-            Err(_) => {
-                "it must be whole milliseconds since 1970, or a time with its zone, such as \"2030-01-31T12:00:00Z\""
-            }
-        };
-        Err(Invalid(format!("`due_at` is `{text:.60}`; {why}")))
+        let time =
+            parse_date(text).map_err(|why| Invalid(format!("`due_at` is `{text:.60}`; {why}")))?;
+        let second = time.unix_timestamp() + i64::from(time.nanosecond() > 0);
+        let ms = u64::try_from(second).unwrap_or(0) * 1_000;
+        // A time this early becomes 0, which is just as overdue. Otherwise a read would show a number that an append
+        // refuses, because it looks like seconds.
+        Self::from_ms(if SECONDS.contains(&ms) { 0 } else { ms })
     }
 
     pub(crate) fn from_json(json: &RawValue) -> Result<Self, Invalid> {
@@ -175,6 +166,29 @@ fn tag(unit: char, number: u64) -> Bytes {
     [PREFIX, format!("{unit}{number}").as_bytes()]
         .concat()
         .into()
+}
+
+/// Parses a time in the forms of [`DueTime::parse`], and rounds it up to milliseconds since 1970.
+pub(crate) fn parse_time_ms(text: &str) -> Result<u64, Invalid> {
+    if let Ok(ms) = text.parse() {
+        return Ok(ms);
+    }
+    let time = parse_date(text).map_err(|why| Invalid(why.to_owned()))?;
+    let nanos = u128::try_from(time.unix_timestamp_nanos()).unwrap_or(0);
+    Ok(u64::try_from(nanos.div_ceil(1_000_000)).unwrap_or(u64::MAX))
+}
+
+/// Parses a time in RFC 3339. The error says what is wrong with the text.
+fn parse_date(text: &str) -> Result<OffsetDateTime, &'static str> {
+    match OffsetDateTime::parse(text, &Rfc3339) {
+        Ok(time) => Ok(time),
+        Err(_) if lacks_zone(text) => {
+            Err("it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`")
+        }
+        Err(_) => Err(
+            "it must be whole milliseconds since 1970, or a time with its zone, such as \"2030-01-31T12:00:00Z\"",
+        ),
+    }
 }
 
 fn lacks_zone(text: &str) -> bool {

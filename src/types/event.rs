@@ -456,6 +456,8 @@ pub struct EventRead {
     pub direction: Direction,
     /// The read may miss events that other processes have appended within this time. It then needs no request to find the end.
     pub max_age: Duration,
+    /// Only events with this timestamp or a later one.
+    pub(crate) from_time: Option<u64>,
     /// Only events whose timestamp is below this one.
     pub(crate) until: Option<u64>,
     /// The read begins after the state with this name, if there is a valid one.
@@ -481,6 +483,34 @@ impl EventRead {
             before: before.into(),
             ..self
         }
+    }
+
+    /// Reads only the events at or after this time, in milliseconds since 1970.
+    ///
+    /// The read fails with [`Declined::EventsGone`] if the stream has lost its start and keeps no earlier event. A feed and
+    /// a follower refuse a time.
+    #[must_use]
+    #[allow(clippy::wrong_self_convention, reason = "the name in the HTTP API")]
+    pub fn from_time(self, time_ms: u64) -> Self {
+        Self {
+            from_time: Some(time_ms),
+            ..self
+        }
+    }
+
+    /// Reads only the events before this time, in milliseconds since 1970. A feed and a follower refuse a time.
+    #[must_use]
+    pub fn until(self, time_ms: u64) -> Self {
+        Self {
+            until: Some(time_ms),
+            ..self
+        }
+    }
+
+    /// The name of a bound that is a time, if the read has one.
+    pub(crate) fn time_bound(&self) -> Option<&'static str> {
+        let from_time = self.from_time.map(|_| "from_time");
+        from_time.or(self.until.map(|_| "until"))
     }
 
     /// Demands that the stream still has this history.

@@ -201,6 +201,38 @@ async fn a_read_selects_events_across_pages_in_both_directions() {
 }
 
 #[tokio::test]
+async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_history() {
+    let (_server, client, user) = start().await;
+    assert_eq!(user.ok("read --after=-1", ""), "");
+    // 2026-01-01T00:00:00Z
+    let new_year = 1_767_225_600_000_u64;
+    let records = [0, 1, 2, 1_000].map(|later| json!({"timestamp": new_year + later}));
+    let path = format!("/streams/{}/records", encoded_stream());
+    let append = client.post(&path).json(&json!({"records": records}));
+    append.send().await.is(200);
+
+    let period = "--from-time 2026-01-01T00:00:00.001Z --until 2026-01-01T01:00:01+01:00";
+    assert_eq!(user.positions(&format!("read {period}")), [1, 2]);
+    assert_eq!(
+        user.positions(&format!("read {period} --backwards")),
+        [2, 1]
+    );
+    assert_eq!(user.positions(&format!("read {period} --after 3")), [0; 0]);
+    let in_ms = format!("read --from-time {}", new_year + 2);
+    assert_eq!(user.positions(&in_ms), [2, 3]);
+    user.fails("read --from-time 1767225600", "", "like seconds");
+    let without_zone = user.run("read --until 2026-01-01T00:00:00", "");
+    assert!(stderr(&without_zone).contains("lacks its time zone"));
+    for words in [
+        "read --after=-1",
+        "read --after -1",
+        "follow --after=-1 --limit 4",
+    ] {
+        assert_eq!(user.positions(words), [0, 1, 2, 3], "{words}");
+    }
+}
+
+#[tokio::test]
 async fn what_a_read_prints_can_be_appended_with_the_same_numbers() {
     let (_server, client, user) = start().await;
     let feed = client.put("/basins/demo-basin/feed");

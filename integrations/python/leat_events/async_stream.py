@@ -14,12 +14,13 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from .commands.command import HOLD_SHARE, AsyncDecision, Command, Decided
 from .commands.input_hash import hash_input
+from .commands.query_command import QueryCommand, as_query
 from .commands.repeats import CommandId
 from .common.checks import check_choice, check_whole_number, milliseconds
 from .common.runtime import Runtime
@@ -43,7 +44,7 @@ from .events.append import MetadataOption, check_events, common_metadata, prepar
 from .events.define import EventTypes
 from .events.iteration import AsyncIteration
 from .events.pace import Pace
-from .events.past import AsOf, check_before, cursor_at
+from .events.past import AsOf, check_before, cursor_at, cursor_before
 from .events.queries import check_cursor, without_copied_tag
 from .events.read import Batches, Following, Reader, check_tags
 from .events.routes import (
@@ -222,6 +223,7 @@ class AsyncEventStream(Handlers):
         before: int | None = None,
         limit: int | None = None,
         backwards: bool = False,
+        from_time: datetime | None = None,
         as_of: AsOf | None = None,
     ) -> Batch[D]:
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read.
@@ -237,6 +239,8 @@ class AsyncEventStream(Handlers):
         check_before(self._routes, before)
         reader = Reader(self._routes, query)
         start = check_cursor(after)
+        if from_time is not None:
+            start = await cursor_before(self._routes, reader.query, start, from_time)
         if as_of is not None:
             end = await cursor_at(self._routes, reader.query, as_of)
             start = Cursor(start.position, start.history or end.history)
@@ -383,6 +387,18 @@ class AsyncEventStream(Handlers):
     @overload
     async def decide(
         self,
+        models: Query | TypedQuery[D],
+        decision: Callable[[list[StoredEvent[D]]], Decided],
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | EllipsisType = ...,
+    ) -> Appended | None: ...
+
+    @overload
+    async def decide(
+        self,
         models: list[Model[Any]],
         decision: AsyncDecision,
         *,
@@ -394,7 +410,7 @@ class AsyncEventStream(Handlers):
 
     async def decide(
         self,
-        models: Model[Any] | Sequence[Model[Any]],
+        models: Model[Any] | Sequence[Model[Any]] | Query | TypedQuery[Any],
         decision: AsyncDecision,
         *,
         command_id: str | None = None,
@@ -404,6 +420,8 @@ class AsyncEventStream(Handlers):
     ) -> Appended | None:
         """Appends the events that `decision` returns for the states of the models. It may be a coroutine function.
 
+        With a query in place of the models, `decision` gets the list of the events that match.
+
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.
 
@@ -411,15 +429,18 @@ class AsyncEventStream(Handlers):
             await bank.decide(balance, lambda cents: [MONEY.event(Withdrawn("ann", 70))] if cents >= 70 else [])
         """
         check_outside_apply("decide")
-        several = list(models) if isinstance(models, list | tuple) else [models]
+        query = as_query(models)
+        several: list[object] = list(models) if isinstance(models, list | tuple) else [models]
         checked = [model for model in several if isinstance(model, Model)]
-        if not checked or len(checked) < len(several):
-            raise TypeError(f"decide needs a Model, or a tuple or list of them, but got {models!r}")
+        if query is None and (not checked or len(checked) < len(several)):
+            raise TypeError(f"decide needs a Model, or a tuple or list of them, or a query, but got {models!r}")
         if command_id is not None and (not isinstance(command_id, str) or not command_id):
             raise ValueError(f"command_id must be a string that is not empty, but is {command_id!r}")
         hashed = hash_input(command_id, command_name, input, input_key)
         identified = None if command_id is None else CommandId(self._routes, command_id, hashed)
         metadata = common_metadata(self._metadata)
+        if query is not None:
+            return await QueryCommand(self._routes, query, decision, identified, metadata).run()
         return await Command(self._routes, self._states, self._turns, checked, decision, identified, metadata).run()
 
     @overload

@@ -1,7 +1,7 @@
 """The blocking client of one stream. It runs the methods of the client for asyncio without an event loop."""
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 
@@ -162,12 +162,13 @@ class EventStream(Handlers):
         before: int | None = None,
         limit: int | None = None,
         backwards: bool = False,
+        from_time: datetime | None = None,
         as_of: AsOf | None = None,
     ) -> Batch[D]:
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read forwards.
 
         `before` is a position. Backwards, the newest event comes first, and the cursor is where the read has begun.
-        `as_of` is the last position, cursor or time that the read includes.
+        `from_time` is the first time that the read includes, and `as_of` the last position, cursor or time.
 
         Raises `LeatError` with `event_erased`, `event_lost`, `events_gone`, `bad_event` or `unknown_version`, and with
         `other_history` or `beyond_end` if `after` or `as_of` does not fit the stream.
@@ -175,7 +176,10 @@ class EventStream(Handlers):
         Example:
             events, cursor = shop.read([{"tags": ["order:1"]}])
         """
-        return finish(self._core.read(query, after=after, before=before, limit=limit, backwards=backwards, as_of=as_of))
+        reading = self._core.read(
+            query, after=after, before=before, limit=limit, backwards=backwards, from_time=from_time, as_of=as_of
+        )
+        return finish(reading)
 
     def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
         """Returns the newest event that matches.
@@ -304,6 +308,18 @@ class EventStream(Handlers):
     @overload
     def decide(
         self,
+        models: Query | TypedQuery[D],
+        decision: Callable[[list[StoredEvent[D]]], Sequence[Event]],
+        *,
+        command_id: str | None = None,
+        command_name: str | None = None,
+        input: object = None,
+        input_key: str | EllipsisType = ...,
+    ) -> Appended | None: ...
+
+    @overload
+    def decide(
+        self,
         models: list[Model[Any]],
         decision: Decision,
         *,
@@ -315,7 +331,7 @@ class EventStream(Handlers):
 
     def decide(
         self,
-        models: Model[Any] | Sequence[Model[Any]],
+        models: Model[Any] | Sequence[Model[Any]] | Query | TypedQuery[Any],
         decision: Decision,
         *,
         command_id: str | None = None,
@@ -326,7 +342,8 @@ class EventStream(Handlers):
         """Calls `decision` with the state of each model, and appends the events that it returns.
 
         If a conflicting event came meanwhile, it calls `decision` again, which therefore must have no other effect.
-        It returns `None` if there are no new events.
+        It returns `None` if there are no new events. With a query in place of the models, `decision` gets the list of
+        the events that match.
 
         Of all commands with one `command_id`, only one appends. Unless a later call has the same `input`, `decision`
         gets the states from before that command. It must then return the same types, tags and data, or the call fails

@@ -117,3 +117,27 @@ test("a time in another unit, or as a position, is reported", async (context) =>
   const hints = mock.calls.map((call) => /milliseconds|pass a Date/.exec(call.arguments[0])?.[0]);
   assert.deepEqual(hints, ["milliseconds", "milliseconds", "pass a Date", "pass a Date"]);
 });
+
+test("fromTime begins a read at the first event of that time, in both directions", async () => {
+  const { stream } = await setUp();
+  assert.deepEqual(numbers(await stream.read(MINE, { fromTime: new Date() })), []);
+  const times: Date[] = [];
+  for (const number of [1, 2, 3, 4]) {
+    await stream.append(added(number));
+    const { timestamp } = (await stream.last()).event!;
+    times.push(new Date(timestamp));
+    while (Date.now() <= timestamp) await sleep(1);
+  }
+  const period = { fromTime: times[1], asOf: times[2] };
+  assert.deepEqual(numbers(await stream.read(MINE, period)), [2, 3]);
+  assert.deepEqual(numbers(await stream.readBackwards(MINE, period)), [3, 2]);
+  assert.deepEqual(numbers(await stream.read(MINE, { fromTime: new Date(-5) })), [1, 2, 3, 4]);
+  assert.deepEqual(numbers(await stream.read(MINE, { fromTime: times[3], asOf: times[0] })), []);
+  const { cursor } = await stream.read(MINE, { ...period, limit: 1 });
+  assert.deepEqual(numbers(await stream.read(MINE, { ...period, after: cursor })), [3]);
+  assert.equal((await stream.last(MINE, { fromTime: new Date(Date.now() + 86_400_000) })).event, undefined);
+  for (const fromTime of [Date.now(), "2026-03-01", new Date(NaN), null]) {
+    await assert.rejects(stream.read(MINE, { fromTime: fromTime as never }), /fromTime must be a valid Date/);
+  }
+  await assert.rejects(stream.state(sum, { fromTime: times[1] } as never), /fromTime/);
+});

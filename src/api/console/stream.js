@@ -52,7 +52,7 @@ class StreamPage {
   adopt(address) {
     this.query = isDurable(this.target) ? "" : queryIn(address)
     this.wanted = this.query ? "" : (address.get("find") ?? "")
-    this.position = position(this.query ? new URLSearchParams() : address)
+    this.position = position(address)
   }
 
   build() {
@@ -259,6 +259,7 @@ class StreamPage {
   jump() {
     const value = this.at.querySelector("input")?.value
     const address = new URLSearchParams(this.from.value === "newest" ? {} : { from: this.from.value, ...(value ? { at: value } : {}) })
+    if (this.query) address.set("query", this.query)
     this.go(address)
   }
 
@@ -341,9 +342,15 @@ class StreamPage {
     this.results.append(search({ stream: this.target, key: this.key, signal }, this.wanted, (record) => this.row(record)))
   }
 
-  showMatches(signal) {
+  async showMatches(signal) {
     const view = { column: this.column, parked: this.parked, format: this.format, linkToTerm: (key, name) => this.linkToTerm(key, name) }
-    const events = new EventList(new Matches({ stream: this.target, signal }, this.query, view))
+    const matches = new Matches({ stream: this.target, signal }, this.query, view)
+    if (this.position.from !== "newest") {
+      const { matchesFrom } = await import("./matches-from.js")
+      if (!signal.aborted) this.results.append(matchesFrom(matches, this.startQuery()))
+      return
+    }
+    const events = new EventList(matches)
     this.controls.replaceChildren(events.pause, events.status)
     this.results.append(events.element)
   }

@@ -24,13 +24,14 @@ use crate::types::state::StateName;
 pub(super) const FEED_FILTER: [&str; 2] = ["prefix", "types"];
 /// Parameters that replace headers.
 const COMMON: [&str; 2] = ["basin", "link"];
-const READ: [&str; 14] = [
+const READ: [&str; 15] = [
     "tag",
     "type",
     "stream",
     "query",
     "after",
     "before",
+    "from_time",
     "until",
     "history",
     "backwards",
@@ -95,7 +96,8 @@ impl Params {
                 query: selection(query)?,
                 after: after.and_then(After::position),
                 before: before(query)?,
-                until: until(query)?,
+                from_time: time(query, "from_time")?,
+                until: time(query, "until")?,
                 history,
                 direction: direction(query)?,
                 max_age: max_age(query)?,
@@ -152,10 +154,12 @@ impl Params {
                 "`state` cannot be combined with `after`, `before`, `backwards` or `wait`, except for `after=-1`: send it for the first page, and only `after` for further ones",
             ));
         }
-        if read.until.is_some() && (read.state.is_some() || wait.is_some()) {
-            return Err(Error::invalid(
-                "`until` reads the past, and cannot be combined with `state` or `wait`",
-            ));
+        if let Some(name) = read.time_bound()
+            && (read.state.is_some() || wait.is_some())
+        {
+            return Err(Error::invalid(format!(
+                "`{name}` reads the past, and cannot be combined with `state` or `wait`"
+            )));
         }
         Ok(())
     }
@@ -172,10 +176,10 @@ impl Params {
                 "server-sent events cannot begin with a `state`: read a page with it, and follow after its `head`",
             ));
         }
-        if self.read.until.is_some() {
-            return Err(Error::invalid(
-                "server-sent events cannot end at `until`: read pages instead",
-            ));
+        if let Some(name) = self.read.time_bound() {
+            return Err(Error::invalid(format!(
+                "server-sent events cannot have the bound `{name}`: read pages instead"
+            )));
         }
         self.is_slice = false;
         self.limit = self.limit.min(BATCH_RECORDS_MAX);
@@ -245,13 +249,13 @@ fn before(query: &Query) -> Result<Option<u64>> {
     }
 }
 
-fn until(query: &Query) -> Result<Option<u64>> {
-    let Some(text) = query.text("until")? else {
+fn time(query: &Query, name: &'static str) -> Result<Option<u64>> {
+    let Some(text) = query.text(name)? else {
         return Ok(None);
     };
     decimal(&text).map(Some).ok_or_else(|| {
         let message = format!(
-            "query parameter `until` must be a whole number of milliseconds since 1970, got `{}`",
+            "query parameter `{name}` must be a whole number of milliseconds since 1970, got `{}`",
             echo(&text)
         );
         Error::new(Code::BadQuery, message)

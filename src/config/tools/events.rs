@@ -10,10 +10,11 @@ use serde_json::value::RawValue;
 use crate::client::Address;
 use crate::config::tools::transfer::{Cursor, parse_cursor};
 use crate::config::{Lookup, check::Checker};
+use crate::types::due::{DueTime, parse_time_ms};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
 use crate::types::subscription::SubscriptionName;
-use crate::types::{due::DueTime, error::Invalid, text::parse_json};
+use crate::types::{error::Invalid, text::parse_json};
 
 pub(crate) const EXAMPLES: &str = r#"Examples:
   leat events append demo-basin bank --type opened --tag account:7 --data '{"balance":100}'
@@ -42,6 +43,9 @@ pub(crate) enum Action {
     Read {
         #[command(flatten)]
         args: ReadArgs,
+
+        #[command(flatten)]
+        times: TimeArgs,
 
         /// Print the newest event first
         #[arg(long)]
@@ -99,13 +103,32 @@ pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) selection: QueryArgs,
 
-    /// Only events after this position; with a colon and its history, fail if the stream was restored or created again
-    #[arg(long, value_name = "POSITION[:HISTORY]", value_parser = parse_cursor)]
-    pub(crate) after: Option<Cursor>,
+    /// Only events after this position; with a colon and its history, fail if the stream was restored or created again. With -1, fail if the stream has lost its start
+    #[arg(long, value_name = "POSITION[:HISTORY]", value_parser = parse_after, allow_negative_numbers = true)]
+    pub(crate) after: Option<After>,
 
     /// End after this many events
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
+}
+
+/// The value of `--after`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum After {
+    /// The position -1, which asks for the whole history.
+    Start,
+    Cursor(Cursor),
+}
+
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct TimeArgs {
+    /// Only events at or after this time, such as 2030-01-01T00:00:00Z, or in milliseconds since 1970
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
+    pub(crate) from_time: Option<u64>,
+
+    /// Only events before this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
+    pub(crate) until: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -235,6 +258,13 @@ impl QueryArgs {
             tags: self.tags.clone(),
             ..QueryItem::default()
         })
+    }
+}
+
+fn parse_after(text: &str) -> Result<After, Invalid> {
+    match text.trim() {
+        "-1" => Ok(After::Start),
+        _ => parse_cursor(text).map(After::Cursor),
     }
 }
 

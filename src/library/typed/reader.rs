@@ -44,8 +44,9 @@ impl<E> EventReader<E> {
         read: &EventRead,
         beginning: Beginning,
     ) -> EventResult<Self> {
-        // With `after`, the service itself refuses a gap. A backward read meets the gap only at its end.
-        let needs_start = read.after.is_none() && beginning == Beginning::Start;
+        // With `after` or `from_time`, the service itself refuses a gap. A backward read meets the gap only at its end.
+        let needs_start =
+            read.after.is_none() && read.from_time.is_none() && beginning == Beginning::Start;
         let is_backwards = read.direction == Direction::Backwards;
         if needs_start && !is_backwards {
             check_has_start(&matches)?;

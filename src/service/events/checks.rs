@@ -21,16 +21,16 @@ const OTHER_UNITS: [(u64, &str, &str); 3] = [
     (1_000_000_000, "nanoseconds", "divide it by 1,000,000"),
 ];
 
-/// Refuses an `until` that is evidently not in milliseconds, and would select no event or all. Writers can choose their
+/// Refuses a time in the parameter `name` that is evidently not in milliseconds, and would select no event or all. Writers can choose their
 /// timestamps, so any number is accepted if the stream's `last_timestamp` is not in milliseconds either.
-pub(super) fn check_until(until: u64, last_timestamp: Option<u64>) -> Result<()> {
+pub(super) fn check_time(name: &str, time: u64, last_timestamp: Option<u64>) -> Result<()> {
     if last_timestamp.is_some_and(|last| !USUAL_SECS.contains(&(last / 1_000))) {
         return Ok(());
     }
     for (per_second, unit, remedy) in OTHER_UNITS {
-        if USUAL_SECS.contains(&(until / per_second)) {
+        if USUAL_SECS.contains(&(time / per_second)) {
             return Err(Error::Invalid(format!(
-                "`until` must be in milliseconds since 1970, but {until} looks like {unit}: {remedy}"
+                "`{name}` must be in milliseconds since 1970, but {time} looks like {unit}: {remedy}"
             )));
         }
     }

@@ -29,7 +29,7 @@ use crate::engine::{
 };
 use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::events::checks::{check_no_stream, check_queryable, check_until, encrypted};
+use crate::service::events::checks::{check_no_stream, check_queryable, check_time, encrypted};
 use crate::service::events::open_stream::OpenStream;
 use crate::service::events::states::SavedStates;
 use crate::service::feed::FeedReading;
@@ -287,17 +287,25 @@ impl Events {
                 None
             }
         };
-        if let Some(until) = read.until {
-            check_until(until, opened.as_ref().and_then(OpenStream::last_timestamp))?;
+        let last_timestamp = opened.as_ref().and_then(OpenStream::last_timestamp);
+        for (name, time) in [("from_time", read.from_time), ("until", read.until)] {
+            if let Some(time) = time {
+                check_time(name, time, last_timestamp)?;
+            }
         }
-        if let (Some(opened), Some(until)) = (&opened, read.until) {
-            let end = Box::pin(opened.first_position_from(until)).await?;
-            read.before = Some(read.before.map_or(end, |before| before.min(end)));
+        let mut gap = None;
+        if let (Some(opened), Some(name)) = (&opened, read.time_bound()) {
+            gap = Box::pin(opened.turn_times_into_positions(name, &mut read)).await?;
         }
         if let Some(selection) = self.0.feeds.view().selection() {
             read.query.prefix_streams(selection.hidden_prefix());
         }
-        Ok(EventReader::new(self.clone(), target.clone(), read, opened))
+        let has_start_time = read.from_time.is_some();
+        let mut reader = EventReader::new(self.clone(), target.clone(), read, opened);
+        if has_start_time {
+            reader.begin_at_time(gap);
+        }
+        Ok(reader)
     }
 
     /// Fails unless a read may take a stream that does not exist for an empty one.

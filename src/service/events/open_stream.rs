@@ -11,7 +11,7 @@ use crate::engine::{self, Effort, Limit, MatchPage, Reader, wait_with_records};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
 use crate::storage::format::erased::Form;
-use crate::types::event::{Direction, EventRead};
+use crate::types::event::{Declined, Direction, EventRead};
 use crate::types::feed::is_shown_again;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, PAGE_HEADERS_MAX};
 use crate::types::query::{Pattern, Query, Source};
@@ -49,15 +49,39 @@ impl OpenStream {
         (log.next_seq_num > 0).then_some(log.last_timestamp)
     }
 
-    /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
-    pub(super) async fn first_position_from(&self, timestamp: u64) -> Result<u64> {
+    /// Narrows `after` and `before` to the times of a read. `name` is one of those bounds, for the error.
+    ///
+    /// Returns [`Declined::EventsGone`] if the stream may have lost events since `from_time`. The timestamps of removed
+    /// events are unknown, so only a kept event from before that time shows that none is missing.
+    pub(super) async fn turn_times_into_positions(
+        &self,
+        name: &str,
+        read: &mut EventRead,
+    ) -> Result<Option<Declined>> {
         if self.feed.is_some() {
-            return Err(Error::Invalid(
-                "a feed cannot be read `until` a time, because its timestamps say when it has collected the events: \
-                 read their streams, or use `before`"
-                    .to_owned(),
-            ));
+            return Err(Error::Invalid(format!(
+                "a feed cannot be read with `{name}`, because its timestamps say when it has collected the events: \
+                 read their streams, or use `after` and `before`"
+            )));
         }
+        if let Some(until) = read.until {
+            let end = self.first_position_from(until).await?;
+            read.before = Some(read.before.map_or(end, |before| before.min(end)));
+        }
+        let Some(from_time) = read.from_time else {
+            return Ok(None);
+        };
+        let start = self.first_position_from(from_time).await?;
+        if start <= read.first_position() {
+            return Ok(None);
+        }
+        read.after = Some(start - 1);
+        let oldest = self.first_position_from(0).await?;
+        Ok((start <= oldest).then_some(Declined::EventsGone { oldest }))
+    }
+
+    /// Position of the first event that has this timestamp or a later one, or else the end of the stream.
+    async fn first_position_from(&self, timestamp: u64) -> Result<u64> {
         let request = ReadRequest {
             start: ReadStart::Timestamp(timestamp),
             beyond_tail: BeyondTail::Clamp,

@@ -50,6 +50,8 @@ pub struct EventReader {
     page_bytes_max: u64,
     may_begin_beyond_end: bool,
     needs_whole_history: bool,
+    /// Set if events since the `from_time` of the read may be gone.
+    gap: Option<Declined>,
     has_read_page: bool,
     /// The stream's edition when the last page was read. A wait ends if it changes, because the client's states are
     /// then invalid.
@@ -90,6 +92,7 @@ impl EventReader {
             page_bytes_max: BATCH_METERED_BYTES_MAX,
             may_begin_beyond_end: false,
             needs_whole_history: false,
+            gap: None,
             has_read_page: false,
             edition: None,
             mark: None,
@@ -116,6 +119,12 @@ impl EventReader {
     /// Lets a read without `after` fail if the stream has lost its start, rather than begin at the oldest event.
     pub(crate) fn require_whole_history(&mut self) {
         self.needs_whole_history = true;
+    }
+
+    /// Lets a read with `from_time` fail rather than miss events: with `gap`, or if its first events are removed meanwhile.
+    pub(super) fn begin_at_time(&mut self, gap: Option<Declined>) {
+        self.require_whole_history();
+        self.gap = gap;
     }
 
     /// The place at which the read continues.
@@ -206,7 +215,7 @@ impl EventReader {
                     events: tail,
                 })
             }
-            _ => Ok(()),
+            _ => self.gap.map_or(Ok(()), Err),
         }
     }
 

@@ -10,7 +10,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::client::{WaitLimit, parameter, place_query};
-use crate::config::{stores::BoxError, tools::events::ReadArgs};
+use crate::config::stores::BoxError;
+use crate::config::tools::events::{After, ReadArgs, TimeArgs};
 use crate::tools::events::client::{Client, Failure, Patience};
 use crate::tools::events::output::{note, print_events};
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
@@ -22,11 +23,14 @@ pub(crate) enum Mode {
     Follow,
 }
 
+/// A position, or -1 for the place before the first event.
+type Position = i128;
+
 #[derive(Deserialize)]
 struct ReadAnswer {
     events: Vec<Box<RawValue>>,
-    head: Option<u64>,
-    next: Option<u64>,
+    head: Option<Position>,
+    next: Option<Position>,
     has_more: bool,
     oldest: u64,
     history: Option<String>,
@@ -35,7 +39,7 @@ struct ReadAnswer {
 
 /// Where a later command can continue: the position and the history of the last page that was printed.
 #[derive(Default)]
-pub(crate) struct ResumePoint(Option<(u64, String)>);
+pub(crate) struct ResumePoint(Option<(Position, String)>);
 
 impl ResumePoint {
     pub(crate) fn report(&self) {
@@ -50,14 +54,18 @@ impl ResumePoint {
 pub(crate) async fn run(
     client: &Client<'_>,
     args: &ReadArgs,
+    times: TimeArgs,
     mode: Mode,
     reached: &mut ResumePoint,
 ) -> Result<(), BoxError> {
     let query = args.selection.query();
     let limit = args.limit.unwrap_or(u64::MAX);
-    let mut after = args.after.map(|cursor| cursor.position);
+    let (mut after, given_history) = match args.after {
+        None => (None, None),
+        Some(After::Start) => (Some(-1), None),
+        Some(After::Cursor(cursor)) => (Some(cursor.position.into()), cursor.history),
+    };
     let mut before = None;
-    let given_history = args.after.and_then(|cursor| cursor.history);
     let mut history = given_history.map(|history| history.to_string());
     let mut printed = 0;
     let mut is_first = true;
@@ -71,6 +79,8 @@ pub(crate) async fn run(
             parameter("limit", Some(page_limit)),
             parameter("after", after),
             parameter("before", before),
+            parameter("from_time", times.from_time),
+            parameter("until", times.until),
             parameter("history", history.as_deref()),
             parameter("backwards", (mode == Mode::Backwards).then_some(true)),
             parameter("wait", wait_secs),
@@ -99,14 +109,14 @@ pub(crate) async fn run(
         if mode == Mode::Backwards {
             before = page.next;
         } else {
-            check_continues(&page, after)?;
+            check_continues(&page, after, times)?;
             after = page.next.or(after);
         }
         print_events(&page.events)?;
         printed += page.events.len() as u64;
         history = page.history.or(history);
         if mode != Mode::Backwards {
-            reached.0 = after.zip(history.clone());
+            reached.0 = after.filter(|after| *after >= 0).zip(history.clone());
         }
         if !page.has_more && mode != Mode::Follow {
             break;
@@ -134,14 +144,20 @@ async fn fetch(
 
 /// Fails if a page does not continue directly after the position `after`. The client must check this itself: release
 /// 0.1.3 accepts any position, and later ones accept a position beyond the end if the read has a limit.
-fn check_continues(page: &ReadAnswer, after: Option<u64>) -> Result<(), String> {
+///
+/// `--until` ends a page before the end of the stream, and `--from-time` begins it later, where the server checks for a gap.
+fn check_continues(
+    page: &ReadAnswer,
+    after: Option<Position>,
+    times: TimeArgs,
+) -> Result<(), String> {
+    let last_removed = Position::from(page.oldest) - 1;
     match after {
-        Some(after) if Some(after) > page.head => Err(format!(
+        Some(after) if Some(after) > page.head && times.until.is_none() => Err(format!(
             "position {after} lies beyond the end of the stream"
         )),
-        Some(after) if page.oldest.saturating_sub(1) > after => Err(format!(
-            "events after position {after} were trimmed or have expired: to go on without them, use --after {}",
-            page.oldest - 1
+        Some(after) if last_removed > after && times.from_time.is_none() => Err(format!(
+            "events after position {after} were trimmed or have expired: to go on without them, use --after {last_removed}"
         )),
         _ => Ok(()),
     }

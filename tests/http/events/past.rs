@@ -1,7 +1,8 @@
-//! Reads that end before a time.
+//! Reads that begin or end at a time.
 
 use serde_json::{Value, json};
 
+use super::losses::trim;
 use super::{EVENTS, get, page, positions, server};
 use crate::support::client::Client;
 
@@ -52,22 +53,80 @@ async fn until_ends_a_read_before_the_first_event_of_that_time() {
 }
 
 #[apply(simulated_test!)]
-async fn until_is_refused_where_it_would_mislead() {
+async fn from_time_begins_a_read_at_the_first_event_of_that_time() {
+    let client = server().await;
+    assert_eq!(page(&client, "from_time=5").await["next"], Value::Null);
+    fill(&client, &[10, 20, 20, 30]).await;
+    for (query, expected) in [
+        ("from_time=0", vec![0, 1, 2, 3]),
+        ("from_time=10", vec![0, 1, 2, 3]),
+        ("from_time=11", vec![1, 2, 3]),
+        ("from_time=20", vec![1, 2, 3]),
+        ("from_time=31", vec![]),
+        ("from_time=20&type=b", vec![]),
+        ("from_time=20&after=-1", vec![1, 2, 3]),
+        ("from_time=20&after=1", vec![2, 3]),
+        ("from_time=30&after=0", vec![3]),
+        ("from_time=20&until=30", vec![1, 2]),
+        ("from_time=30&until=20", vec![]),
+        ("from_time=20&backwards=true", vec![3, 2, 1]),
+        ("from_time=20&backwards=true&before=3", vec![2, 1]),
+    ] {
+        let found = page(&client, query).await;
+        assert_eq!(positions(&found), expected, "{query}");
+        assert_eq!(found["has_more"], false, "{query}");
+    }
+    // The clients find the position of a time in this way.
+    assert_eq!(page(&client, "from_time=30&before=0").await["next"], 2);
+}
+
+#[apply(simulated_test!)]
+async fn from_time_needs_an_earlier_event_once_the_stream_has_lost_its_start() {
+    let client = server().await;
+    fill(&client, &[10, 20, 20, 30]).await;
+    trim(&client, "AAAAAAAAAAI=").await;
+    for query in [
+        "from_time=0",
+        "from_time=20",
+        "from_time=20&after=0",
+        "from_time=20&backwards=true&limit=1",
+        "from_time=20&before=0&limit=1",
+    ] {
+        let refused = get(&client, query).await.is(409).json();
+        assert_eq!(refused["code"], "events_gone", "{query}");
+        assert_eq!(refused["oldest"], 2, "{query}");
+    }
+    for (query, expected) in [
+        ("from_time=21", vec![3]),
+        ("from_time=21&after=-1", vec![3]),
+        ("from_time=21&after=0", vec![3]),
+        ("from_time=20&after=1", vec![2, 3]),
+    ] {
+        let found = page(&client, &format!("type=a&{query}")).await;
+        assert_eq!(positions(&found), expected, "{query}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_time_is_refused_where_it_would_mislead() {
     let client = server().await;
     fill(&client, &[10]).await;
-    for query in ["until=5&state=sum", "until=5&wait=1"] {
-        get(&client, query).await.refused(422, "invalid", "`until`");
-    }
-    let date = get(&client, "until=2026-03-31").await;
-    date.refused(400, "bad_query", "milliseconds since 1970");
-    let follow = client.get(&format!("{EVENTS}?until=5"));
-    let follow = follow.header("accept", "text/event-stream");
-    follow.send().await.refused(422, "invalid", "`until`");
-
     let enable = client.put("/basins/test-basin/feed").json(&json!({}));
     enable.send().await.is(200);
-    let of_feed = client.get("/streams/$all/events?until=5");
-    of_feed.send().await.refused(422, "invalid", "collected");
+    for name in ["until", "from_time"] {
+        let quoted = format!("`{name}`");
+        for other in ["state=sum", "wait=1"] {
+            let combined = get(&client, &format!("{name}=5&{other}")).await;
+            combined.refused(422, "invalid", &quoted);
+        }
+        let date = get(&client, &format!("{name}=2026-03-31")).await;
+        date.refused(400, "bad_query", "milliseconds since 1970");
+        let follow = client.get(&format!("{EVENTS}?{name}=5"));
+        let follow = follow.header("accept", "text/event-stream");
+        follow.send().await.refused(422, "invalid", &quoted);
+        let of_feed = client.get(&format!("/streams/$all/events?{name}=5"));
+        of_feed.send().await.refused(422, "invalid", "collected");
+    }
 }
 
 #[apply(simulated_test!)]
@@ -77,6 +136,10 @@ async fn until_in_another_unit_is_refused_with_that_unit() {
         fill(&client, timestamps).await;
         for (query, cause) in [
             ("until=1700000000", "like seconds"),
+            (
+                "from_time=1700000000",
+                "`from_time` must be in milliseconds",
+            ),
             ("until=1700000000000000", "like microseconds"),
             ("until=1700000000000000000", "like nanoseconds"),
         ] {

@@ -13,16 +13,15 @@ AsOf: TypeAlias = int | Cursor | datetime
 
 # The seconds from 2002 to 2100.
 NEAR_NOW = range(1_009_843_200, 4_102_444_800)
+MILLISECOND = timedelta(milliseconds=1)
 
 
 async def cursor_at(routes: Routes, query: Query, as_of: AsOf) -> Cursor:
     """The last position that `as_of` includes. It asks with the query, because a token may permit no other."""
     if isinstance(as_of, datetime):
-        if until_of(as_of) in NEAR_NOW:
-            fact = "as_of is a time in the year 1970, as if seconds had been taken for milliseconds"
-            routes.warn_once("unit of as_of", f"{fact}. datetime.fromtimestamp takes seconds")
+        until = max(0, since_1970(routes, "as_of", as_of) // MILLISECOND + 1)
         with needing_field("until", "read as of a time", "0.1.6"):
-            return cursor_of(await routes.page(query, START, until=until_of(as_of), backwards="true", limit=1))
+            return cursor_of(await routes.page(query, START, until=until, backwards="true", limit=1))
     if not isinstance(as_of, int | Cursor):
         raise TypeError(f"as_of must be a position, a Cursor or a datetime, but is {as_of!r}")
     position, history = as_of if isinstance(as_of, Cursor) else (as_of, None)
@@ -34,6 +33,17 @@ async def cursor_at(routes: Routes, query: Query, as_of: AsOf) -> Cursor:
     return Cursor(position, page["history"])
 
 
+async def cursor_before(routes: Routes, query: Query, after: Cursor, from_time: datetime) -> Cursor:
+    """Moves a cursor forwards to the position before the first event at or after a time. It reads no events."""
+    if not isinstance(from_time, datetime):
+        raise TypeError(f"from_time must be a datetime, but is {from_time!r}")
+    whole_ms, rest = divmod(since_1970(routes, "from_time", from_time), MILLISECOND)
+    first_ms = whole_ms + 1 if rest else whole_ms
+    with needing_field("from_time", "read from a time", "0.1.12"):
+        page = await routes.page(query, after, from_time=max(0, first_ms), before=0)
+    return Cursor(page["next"], page["history"])
+
+
 def check_before(routes: Routes, before: object) -> None:
     """A number that looks like a time gets only a warning, because a stream can be that long."""
     remedy = "For a time, pass a datetime as as_of"
@@ -43,8 +53,12 @@ def check_before(routes: Routes, before: object) -> None:
         routes.warn_once("unit of before", f"before is the position {before}, which looks like a time. {remedy}")
 
 
-def until_of(moment: datetime) -> int:
-    """The first timestamp after a moment."""
+def since_1970(routes: Routes, name: str, moment: datetime) -> timedelta:
+    """Checks the time in the option `name`, and returns its distance from 1970."""
     if moment.utcoffset() is None:
-        raise ValueError("as_of must be a datetime with a time zone, such as datetime(2026, 3, 31, tzinfo=UTC)")
-    return max(0, (moment - EPOCH) // timedelta(milliseconds=1) + 1)
+        raise ValueError(f"{name} must be a datetime with a time zone, such as datetime(2026, 3, 31, tzinfo=UTC)")
+    distance = moment - EPOCH
+    if distance // MILLISECOND in NEAR_NOW:
+        fact = f"{name} is a time in the year 1970, as if seconds had been taken for milliseconds"
+        routes.warn_once(f"unit of {name}", f"{fact}. datetime.fromtimestamp takes seconds")
+    return distance

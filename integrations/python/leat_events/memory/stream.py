@@ -100,8 +100,8 @@ class MemoryStream:
         check_query(query)
         if "since" in parameters and "state" in parameters:
             raise RefusalError(400, "bad_query", "`since` excludes `state`")
-        if "until" in parameters and parameters.keys() & {"state", "wait"}:
-            raise RefusalError(400, "bad_query", "`until` excludes `state` and `wait`")
+        if parameters.keys() & {"from_time", "until"} and parameters.keys() & {"state", "wait"}:
+            raise RefusalError(400, "bad_query", "`from_time` and `until` exclude `state` and `wait`")
         after = -1 if parameters.get("after") == "-1" else position_in(parameters, "after")
         before = position_in(parameters, "before")
         # A page that only asks for a number of events is empty beyond the end.
@@ -111,6 +111,8 @@ class MemoryStream:
         state = self._states.get(compact([parameters.get("state"), query]))
         start = count_up_to(state.position if state else after)
         end = len(self.events) if before is None else min(before, len(self.events))
+        if (from_time := position_in(parameters, "from_time")) is not None:
+            start = max(start, bisect_left(self.events, from_time, key=lambda event: event.timestamp))
         if (until := position_in(parameters, "until")) is not None:
             end = min(end, bisect_left(self.events, until, key=lambda event: event.timestamp))
         is_backwards = "backwards" in parameters
@@ -122,10 +124,13 @@ class MemoryStream:
         head = end - 1 if end or after == -1 else None
         if has_more and not is_backwards:
             head = events[-1].position
+        following = events[-1].position if has_more else head
+        if start > end and not is_backwards:
+            following = start - 1
         page: Json = {
             "events": list(map(json_of, events)),
             "head": head,
-            "next": events[-1].position if has_more else head,
+            "next": following,
             "has_more": has_more,
             "oldest": 0,
             "history": self.history,

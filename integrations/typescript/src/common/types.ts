@@ -176,6 +176,8 @@ export type RangeOptions = ReadOptions & {
   limit?: number;
   /** Only events below this position are read. To continue backwards, pass the position of the last event. */
   before?: number;
+  /** Only the events at or after this time are read. */
+  fromTime?: Date;
   /** Only the events up to this moment are read. */
   asOf?: AsOf;
 };

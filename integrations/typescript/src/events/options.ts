@@ -5,7 +5,7 @@ import type { Warnings } from "../common/warnings.js";
 import { checkArray, checkWholeNumber, isOptions } from "../errors.js";
 import { withoutCopiedTag } from "./command-tag.js";
 
-const PAST = ["after", "before", "asOf"];
+const PAST = ["after", "before", "fromTime", "asOf"];
 /** A link from the client for Python has these further fields. */
 const FIELDS_OF_PYTHON = ["expires_at", "events_url"];
 const INTERVAL_MS_MAX = 86_400_000;
@@ -64,11 +64,12 @@ function checkNotBare(warnings: Warnings, method: LenientMethod, options: object
 }
 
 /** It only warns, because a writer can give its events any timestamp, and a stream can be that long. */
-function warnAboutUnits(warnings: Warnings, { asOf, before = 0 }: RangeOptions): void {
-  const timeMs = (asOf as Date | undefined)?.getTime?.() ?? 0;
-  if (isNearNow(timeMs * 1_000) || isNearNow(timeMs / 1_000)) {
-    const fact = `asOf is a date in the year ${new Date(timeMs).getUTCFullYear()}.`;
-    warnings.once("unit of asOf", `${fact} new Date takes milliseconds, and not seconds or microseconds.`);
+function warnAboutUnits(warnings: Warnings, { asOf, fromTime, before = 0 }: RangeOptions): void {
+  for (const [name, time] of Object.entries({ asOf, fromTime })) {
+    const timeMs = (time as Date | undefined)?.getTime?.() ?? 0;
+    if (!isNearNow(timeMs * 1_000) && !isNearNow(timeMs / 1_000)) continue;
+    const fact = `${name} is a date in the year ${new Date(timeMs).getUTCFullYear()}.`;
+    warnings.once(`unit of ${name}`, `${fact} new Date takes milliseconds, and not seconds or microseconds.`);
   }
   if (typeof before === "number" && (isNearNow(before) || isNearNow(before * 1_000))) {
     const fact = `before is the position ${before}, which looks like a time.`;

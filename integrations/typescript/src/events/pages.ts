@@ -68,6 +68,8 @@ export type PageOptions = Limits & {
   /** The mark of an earlier page. */
   since?: string;
   before?: number;
+  /** Only events with this timestamp or a later one are read. */
+  fromTime?: number;
   /** Only events whose timestamp is below this one are read. */
   until?: number;
   backwards?: true;
@@ -165,6 +167,12 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return tab.follow(options, pause, (timing) =>
       this.page(query, cursor, { ...options, ...timing, ahead: undefined }),
     );
+  }
+
+  /** Moves a cursor forwards to the position before the first event at or after a time. It reads no events. */
+  async cursorBefore(query: Query, cursor: Cursor, fromTime: number, signal?: AbortSignal): Promise<Cursor> {
+    const { next, history } = await this.#fetchPage(query, cursor, { fromTime, before: 0, signal });
+    return { position: next, history };
   }
 
   /** Returns the event at a position, also if it is erased or lost. */
@@ -275,9 +283,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   /** Builds a GET, or a POST if the query is too long for a URL. Earlier releases of Leat have only the GET. */
   #request(query: Query, { position, history }: Cursor, options: PageOptions): Request {
     const { waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
-    const { signal, waitedMs, ahead, isSingleAttempt } = options;
+    const { fromTime, signal, waitedMs, ahead, isSingleAttempt } = options;
     const range = { after: position, history, before, until, backwards: backwards && "true", limit };
-    const parameters = { basin: this.#options.basin, ...range, max_age_ms: maxAgeMs, state, since };
+    const parameters = { basin: this.#options.basin, ...range, from_time: fromTime, max_age_ms: maxAgeMs, state, since };
     const request = { expects: "events", waitSecs, signal, waitedMs, ahead, isSingleAttempt };
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#connection.link.text ?? "")).length <= URL_QUERY_BYTES_MAX) {

@@ -92,17 +92,33 @@ export class Reads {
     return query;
   }
 
-  /** Turns `asOf` into `before`, and into the history that all pages must have. */
+  /** Turns `fromTime` into `after`, and `asOf` into `before`. Both also give the history that all pages must have. */
   async #rangeOf(query: Query, options: RangeOptions): Promise<RangeOptions & { after: Cursor }> {
     const { asOf, before, limit, signal } = options;
     checkWholeNumber("limit", limit, 1);
     checkWholeNumber("before", before, 0);
-    const after = checkCursor(options.after);
+    const after = await this.#startOf(query, options);
     if (asOf === undefined) return { after, before, limit, signal };
     const { position, history } = await this.cursorAsOf(query, asOf, signal);
     const end = Math.min((position ?? -1) + 1, before ?? Infinity);
     return { after: { ...after, history: after.history ?? history }, before: end, limit, signal };
   }
+
+  async #startOf(query: Query, { after, fromTime, signal }: RangeOptions): Promise<Cursor> {
+    const cursor = checkCursor(after);
+    if (fromTime === undefined) return cursor;
+    const timeMs = millisecondsOf(fromTime);
+    if (timeMs === undefined) throw new TypeError("fromTime must be a valid Date.");
+    return this.#client.reader.cursorBefore(query, cursor, Math.max(timeMs, 0), signal).catch((error: unknown) => {
+      throw explainOldRelease(error, "from_time", "read from a time", "0.1.12");
+    });
+  }
+}
+
+/** The time of a valid `Date`. Fake timers and test runners have their own class of that name. */
+function millisecondsOf(value: AsOf): number | undefined {
+  const timeMs = value && typeof value === "object" && "getTime" in value ? value.getTime() : undefined;
+  return Number.isFinite(timeMs) ? timeMs : undefined;
 }
 
 /** `until` is the first millisecond that does not count. */
@@ -111,9 +127,8 @@ function boundOf(asOf: AsOf): { cursor?: Cursor; until?: number } {
     checkWholeNumber("asOf", asOf, 0);
     return { cursor: { position: asOf, history: null } };
   }
-  // Fake timers and test runners have their own `Date`.
-  const timeMs = asOf && typeof asOf === "object" && "getTime" in asOf ? asOf.getTime() : undefined;
-  if (Number.isFinite(timeMs)) return { until: Math.max(Number(timeMs) + 1, 0) };
+  const timeMs = millisecondsOf(asOf);
+  if (timeMs !== undefined) return { until: Math.max(timeMs + 1, 0) };
   if (asOf && typeof asOf === "object" && "history" in asOf) return { cursor: checkCursor(asOf, "asOf") };
   throw new TypeError("asOf must be a position, the cursor of a read, or a valid Date.");
 }

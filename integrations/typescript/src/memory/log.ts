@@ -26,6 +26,7 @@ export type Read = {
   query: Query;
   after?: number;
   before?: number;
+  fromTime?: number;
   until?: number;
   history?: string;
   isBackwards: boolean;
@@ -178,9 +179,8 @@ export class Log {
     const mark = this.#edition && this.#marks.current;
     const erased = since === undefined ? undefined : this.#marks.erasedSince(since);
     const state = stateName === undefined ? undefined : this.#states.get(stateKey(stateName, query))?.state;
-    const from = (state?.position ?? after ?? -1) + 1;
-    const late = until === undefined ? undefined : this.#entries.find(({ event }) => event.timestamp >= until);
-    const end = Math.min(before, late?.event.position ?? this.tail);
+    const from = Math.max((state?.position ?? after ?? -1) + 1, this.#firstPositionFrom(read.fromTime ?? 0));
+    const end = Math.min(before, this.#firstPositionFrom(until ?? Infinity));
     const found = this.matching(query, from, end);
     const events = firstBatch(isBackwards ? found.reverse() : found, limit, bytesMax).map(({ event }) => event);
     // A full page ends at its last event. Any other has searched its whole range.
@@ -201,6 +201,12 @@ export class Log {
       has_more: head < end - 1,
       ...common,
     };
+  }
+
+  /** The position of the first event with this timestamp or a later one, or else the end of the stream. */
+  #firstPositionFrom(timestamp: number): number {
+    if (timestamp === Infinity) return this.tail;
+    return this.#entries.find(({ event }) => event.timestamp >= timestamp)?.event.position ?? this.tail;
   }
 
   checkCursor(after: number | undefined, history: string | undefined): void {

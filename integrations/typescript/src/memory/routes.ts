@@ -9,7 +9,7 @@ import type { Read } from "./log.js";
 import { isMark } from "./marks.js";
 import { Subscription } from "./subscription.js";
 
-const RANGE_PARAMETERS = ["after", "before", "until", "history", "backwards", "limit"];
+const RANGE_PARAMETERS = ["after", "before", "from_time", "until", "history", "backwards", "limit"];
 const READ_PARAMETERS = ["basin", "link", "query", ...RANGE_PARAMETERS, "wait", "max_age_ms", "state", "since"];
 
 type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
@@ -192,7 +192,7 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
     if (!READ_PARAMETERS.includes(name)) throw badParameter(`a store in memory lacks the query parameter \`${name}\``);
   }
   const after = parameters.get("after") === String(START) ? START : numberIn(parameters, "after");
-  const [before, until, limit, waitSecs] = ["before", "until", "limit", "wait"].map((name) =>
+  const [before, fromTime, until, limit, waitSecs] = ["before", "from_time", "until", "limit", "wait"].map((name) =>
     numberIn(parameters, name),
   );
   const isBackwards = parameters.get("backwards") === "true";
@@ -201,14 +201,14 @@ function parseRead(parameters: URLSearchParams, query: Query): Read {
   if (state !== undefined && (isBackwards || (after ?? START) !== START || (before ?? waitSecs) !== undefined)) {
     throw invalid("`state` cannot be combined with `after`, `before`, `backwards` or `wait`, except for `after=-1`");
   }
-  if (until !== undefined && (state ?? waitSecs) !== undefined) {
-    throw invalid("`until` cannot be combined with `state` or `wait`");
+  if ((fromTime ?? until) !== undefined && (state ?? waitSecs) !== undefined) {
+    throw invalid("`from_time` and `until` cannot be combined with `state` or `wait`");
   }
   const since = parameters.get("since") ?? undefined;
   if (since !== undefined && !isMark(since)) throw badParameter(`\`since\` must be a \`mark\`, got \`${since}\``);
   if (since !== undefined && state !== undefined) throw badParameter("`since` cannot be combined with `state`");
   const history = parameters.get("history") || undefined;
-  return { query, after, before, until, limit, waitSecs, isBackwards, state, since, history };
+  return { query, after, before, fromTime, until, limit, waitSecs, isBackwards, state, since, history };
 }
 
 function numberIn(parameters: URLSearchParams, name: string): number | undefined {
