@@ -74,8 +74,8 @@ def view(
     """Defines tables that follow the events of a query, as `leat_events.sqlite.view` does.
 
     They are in a schema of their own. `EventStream` needs a `ConnectionPool` and plain functions. `AsyncEventStream`
-    needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool. If one of its idle connections
-    is dead, the view replaces them all, which needs psycopg-pool 3.3.
+    needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool. If one of its connections is
+    dead or read-only, as after a failover, the view replaces them all, which needs psycopg-pool 3.3.
 
     `timeout` limits each wait for a connection or a statement. A wait for a lock gets half of it, unless the pool sets
     `lock_timeout`, and a statement in `select` gets ten times as much. It cannot interrupt a plain function that hangs

@@ -50,6 +50,8 @@ class Watch:
         self.connection = connection
         self.seconds = seconds
         self.outage: Exception | None = None
+        self.is_read_only = False
+        """Whether the server has refused a write, as the former primary does after a failover."""
         self._wait = connection.wait
 
     def wait(self, exchange: Generator[Any, Any, Any], *arguments: Any, **options: Any) -> Any:
@@ -70,6 +72,7 @@ class Watch:
         except (psycopg.Error, LeatError) as error:
             if self.outage is None and (isinstance(error, LeatError) or is_outage(error)):
                 self.outage = error
+            self.is_read_only |= isinstance(error, psycopg.errors.ReadOnlySqlTransaction)
             raise
 
 
@@ -85,6 +88,7 @@ async def transaction_of(pool: Pool, timeout: float) -> AsyncIterator[Watch]:
             stack.callback(setattr, connection, "prepare_threshold", connection.prepare_threshold)
             connection.prepare_threshold = None
             watch = Watch(connection, timeout / 2)
+            stack.push_async_callback(discard_if_read_only, pool, watch)
             connection.wait = watch.wait
             stack.callback(delattr, connection, "wait")
             try:
@@ -138,8 +142,15 @@ async def give_back(pool: Pool, connection: Any) -> None:
     await settled(pool.putconn(connection))
 
 
+async def discard_if_read_only(pool: Pool, watch: Watch) -> None:
+    if watch.is_read_only:
+        # Its pool replaces a connection that is closed.
+        watch.connection.pgconn.finish()
+        await drain(pool)
+
+
 async def drain(pool: Pool) -> None:
-    """After a failover, the other idle connections are dead, too, and each would take a timeout."""
+    """After a failover, the other idle connections lead to the same server, and each would fail or take a timeout."""
     # psycopg-pool has this method from 3.3 on.
     if hasattr(pool, "drain"):
         await settled(pool.drain())

@@ -207,6 +207,21 @@ class Postgres(OutageCase):
             fault()
             self.assertEqual(self.names(view), ["ann"])
 
+    def test_the_connections_to_a_former_primary_leave_the_pool_after_one_failed_read(self):
+        def apply(db, event):
+            if rows(db, "SHOW application_name") == [("demoted",)]:
+                db.execute("SET TRANSACTION READ ONLY")
+            join(db, event)
+
+        # PgBouncer keeps this setting for each of its clients.
+        self.relay.address["application_name"] = "demoted"
+        self.own_pool = self.open_pool(min_size=5)
+        self.own_pool.kwargs["application_name"] = "promoted"
+        view = self.view(apply=apply)
+        self.stream.append(joined("ann"))
+        self.assertRaises(psycopg.errors.ReadOnlySqlTransaction, self.names, view)
+        self.assertEqual(self.names(view), ["ann"])
+
     def test_a_connection_that_goes_silent_within_select_fails_only_that_read(self):
         view = self.view()
         self.assert_fails("timed_out", self.select, view, lambda db: self.relay.silence() or db.execute("SELECT 1"))

@@ -48,6 +48,7 @@ export class PostgresSchema implements Place<Db> {
       throw mode === "schema" ? this.#explained(error) : error;
     } finally {
       session.release();
+      if (session.isReadOnly) this.#drain();
     }
   }
 
@@ -81,8 +82,17 @@ export class PostgresSchema implements Place<Db> {
       } catch (error) {
         await session.rollBack();
         session.release();
+        if (session.isBroken) this.#drain();
         if (attempt === 2 || !isPassing(error)) throw error;
       }
+    }
+  }
+
+  /** Closes the idle connections. After a failover, they lead to the same server, and each would fail a read. */
+  #drain(): void {
+    for (let idle = this.#pool.idleCount ?? 0; idle > 0; idle--) {
+      const connecting = this.#pool.connect() as Promise<Connection>;
+      connecting.then((connection) => connection.release(true)).catch(() => undefined);
     }
   }
 

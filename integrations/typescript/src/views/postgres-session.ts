@@ -19,7 +19,13 @@ export type Db = {
 };
 
 /** What views need from a `Pool` of the package `pg`. */
-export type Pool = { readonly totalCount: number; connect(): Promise<unknown> };
+export type Pool = {
+  readonly totalCount: number;
+  readonly idleCount?: number;
+  connect(): Promise<unknown>;
+  listenerCount?(event: "error"): number;
+  on?(event: "error", listener: (error: Error) => void): unknown;
+};
 
 export type Connection = Db & {
   release(destroy?: boolean): void;
@@ -39,6 +45,8 @@ const LASTING_STATES = /^(0A|2[0-4]|25001|25P02|27|2B|2D|2F|34|38|39|3B|3F|42(?!
 const REFUSALS = /^(circular reference|Query values must|A query must have|Prepared statements must)/;
 /** The states for a prepared statement that is missing, or exists already. */
 const POOLER_STATES = ["26000", "42P05"];
+/** The state for a write in a read-only transaction. After a failover, all those of the former primary are. */
+const READ_ONLY = "25006";
 
 /** Behind a pooler such as PgBouncer, each transaction can get another connection to the server. */
 const poolsWithoutNames = new WeakSet<Pool>();
@@ -47,6 +55,8 @@ const textsByName = shared("statementTexts", new Map<string, string>());
 
 export class PostgresSession implements Session<Db> {
   outage: unknown;
+  /** Whether the server has refused a write, so that the connection must leave the pool. */
+  isReadOnly = false;
   readonly #pool: Pool;
   readonly #connection: Connection;
   readonly #schema: string;
@@ -70,6 +80,10 @@ export class PostgresSession implements Session<Db> {
     connection.on("error", this.#noteBreak);
   }
 
+  get isBroken(): boolean {
+    return this.#isBroken;
+  }
+
   /** It leaves half of the time to another connection. */
   async begin(statements: string): Promise<void> {
     await this.#run(statements, [], Math.ceil(this.#timeoutMs / 2));
@@ -80,7 +94,7 @@ export class PostgresSession implements Session<Db> {
   }
 
   release(): void {
-    this.#connection.release(this.#isBroken);
+    this.#connection.release(this.#isBroken || this.isReadOnly);
     this.#connection.off("error", this.#noteBreak);
   }
 
@@ -175,6 +189,7 @@ export class PostgresSession implements Session<Db> {
     } catch (error) {
       if (isLasting(error)) throw error;
       this.#isBroken ||= !isFromServer(error);
+      this.isReadOnly ||= stateOf(error) === READ_ONLY;
       const isFromPooler = typeof statement !== "string" && statement.name && POOLER_STATES.includes(stateOf(error));
       if (isFromPooler) poolsWithoutNames.add(this.#pool);
       this.outage ??= judged(isFromPooler ? new Repeatable(messageOf(error)) : error, "passing");

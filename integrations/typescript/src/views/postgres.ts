@@ -13,7 +13,7 @@ export type { Db, Pool };
 
 /** What `view` needs for tables in PostgreSQL. */
 export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> = ViewDefinition<E, Handle> & {
-  /** Its role must be allowed to create schemas. */
+  /** Its role must be allowed to create schemas. If it has no listener for errors, it gets one that warns. */
   pool: Pool;
 };
 
@@ -31,6 +31,8 @@ export function view<E extends AnyEvent = AnyEvent, Handle extends { query: unkn
     const reason = "On a single connection, its transactions would mix with other statements.";
     throw new TypeError(`The pool of a view must be a Pool of the package pg. ${reason}`);
   }
+  // Without a listener, an idle connection that the server closes would end the process.
+  if (pool.listenerCount?.("error") === 0) pool.on?.("error", warnOfLostConnection);
   const open = (client: Client) => {
     const definition = definitionFor(checked, client);
     const placeFor = ({ place }: Identity) => new PostgresSchema(pool, place, definition.timeoutMs);
@@ -38,4 +40,8 @@ export function view<E extends AnyEvent = AnyEvent, Handle extends { query: unkn
   };
   const defined: View<E, Db> = { name: given.name, version: given.version, query: given.query, open };
   return defined as unknown as View<E, Handle>;
+}
+
+function warnOfLostConnection({ message }: Error): void {
+  console.warn(`The pool of a view has lost an idle connection to PostgreSQL, and opens another on demand: ${message}`);
 }

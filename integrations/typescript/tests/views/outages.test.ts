@@ -79,6 +79,14 @@ async function poolBehindRelay(context: TestContext): Promise<{ relay: Relay; po
   return { relay, pool: new pg.Pool({ ...(await relay.start()), allowExitOnIdle: true }).on("error", () => {}) };
 }
 
+/** Runs a statement on five connections of the pool, which are idle afterwards. */
+async function onFiveConnections(pool: pg.Pool, statement: string): Promise<void> {
+  for (const connection of await Promise.all(range(5).map(() => pool.connect()))) {
+    await connection.query(statement);
+    connection.release();
+  }
+}
+
 inEachPlace(() => {
   test("an error of the user's code passes if it says so, or comes from the system", async () => {
     const { failsWith, recovers } = await setUpHindered("folder");
@@ -196,6 +204,36 @@ inEachPlace(() => {
     const { recovers } = await setUpHindered("postgres", { pool, timeoutMs });
     void relay.failAt("silence", "BEGIN").then(expire);
     await recovers();
+  });
+
+  test("idle connections that have died together fail no read", async (context) => {
+    const expire = mockLimits(context);
+    const { relay, pool } = await poolBehindRelay(context);
+    const { recovers } = await setUpHindered("postgres", { pool, timeoutMs });
+    await onFiveConnections(pool, "SELECT 1");
+    relay.silenceAll((message) => message.includes("BEGIN") && expire());
+    await recovers();
+  });
+
+  test("the connections to a former primary leave the pool after one failed read", async () => {
+    const pool = new pg.Pool({ idleTimeoutMillis: 0, allowExitOnIdle: true });
+    const { client, view, recovers } = await setUpHindered("postgres", { pool });
+    await onFiveConnections(pool, "SET default_transaction_read_only = on");
+    await assert.rejects(names(client, view), { code: "25006" });
+    await recovers();
+  });
+
+  test("a server that closes the idle connections of a pool without a listener ends no process", async (context) => {
+    const warned = barrier();
+    const warn = context.mock.method(console, "warn", warned.open);
+    const own = new pg.Pool({ application_name: "restarted", max: 1, allowExitOnIdle: true });
+    const { define, recovers } = await setUpHindered("postgres", { pool: own });
+    define({ version: 2 });
+    await pool!.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'restarted'");
+    await warned.opened;
+    await recovers();
+    assert.equal(warn.mock.callCount(), 1);
+    assert.match(String(warn.mock.calls[0]?.arguments), /lost an idle connection.*administrator command/);
   });
 
   test("a connection that is cut or falls silent in a transaction fails only its read", async (context) => {

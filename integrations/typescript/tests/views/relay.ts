@@ -25,6 +25,11 @@ export class Relay {
     return once(this.#events, "failed");
   }
 
+  /** The open connections swallow all further messages, and call `onMessage` for each. New connections work. */
+  silenceAll(onMessage: (message: Buffer) => void): void {
+    for (const socket of this.#sockets) socket.removeAllListeners("data").on("data", onMessage);
+  }
+
   /** The server then notices the end of silent connections, too. */
   cutAll(): void {
     for (const socket of this.#sockets) socket.destroy();
