@@ -34,21 +34,22 @@ export class Client {
   readonly #outages: OutageWarning;
   readonly #waitLimit = new WaitLimit();
 
-  constructor({ url, accessToken = "unused", timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
-    if (!/^https?:\/\/./.test(url)) {
-      throw new TypeError(`url must begin with http:// or https://, but is ${JSON.stringify(url)}.`);
+  constructor({ url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
+    if (!/^https?:\/\/[^/@]+(\/|$)/.test(url)) {
+      // The message leaves out the URL, which may have a password.
+      throw new TypeError("url must begin with http:// or https:// and a host, without a user name.");
     }
     if (!Number.isInteger(timeoutMs) || timeoutMs < 1) {
       throw new TypeError(`timeoutMs must be a positive integer, but is ${timeoutMs}.`);
     }
     this.timeoutMs = timeoutMs;
-    this.#accessToken = accessToken;
+    this.#accessToken = checkedToken(accessToken) || "unused";
     this.#endpoint = `${url.replace(/\/+$/, "")}/v1`;
     const describe = (error: unknown) => (isTemporary(error) ? `Leat at ${url}: ${error}` : undefined);
     this.#outages = new OutageWarning(timeoutMs, describe);
     const endpoints = { account: this.#endpoint, basin: this.#endpoint };
     // Retries in the SDK would hide that an earlier attempt had an unknown outcome.
-    this.s2 = new S2({ accessToken, endpoints, retry: { maxAttempts: 1 } });
+    this.s2 = new S2({ accessToken: this.#accessToken, endpoints, retry: { maxAttempts: 1 } });
   }
 
   /** The time limit of one attempt. */
@@ -188,4 +189,11 @@ function isTemporary(error: unknown): boolean {
 /** The SDK reports timeouts as status 0 or 499. */
 function failureOf({ status, code }: S2Error): Failure {
   return status === 0 || status === 499 ? { code } : { status, code };
+}
+
+/** Removes the white space around a token. The error of `Headers` for a second line would quote the token. */
+function checkedToken(accessToken: string | undefined): string {
+  const token = String(accessToken || "").trim();
+  if (/[^ -~]/.test(token)) throw new TypeError("accessToken must be one line of ASCII.");
+  return token;
 }

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 import { CommandHandler, ExpectedVersionConflictError, getInMemoryEventStore } from "@event-driven-io/emmett";
 import { NO_CONCURRENCY_CHECK, STREAM_DOES_NOT_EXIST, STREAM_EXISTS } from "@event-driven-io/emmett";
 import type { Event, EventStore } from "@event-driven-io/emmett";
@@ -126,6 +127,19 @@ test("streams get infinite retention, however the basin creates them", async () 
     await getLeatEventStore(other).appendToStream("s", added(1));
     assert.deepEqual((await call("GET", `streams/s?basin=${other.basin}`)).retention_policy, { infinite: {} });
   }
+});
+
+test("no error quotes a token or a password", async () => {
+  const wrong = [{ accessToken: "secret-1\nsecret-2\n" }, { accessToken: "secret€" }, { url: "http://a:secret@b" }];
+  for (const setting of wrong) {
+    const isNamed = (error: Error) => error.message.startsWith(`${Object.keys(setting)} must`);
+    assert.throws(
+      () => getLeatEventStore({ ...options, ...setting }),
+      (error: Error) => isNamed(error) && !inspect(error).includes("secret"),
+    );
+  }
+  const padded = getLeatEventStore({ ...options, accessToken: `\n ${options.accessToken}\r\n` });
+  assert.equal(await padded.streamExists("missing"), false);
 });
 
 test("wrong settings are named", async () => {

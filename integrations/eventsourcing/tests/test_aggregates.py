@@ -76,6 +76,12 @@ class BothModules:
                 self.new_factory(**{key: value}).aggregate_recorder("snapshots")
         self.assertRaisesRegex(OperationalError, "token", self.new_factory(LEAT_TOKEN="wrong").aggregate_recorder)
 
+    def test_no_error_quotes_a_token_or_a_password(self):
+        for key, value in [("LEAT_URL", "http://ann:secret@127.0.0.1"), ("LEAT_TOKEN", "secret-1\nsecret-2")]:
+            with self.assertRaisesRegex(InfrastructureFactoryError, key) as raised:
+                self.new_factory(**{key: value})
+            self.assertNotIn("secret", str(raised.exception))
+
     def test_a_recorder_works_on_both_sides_of_a_fork(self):
         child = multiprocessing.get_context("fork").Process(target=self.recorder.insert_events, args=[events(1)])
         child.start()

@@ -133,7 +133,7 @@ class AsyncEventStream(Handlers):
             sender = MemorySender(url, runtime)
         else:
             sender = Connections(url, timeout / 2, runtime, http)
-        api = Api(sender, runtime, token=checked_token(token), timeout=timeout)
+        api = Api(sender, runtime, token=token, timeout=timeout)
         self._routes = Routes(
             api, basin, stream, erased=erased, lost=lost, declarations=declarations, extra_reads=extra_reads
         )
@@ -651,15 +651,9 @@ class AsyncEventStream(Handlers):
 def check_address(url: str | MemoryStore, basin: str, stream: str) -> None:
     is_address = isinstance(url, str) and re.fullmatch(URL, url)
     if not is_address and not isinstance(url, MemoryStore):
-        raise ValueError(f"url must be an address such as http://127.0.0.1:4437, without /v1, but is {url!r}")
+        # The message leaves out the URL, which may have a password or a link.
+        raise ValueError("url must be an address such as http://127.0.0.1:4437, without /v1, a user name, ? or #")
     for kind, name in [("basin", basin), ("stream", stream)]:
         # A URL cannot have dots as a part of its path.
         if not isinstance(name, str) or name in ("", ".", "..") or len(name.encode()) > NAME_BYTES_MAX:
             raise ValueError(f"{name!r} cannot be the name of a {kind}")
-
-
-def checked_token(token: str | None) -> str | None:
-    token = (token or "").strip()
-    if not (token.isascii() and token.isprintable()):
-        raise ValueError("token must be one line of ASCII")
-    return token or None

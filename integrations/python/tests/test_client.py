@@ -29,6 +29,7 @@ from leat_events import (
     EventStream,
     UnknownOutcomeError,
 )
+from leat_events.transport import Transport
 
 A = [{"tags": ["a"]}]
 
@@ -253,6 +254,17 @@ class Client(ClientCase):
             self.stream.append([Event("t", data="x" * 400_000)])
         self.assertEqual([positions(batch) for batch in self.stream.catch_up()], [[0, 1], [2]])
         self.assertEqual(positions(self.stream.read(backwards=True)), [2, 1, 0])
+
+    def test_no_error_quotes_a_token_or_a_password(self):
+        for name, action in [
+            ("token", lambda: EventStream(URL, self.basin, "s", token="secret-1\nsecret-2\n")),
+            ("token", lambda: Transport(URL, "secret-1\nsecret-2\n", 30)),
+            ("url", lambda: EventStream("http://ann:secret@127.0.0.1", self.basin, "s")),
+            ("url", lambda: EventStream(f"{URL}?link=secret", self.basin, "s")),
+        ]:
+            with self.assertRaisesRegex(ValueError, f"{name} must be") as raised:
+                action()
+            self.assertNotIn("secret", str(raised.exception))
 
     def test_bad_input_is_named_and_stores_nothing(self):
         for error, text, action in [

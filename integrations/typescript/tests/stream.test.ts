@@ -7,6 +7,7 @@ import { createServer } from "node:net";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 import { capacity, EventStream, LeatError, UnknownOutcomeError } from "leat-events";
 import type { NewEvent } from "leat-events";
 import {
@@ -529,4 +530,18 @@ test("a page on plain HTTP, which lacks most of crypto, can append and decide", 
   const ids = (await stream.read()).events.map(({ id }) => id);
   assert.equal(new Set(ids).size, 3);
   for (const id of ids) assert.match(id ?? "", /^[\da-f]{8}-[\da-f]{4}-4[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
+});
+
+test("no error quotes a token or a password", async () => {
+  const { open, options } = await setUp();
+  const tokens = ["secret-1\nsecret-2\n", "secret\0", "secret€"].map((accessToken) => ({ accessToken }));
+  const urls = ["http://ann:secret@127.0.0.1", "http://127.0.0.1?link=secret"].map((url) => ({ url }));
+  for (const setting of [...tokens, ...urls]) {
+    const isNamed = (error: Error) => error.message.startsWith(`${Object.keys(setting)} must`);
+    assert.throws(
+      () => open(setting),
+      (error: Error) => isNamed(error) && !inspect(error).includes("secret"),
+    );
+  }
+  await open({ accessToken: `\n ${options.accessToken}\r\n` }).append(added(1));
 });

@@ -125,7 +125,7 @@ class Api:
         self.wait_seconds = min(max(1, int(timeout / 4)), 60)
         self._sender = sender
         self._long_polls = LongPolls(timeout / 2)
-        self._headers = {} if token is None else {"authorization": f"Bearer {token}"}
+        self._headers = headers_for(token)
         self._parse = parse
         self.namespace: str | None = None
         """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
@@ -424,3 +424,11 @@ def text_fits_url(text: str) -> bool:
 
 def compact(value: object) -> str:
     return ENCODER.encode(value)
+
+
+def headers_for(token: str | None) -> dict[str, str]:
+    """Checks the token first, because the error of the HTTP library for a second line would quote it."""
+    token = (token or "").strip()
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("token must be one line of ASCII")
+    return {"authorization": f"Bearer {token}"} if token else {}

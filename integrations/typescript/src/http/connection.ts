@@ -79,9 +79,8 @@ export class Connection {
   constructor(options: Options<"deliver">) {
     const { url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch } = options;
     if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
-      throw new TypeError(
-        `url must be an address such as http://127.0.0.1:4437, without /v1, but is ${JSON.stringify(url)}.`,
-      );
+      // The message leaves out the URL, which may have a password or a link.
+      throw new TypeError("url must be an address such as http://127.0.0.1:4437, without /v1, a user name, ? or #.");
     }
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
@@ -90,7 +89,8 @@ export class Connection {
     this.tab = Tab.of(options);
     this.#outages = new OutageWarning(timeoutMs, (error) => (isTemporary(error) ? messageOf(error) : undefined));
     this.#url = url.replace(/\/+$/, "");
-    this.#headers = new Headers(accessToken ? { authorization: `Bearer ${accessToken}` } : {});
+    const token = checkedToken(accessToken);
+    this.#headers = new Headers(token ? { authorization: `Bearer ${token}` } : {});
     this.#headersOfLargePage = new Headers(this.#headers);
     // Within one machine, compression would double the work for a large page. Browsers ignore this header.
     if (LOOPBACK_HOST.test(new URL(url).hostname)) this.#headersOfLargePage.set("accept-encoding", "identity");
@@ -266,6 +266,13 @@ export class Connection {
     await response.body?.cancel();
     return this.#fetch(url, init);
   }
+}
+
+/** Removes the white space around a token. The error of `Headers` for a second line would quote the token. */
+function checkedToken(accessToken: string | undefined): string {
+  const token = String(accessToken || "").trim();
+  if (/[^ -~]/.test(token)) throw new TypeError("accessToken must be one line of ASCII.");
+  return token;
 }
 
 /** Stands for the prefix that the token puts before the names of streams, if it has one. */
