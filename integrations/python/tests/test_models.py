@@ -12,7 +12,7 @@ from unittest.mock import patch
 from pages import reads_alone
 from support import WAIT_SECONDS, ClientCase, attempts, call, everywhere, methods, needs_leat, recorded_requests, slow
 
-from leat_events import Appended, Event, Model, capacity
+from leat_events import Appended, Event, Model, capacity, event_type
 from leat_events.common.turns import Turns
 
 A = [{"tags": ["a"]}]
@@ -34,6 +34,11 @@ class Line:
 class Cart:
     lines: dict[int, Line] = field(default_factory=dict)
     seen: set[str] = field(default_factory=set)
+
+
+@dataclass
+class Added:
+    amount: int
 
 
 class SoldOutError(Exception):
@@ -321,6 +326,26 @@ class Models(ClientCase):
         with ThreadPoolExecutor(8) as pool:
             sales = list(pool.map(lambda _: self.stream.decide(capacity(50, BOOKED), buy, command_id="c"), range(8)))
         self.assertEqual((set(sales), sum(sale.is_repeat for sale in sales)), ({Appended(1, 1)}, 7))
+
+    def test_the_error_of_apply_or_of_an_upcaster_names_the_model_and_the_event_and_stays_as_it_is(self):
+        self.stream.append(add(1, 4711, 3))
+        note = "The model 'sum' has failed at the event 'added' at position 1"
+        own = SoldOutError("too much")
+
+        def checked(amount):
+            if amount == 4711:
+                raise own
+            return amount
+
+        for _ in range(2):
+            with self.assertRaises(SoldOutError) as raised:
+                self.stream.state(Model("sum", A, 0, lambda _, event: checked(event.data)))
+            self.assertEqual((str(raised.exception), raised.exception.__notes__), ("too much", [note]))
+
+        added = event_type("added", Added, version=2, upcast={1: lambda old: {"amount": checked(old)}})
+        upcasting = self.new_stream(events=added)
+        error = self.assert_fails("bad_event", upcasting.state, Model("sum", A, 0, lambda total, _: total))
+        self.assertEqual((error.__cause__, error.__notes__), (own, [note]))
 
     def test_bad_models_and_decisions_are_named(self):
         for error, text, action in [

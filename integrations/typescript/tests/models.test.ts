@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { capacity, EventStream } from "leat-events";
+import { capacity, defineEvents, EventStream } from "leat-events";
 import type { Model, NewEvent, Options } from "leat-events";
 import { sendAlone } from "./pages.js";
 import { added, gate, lose, MINE, numbers, range, refuse, setUp, TAG, testOfLeat } from "./support.js";
@@ -471,4 +471,29 @@ test("wrong models are named, and store nothing", async () => {
   // @ts-expect-error The stream has no such type.
   assert.equal(await stream.state(capacity({ types: ["removed"] }, 3)), 3);
   assert.deepEqual(numbers(await stream.read()), [1]);
+});
+
+test("the error of apply or of an upcaster names the model and the event, and stays as it is", async (context) => {
+  const { stream, options } = await setUp();
+  await stream.append(added(1, 4711, 3));
+  const failedAt = { model: "sum", position: 1, type: "added" };
+  const failing = (error: unknown) => (data: number) => {
+    if (data === 4711) throw error;
+    return data;
+  };
+  const stateWith = (error: unknown) => stream.state({ ...sum, apply: (_, { data }) => failing(error)(data) });
+  const own = new RangeError("too much");
+  await assert.rejects(stateWith(own), (error) => error === own);
+  assert.deepEqual([own.message, { ...own }], ["too much", { failedAt }]);
+
+  const events = defineEvents({ added: { version: 2, upcast: { 1: failing(own) } } });
+  const upcasting = new EventStream({ ...options, events } as Options);
+  await assert.rejects(upcasting.state(sum as never), { code: "bad_event", cause: own, failedAt });
+
+  const warn = context.mock.method(console, "warn", () => {});
+  for (const closed of ["a text", Object.freeze(new Error("frozen"))]) {
+    await assert.rejects(stateWith(closed), (error) => error === closed);
+  }
+  const warnings = warn.mock.calls.map(({ arguments: [message] }) => message);
+  assert.deepEqual(warnings, Array(2).fill('The model "sum" has failed at the event "added" at position 1.'));
 });

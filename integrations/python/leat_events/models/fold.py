@@ -107,7 +107,13 @@ class Fold:
             self._timestamp = events[-1]["timestamp"]
             self._unsaved += len(events)
             self._json = None
-            self._state = self._identity.model.fold(self._state, accepted)
+            model = self._identity.model
+            for event in accepted:
+                try:
+                    self._state = model.fold(self._state, (event,))
+                except Exception as error:
+                    note_failure(error, model, event)
+                    raise
 
     def confirms(self, earlier: "Fold") -> bool:
         """Whether this fold has found the events of an earlier one unchanged. Both must begin with the first event."""
@@ -123,3 +129,12 @@ class Fold:
         snapshot = Snapshot(text, self._timestamp, self.cursor, self._edition, self._unsaved)
         original = None if is_whole else Original(self._state)
         return Folded(self._identity, snapshot, self._oldest, self.has_several_editions, original, self._mark)
+
+
+def note_failure(error: Exception, model: Model[Any], event: StoredEvent) -> None:
+    """Names the model and the event in a note. The class and the message stay, because programs compare them."""
+    note = f"The model {model.name!r} has failed at the event {event.type!r} at position {event.position}"
+    # `add_note` would fail on a frozen dataclass, and would repeat the note on an exception that is raised again.
+    notes = vars(error).setdefault("__notes__", [])
+    if note not in notes:
+        notes.append(note)

@@ -81,7 +81,15 @@ export class Fold {
       unsaved: this.#snapshot.unsaved + page.events.length,
     };
     const { model, declarations } = this.#identity;
-    for (const event of accepted) this.#state = model.apply(this.#state, declarations.decode(event));
+    for (const event of accepted) {
+      const { position, type } = event;
+      try {
+        this.#state = model.apply(this.#state, declarations.decode(event));
+      } catch (error) {
+        noteFailure(error, { model: model.name, position, type });
+        throw error;
+      }
+    }
   }
 
   /** Whether this fold has found the events of an earlier one unchanged. Both must have begun with the first event. */
@@ -102,4 +110,15 @@ export class Fold {
     const state = () => (isWhole ? decodeState(identity.model, json) : original);
     return { ...this.#snapshot, json, identity, oldest: this.#oldest, mark: this.#mark, flaw, state };
   }
+}
+
+/**
+ * Gives an error the field `failedAt`, or warns if it can take none, as a string cannot. Its class and its message
+ * stay, because programs compare them.
+ */
+function noteFailure(error: unknown, failedAt: { model: string; position: number; type: string }): void {
+  const field = { value: failedAt, enumerable: true, configurable: true, writable: true };
+  if (Object(error) === error && Reflect.defineProperty(error as object, "failedAt", field)) return;
+  const [model, type] = [failedAt.model, failedAt.type].map((name) => JSON.stringify(name));
+  console.warn(`The model ${model} has failed at the event ${type} at position ${failedAt.position}.`);
 }
