@@ -2,6 +2,9 @@
 //!
 //! Each attempt sends the same bytes, so a request that is retried must be idempotent. An attempt that fails may still
 //! take effect, even later. So the [`Failure`] of a request is indefinite if that of any attempt was.
+//!
+//! Each running request has a connection of its own, because the client uses only HTTP/1.1. With HTTP/2, all would share one:
+//! if that went silent, every retry would fail, and long polls would use up the requests that a gateway allows on it.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +18,7 @@ use serde_json::value::RawValue;
 use tower::ServiceExt;
 
 use crate::client::{address::Address, failure::Failure, request::Request};
-use crate::runtime::{crypto::install_tls_provider, task::spawned};
+use crate::runtime::{crypto::install_tls_provider, freeze::RenewableClient, task::spawned};
 use crate::storage::cas::backoff::Backoff;
 use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline, http_date_ms, monotonic};
@@ -23,6 +26,11 @@ use crate::types::time::{Clock, Deadline, http_date_ms, monotonic};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server may stay silent. This is far longer than a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for one attempt, without the wait of a long poll.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an idle connection is kept. Connections often go silent together, so the retry of an attempt that has timed
+/// out must not get one that was idle all that time.
+const IDLE_TIMEOUT: Duration = ATTEMPT_TIMEOUT;
 pub(super) const RETRY_UNIT: Duration = Duration::from_millis(100);
 const REDIRECTS_MAX: usize = 5;
 
@@ -38,9 +46,35 @@ pub(crate) struct Connection {
 }
 
 enum Transport {
-    Network(reqwest::Client),
+    /// The pool is replaced after a freeze, during which its connections may have ended without notice.
+    Network(RenewableClient<reqwest::Client, reqwest::Error>),
     /// A router in this process, because a test in simulated time cannot wait for a socket.
     Router(Router),
+}
+
+impl Transport {
+    /// `clock` tells whether the process was frozen.
+    fn network(address: Address, clock: Clock) -> reqwest::Result<Self> {
+        install_tls_provider();
+        let build = move || {
+            let mut builder = reqwest::Client::builder()
+                .http1_only()
+                .redirect(redirect::Policy::none())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(READ_TIMEOUT)
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                .user_agent(concat!("leat/", env!("CARGO_PKG_VERSION")));
+            if address.is_loopback {
+                builder = builder.no_proxy();
+            }
+            if !address.has_tls() {
+                // Plain HTTP needs no root certificates, and loading them fails on a system that has none.
+                builder = builder.tls_certs_only([]);
+            }
+            builder.build()
+        };
+        RenewableClient::new(clock, build).map(Self::Network)
+    }
 }
 
 /// Which redirects a connection follows.
@@ -83,23 +117,11 @@ impl Connection {
         token: Option<String>,
         redirects: Redirects,
     ) -> reqwest::Result<Self> {
-        install_tls_provider();
-        let mut builder = reqwest::Client::builder()
-            .redirect(redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .user_agent(concat!("leat/", env!("CARGO_PKG_VERSION")));
-        if address.is_loopback {
-            builder = builder.no_proxy();
-        }
-        if !address.has_tls() {
-            // Plain HTTP needs no root certificates, and loading them fails on a system that has none.
-            builder = builder.tls_certs_only([]);
-        }
+        let transport = Transport::network(address.clone(), Clock::system())?;
         Ok(Self {
             token,
             redirects,
-            ..Self::over(Transport::Network(builder.build()?), address)
+            ..Self::over(transport, address)
         })
     }
 
@@ -232,8 +254,8 @@ impl Connection {
 
     async fn exchange(&self, url: &Url, request: &Request) -> Result<RawResponse, Failure> {
         match &self.transport {
-            Transport::Network(client) => {
-                let exchanged = self.exchange_over_network(client, url, request).await;
+            Transport::Network(pool) => {
+                let exchanged = self.exchange_over_network(pool, url, request).await;
                 exchanged.map_err(|error| Failure::of_transport(&self.address, &error))
             }
             Transport::Router(router) => {
@@ -245,10 +267,11 @@ impl Connection {
 
     async fn exchange_over_network(
         &self,
-        client: &reqwest::Client,
+        pool: &RenewableClient<reqwest::Client, reqwest::Error>,
         url: &Url,
         request: &Request,
     ) -> reqwest::Result<RawResponse> {
+        let client = pool.current()?;
         let mut builder = client.request(request.method.clone(), url.clone());
         if let Some(token) = &self.token {
             builder = builder.bearer_auth(token);
@@ -302,5 +325,66 @@ impl fmt::Debug for Connection {
         f.debug_struct("Connection")
             .field("address", &self.address)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use axum::{Json, extract::ConnectInfo};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::runtime::crypto::tests::offered_protocols;
+
+    /// A connection to a server that responds with the port from which a request comes.
+    async fn connect(clock: &Clock) -> Connection {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let router = Router::new()
+            .fallback(async |ConnectInfo(peer): ConnectInfo<SocketAddr>| Json(peer.port()));
+        let service = router.into_make_service_with_connect_info::<SocketAddr>();
+        tokio::spawn(axum::serve(listener, service).into_future());
+        let address = Address::parse(&url).unwrap();
+        let transport = Transport::network(address.clone(), clock.clone()).unwrap();
+        Connection::over(transport, address)
+    }
+
+    async fn port_of_next_request(connection: &Connection) -> u16 {
+        let request = Request::new("port".to_owned(), None);
+        connection.send_once(&request).await.unwrap().body
+    }
+
+    #[tokio::test]
+    async fn a_freeze_ends_the_idle_connections() {
+        let clock = Clock::manual(0);
+        let connection = connect(&clock).await;
+        let port = port_of_next_request(&connection).await;
+        assert_eq!(port_of_next_request(&connection).await, port);
+        clock.step_ms(3_600_000);
+        assert_ne!(port_of_next_request(&connection).await, port);
+    }
+
+    #[tokio::test]
+    async fn no_retry_gets_a_connection_that_was_idle_during_a_whole_attempt() {
+        let connection = connect(&Clock::manual(0)).await;
+        let port = port_of_next_request(&connection).await;
+        assert_eq!(port_of_next_request(&connection).await, port);
+        tokio::time::pause();
+        tokio::time::advance(ATTEMPT_TIMEOUT + RETRY_UNIT).await;
+        tokio::time::resume();
+        assert_ne!(port_of_next_request(&connection).await, port);
+    }
+
+    #[tokio::test]
+    async fn requests_over_https_share_no_connection() {
+        let protocols = offered_protocols(async |url| {
+            let address = Address::parse(&url).unwrap();
+            let connection = Connection::new(address, None, Redirects::Safe).unwrap();
+            let request = Request::new("basins".to_owned(), None);
+            assert!(connection.send_once::<()>(&request).await.is_err());
+        });
+        assert_eq!(protocols.await, ["http/1.1"]);
     }
 }

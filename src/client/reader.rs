@@ -8,9 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::client::connection::ATTEMPT_TIMEOUT;
 use crate::client::failure::Failure;
 use crate::client::request::{Request, parameter, place_query};
-use crate::client::stream::{ATTEMPT_TIMEOUT, RemoteStream};
+use crate::client::stream::RemoteStream;
 use crate::client::wait::GATEWAY_TIMEOUT_MIN;
 use crate::client::wire::Page;
 use crate::types::error::Invalid;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::client::connection::{Connection, RETRY_UNIT, Response};
+use crate::client::connection::{ATTEMPT_TIMEOUT, Connection, RETRY_UNIT, Response};
 use crate::client::failure::Failure;
 use crate::client::request::{Request, encode, stream_path};
 use crate::client::wait::WaitLimit;
@@ -29,8 +29,6 @@ use crate::types::time::Deadline;
 
 /// How long a request is retried after its first failure.
 const RETRY_TIME: Duration = Duration::from_secs(30);
-/// The time for one attempt, without the wait of a long poll.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time for one step of an erasure. The server can take 20 seconds just to read the records at given positions.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for saving a state, which no caller needs.
@@ -131,13 +129,16 @@ impl RemoteStream {
             return Ok(vec![None; reads.len()]);
         }
         let request = Request::new(self.path("events/query"), Some(reads_json(reads)));
-        match self.fetch::<Body>(request).await {
+        // After a 429, several requests would only add to the load.
+        let is_throttled = |failure: &Failure| failure.has_status(429);
+        let sent = self.send_retrying::<Body>(request, is_throttled).await;
+        match sent.map(|response| response.body) {
             Ok(Body { pages }) if pages.len() == reads.len() => Ok(pages
                 .into_iter()
                 .map(|page| page.map(|Page(page)| page))
                 .collect()),
-            Err(failure) if failure.is_temporary() => Err(failure),
-            // The token may forbid one of the reads, or a gateway may lack the route.
+            Err(failure) if is_throttled(&failure) => Err(failure),
+            // The token may forbid one of the reads, or a gateway may fail only this route.
             Ok(_) | Err(_) => Ok(vec![None; reads.len()]),
         }
     }
@@ -341,23 +342,32 @@ impl RemoteStream {
         }
     }
 
-    /// Sends a request, and retries it after temporary failures. It warns once in each outage, so that the call does not
-    /// seem to hang.
+    /// Sends a request, and retries it after temporary failures.
     pub(super) async fn send<T: DeserializeOwned>(
         &self,
         request: Request,
+    ) -> Result<Response<T>, Failure> {
+        self.send_retrying(request, Failure::is_temporary).await
+    }
+
+    /// Sends a request, and retries it after the failures that `is_retried` selects. It warns once in each outage, so that the
+    /// call does not seem to hang.
+    async fn send_retrying<T: DeserializeOwned>(
+        &self,
+        request: Request,
+        is_retried: fn(&Failure) -> bool,
     ) -> Result<Response<T>, Failure> {
         let timeout = request.timeout.unwrap_or(ATTEMPT_TIMEOUT);
         let request = request.with_timeout(timeout);
         let silence = Deadline::after(SILENT_TIME);
         let should_retry = |failure: &Failure, _: Duration| {
-            if failure.is_temporary()
+            if is_retried(failure)
                 && silence.has_passed()
                 && !self.has_warned.swap(true, Ordering::Relaxed)
             {
                 tracing::warn!(error = %failure, "a request keeps failing, and is retried for up to {RETRY_TIME:?}");
             }
-            failure.is_temporary()
+            is_retried(failure)
         };
         let response = self
             .connection

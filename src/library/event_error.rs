@@ -19,7 +19,7 @@ const ADVICE_FOR_ORDER: &str = "only the order of an array differs, so if this c
 #[non_exhaustive]
 pub enum EventError {
     /// The data of a stored event does not fit its variant, or an upcaster or a model has refused it.
-    #[error("the event `{event_type}` at position {position} cannot be used: {reason}")]
+    #[error("{}the event `{event_type}` at position {position} cannot be used: {reason}", in_model(model.as_deref()))]
     #[non_exhaustive]
     BadEvent {
         /// The position of the event.
@@ -28,10 +28,13 @@ pub enum EventError {
         event_type: String,
         /// What is wrong with the data.
         reason: String,
+        /// The name of the model that needed the event, if it was a model.
+        model: Option<String>,
     },
     /// A stored event has a version for which the application has no upcaster or downcaster.
     #[error(
-        "the event `{event_type}` at position {position} has {}: deploy a release that reads it, or declare an upcaster or a downcaster",
+        "{}the event `{event_type}` at position {position} has {}: deploy a release that reads it, or declare an upcaster or a downcaster",
+        in_model(model.as_deref()),
         version.map_or("a malformed version".to_owned(), |version| format!("the unknown version {version}"))
     )]
     #[non_exhaustive]
@@ -42,12 +45,15 @@ pub enum EventError {
         event_type: String,
         /// The stored version, or `None` if it is not a number.
         version: Option<u32>,
+        /// The name of the model that needed the event, if it was a model.
+        model: Option<String>,
         /// Marks the error for handlers.
         source: UnknownEvent,
     },
     /// A stored event has a type for which the enum has no variant.
     #[error(
-        "the event at position {position} has the undeclared type `{event_type}`: add a variant for it, name the wanted types in the query, or set `DomainEvent::UNDECLARED`"
+        "{}the event at position {position} has the undeclared type `{event_type}`: add a variant for it, name the wanted types in the query, or set `DomainEvent::UNDECLARED`",
+        in_model(model.as_deref())
     )]
     #[non_exhaustive]
     UndeclaredType {
@@ -55,6 +61,8 @@ pub enum EventError {
         position: u64,
         /// The type under which the event is stored.
         event_type: String,
+        /// The name of the model that needed the event, if it was a model.
+        model: Option<String>,
         /// Marks the error for handlers.
         source: UnknownEvent,
     },
@@ -157,6 +165,7 @@ impl EventError {
             position,
             event_type: event_type.into(),
             reason: reason.into(),
+            model: None,
         }
     }
 
@@ -172,6 +181,16 @@ impl EventError {
         matches!(self, Self::Store(error) if is_unavailable(error))
     }
 
+    /// The field for the name of a model, if the error names an event by its position and type.
+    pub(super) fn model_mut(&mut self) -> Option<&mut Option<String>> {
+        match self {
+            Self::BadEvent { model, .. }
+            | Self::UnknownVersion { model, .. }
+            | Self::UndeclaredType { model, .. } => Some(model),
+            _ => None,
+        }
+    }
+
     /// The error that the calls without types return.
     pub(super) fn into_untyped(self) -> Error {
         match self {
@@ -181,6 +200,11 @@ impl EventError {
             error => Error::invalid(error.to_string()),
         }
     }
+}
+
+/// The beginning of a message about an event that a model may have needed.
+fn in_model(model: Option<&str>) -> String {
+    model.map_or_else(String::new, |name| format!("in the model `{name}`, "))
 }
 
 /// The message of a refusal, with the remedies that typed calls have.

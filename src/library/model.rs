@@ -9,7 +9,7 @@
 
 use std::any::{type_name, type_name_of_val};
 use std::fmt;
-use std::panic::Location;
+use std::panic::{AssertUnwindSafe, Location, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -152,6 +152,7 @@ where
         apply: impl Fn(&mut S, StoredEvent) -> EventResult<()> + Send + Sync + 'static,
     ) -> Self {
         let fault = format!("the state of `{name}` does not survive the way through JSON");
+        let model = name.clone();
         let apply = move |json: Option<&str>, events: Vec<StoredEvent>| {
             let refused = |why| EventError::BadModel {
                 message: format!("{fault}: {why}"),
@@ -161,7 +162,7 @@ where
                 None => initial.clone(),
             };
             for event in events {
-                apply(&mut state, event)?;
+                apply_naming_failure(&model, event, |event| apply(&mut state, event))?;
             }
             to_faithful_json(&state).map_err(refused)
         };
@@ -408,6 +409,41 @@ impl<S> Model<S> {
                 event.event_type
             ),
         })
+    }
+}
+
+/// Passes an event to `apply`. If that fails, its error names the model and the event, or else the log does.
+///
+/// An error keeps its variant and a panic its payload, because programs match them.
+fn apply_naming_failure(
+    model: &str,
+    event: StoredEvent,
+    apply: impl FnOnce(StoredEvent) -> EventResult<()>,
+) -> EventResult<()> {
+    let position = event.position;
+    let event_type = event.event_type.clone();
+    let log = || {
+        let event_type = event_type.as_deref();
+        tracing::warn!(
+            model,
+            position,
+            event_type,
+            "a model has failed at an event"
+        );
+    };
+    match catch_unwind(AssertUnwindSafe(|| apply(event))) {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(mut error)) => {
+            match error.model_mut() {
+                Some(field) => *field = Some(model.to_owned()),
+                None => log(),
+            }
+            Err(error)
+        }
+        Err(payload) => {
+            log();
+            resume_unwind(payload)
+        }
     }
 }
 

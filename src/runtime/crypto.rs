@@ -40,3 +40,26 @@ fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'st
         None => error.source(),
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use tokio::net::TcpListener;
+    use tokio_rustls::LazyConfigAcceptor;
+
+    /// The versions of HTTP that a client offers when it calls the given URL. Its handshake then fails.
+    pub(crate) async fn offered_protocols(call: impl AsyncFnOnce(String)) -> Vec<String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        let accept = async {
+            let (socket, _) = listener.accept().await.unwrap();
+            let acceptor = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket);
+            let handshake = acceptor.await.unwrap();
+            let hello = handshake.client_hello();
+            let names = hello.alpn().into_iter().flatten();
+            names
+                .map(|name| String::from_utf8_lossy(name).into_owned())
+                .collect::<Vec<_>>()
+        };
+        tokio::join!(accept, call(url)).0
+    }
+}

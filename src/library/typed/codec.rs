@@ -198,6 +198,7 @@ impl<E: DomainEvent> Codec<E> {
                 None => Err(EventError::UndeclaredType {
                     position,
                     event_type,
+                    model: None,
                     source: UnknownEvent,
                 }),
             };
@@ -208,6 +209,7 @@ impl<E: DomainEvent> Codec<E> {
                 position,
                 event_type,
                 version,
+                model: None,
                 source: UnknownEvent,
             });
         };

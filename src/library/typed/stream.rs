@@ -42,7 +42,8 @@ impl<E: DomainEvent> EventStream<E> {
     }
 
     /// The handle of a stream on a server or function, such as `http://127.0.0.1:4437`, with its access token. It sends no
-    /// request. Create it once and clone it, because only clones share connections and cached states.
+    /// request. Create it once and clone it, because only clones share connections and cached states. The client uses
+    /// HTTP/1.1, so each running request and each waiting follower holds a connection.
     ///
     /// Events, models, commands, read models and webhooks work as with [`new`](Self::new). Plain records and
     /// [started handlers](crate::reactions::Handler::start) need the store itself, and return an error. No store can be

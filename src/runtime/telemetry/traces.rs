@@ -52,7 +52,11 @@ impl Traces {
     /// Starts to send spans to the collector with this URL. Must be called in a Tokio runtime.
     pub(super) fn start(endpoint: &str) -> Result<Self, BoxError> {
         let http = RenewableClient::new(Clock::system(), || {
-            reqwest::Client::builder().timeout(TIMEOUT).build()
+            // With HTTP/2, all exports would share one connection, even if that has gone silent.
+            reqwest::Client::builder()
+                .http1_only()
+                .timeout(TIMEOUT)
+                .build()
         })?;
         let exporter = SpanExporter::builder()
             .with_http()

@@ -265,6 +265,32 @@ async fn reads_follow_redirects_and_go_alone_if_a_gateway_refuses_their_combinat
 }
 
 #[apply(simulated_test!)]
+async fn a_combined_read_is_retried_only_after_a_429() {
+    let (shop, gateway, _) = connect().await;
+    let stock = stock_of(1, 9).without_saved_state();
+    let not_from_leat = Fault::Respond("<html>");
+    for (id, fault, expected) in [
+        ("outage", Fault::Refuse(503), 1),
+        ("silence", Fault::Swallow, 1),
+        ("cut", Fault::Truncate, 1),
+        ("page", not_from_leat, 1),
+        ("throttled", Fault::Refuse(429), 2),
+    ] {
+        gateway.plan([fault]);
+        shop.decide_once(id, &stock, pay).await.unwrap().unwrap();
+        let requests = gateway.take_requests();
+        let combined = requests.iter().filter(|line| line.contains("events/query"));
+        assert_eq!(combined.count(), expected, "{requests:?}");
+    }
+
+    gateway.plan([Fault::Refuse(429); 999]);
+    let error = shop.state(&stock.and(stock_of(2, 9))).await.unwrap_err();
+    assert!(matches!(error, EventError::Store(Error::RateLimited(_))));
+    let requests = gateway.take_requests();
+    assert!(requests.iter().all(|line| line.contains("events/query")));
+}
+
+#[apply(simulated_test!)]
 async fn a_follower_fits_its_wait_to_a_gateway_and_outlasts_a_restart() {
     let (shop, gateway, embedded) = connect().await;
     let mut events = shop.follow(Query::tag("order:1")).await.unwrap();

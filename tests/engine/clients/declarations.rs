@@ -1,7 +1,9 @@
 //! Mistakes in enums, declarations, queries and events, and commands across releases.
 
 use std::convert::Infallible;
+use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
 
+use futures::FutureExt;
 use leat::testing::given;
 use leat::typed::{
     CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
@@ -10,6 +12,7 @@ use leat::{Erase, Leat, NewEvent, Query, QueryItem};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::helpers::captured_log::Log;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, paid, shop_in};
 use crate::helpers::sides::{Side, on_both_sides};
 
@@ -198,6 +201,73 @@ async fn a_bad_event_is_named_by_its_position_and_field_but_not_by_its_value(sid
 }
 
 #[apply(on_both_sides!)]
+async fn the_error_of_a_model_names_the_model_and_the_event(side: Side) {
+    #[derive(Serialize, Deserialize)]
+    enum Meter {
+        Read(u64),
+    }
+    impl DomainEvent for Meter {
+        fn tags(&self) -> Vec<String> {
+            Vec::new()
+        }
+
+        fn declarations() -> Vec<Declaration> {
+            let upcast = |units: String| units.parse::<u64>();
+            vec![Declaration::new("Read").version(2).try_upcast(1, upcast)]
+        }
+    }
+
+    let leat = Leat::open("memory:").await.unwrap();
+    let usage = EventModel::<u64, Meter>::fold("usage-1", Query::all(), 0, |sum, event| {
+        let Meter::Read(units) = event.data?;
+        let overflow = EventError::bad_event(event.position, event.event_type, "it overflows");
+        *sum = sum.checked_add(units).ok_or(overflow)?;
+        Ok(())
+    });
+    for (stream, event_type, data, version) in [
+        ("apply", "Read", "18446744073709551615", 2),
+        ("upcaster", "Read", r#""private""#, 1),
+        ("version", "Read", "184", 3),
+        ("type", "Replaced", "184", 1),
+    ] {
+        let meter: EventStream<Meter> = side.typed(&leat, BASIN, stream);
+        meter.set_up().await.unwrap();
+        meter.append([Meter::Read(7)]).await.unwrap();
+        let event = NewEvent::new(event_type, data).with_version(version);
+        meter.untyped().append_events([event], None).await.unwrap();
+        let error = meter.state(&usage).await.unwrap_err();
+        let message = error.to_string();
+        assert!(message.starts_with("in the model `usage-1`, the event "));
+        assert!(message.contains("at position 1 ") && message.contains(event_type));
+        assert!(!format!("{error:?}").contains(data.trim_matches('"')));
+    }
+}
+
+#[apply(on_both_sides!)]
+async fn the_log_names_the_model_and_the_event_of_a_panic_or_another_error(side: Side) {
+    struct Unlucky;
+
+    let shop = side.new_shop().await;
+    shop.append([paid(1), paid(13)]).await.unwrap();
+    let lucky = EventModel::fold("lucky-1", Query::all(), (), |(), event| {
+        if event.data? == paid(13) {
+            panic_any(Unlucky);
+        }
+        Ok(())
+    });
+    let log = Log::capture();
+    let panicked = AssertUnwindSafe(shop.state(&lucky)).catch_unwind().await;
+    assert!(panicked.unwrap_err().is::<Unlucky>());
+    shop.erase(Erase::everything()).await.unwrap();
+    let erased = shop.state(&lucky).await;
+    assert!(matches!(erased, Err(EventError::Erased(_))));
+    for position in [0, 1] {
+        let line = format!(r#"at an event model="lucky-1" position={position} event_type="paid""#);
+        assert_eq!(log.text().matches(&line).count(), 1, "{}", log.text());
+    }
+}
+
+#[apply(on_both_sides!)]
 async fn a_variant_without_content_stores_no_data_and_ignores_later_fields(side: Side) {
     let shop = side.new_shop().await;
     shop.append([ShopEvent::Closed]).await.unwrap();
@@ -328,7 +398,6 @@ async fn typed_calls_can_run_in_a_task_of_their_own(side: Side) {
 
 #[tokio::test]
 async fn a_test_passes_only_with_the_events_or_the_refusal_of_its_command() {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
     let accepted = || given([]).when(async |shop| pay(shop, 1).await);
     let refused = || given([paid(1)]).when(async |shop| pay(shop, 1).await);
     accepted().await.then([paid(1)]);

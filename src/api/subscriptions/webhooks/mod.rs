@@ -70,6 +70,8 @@ impl HttpWebhooks {
         let build = move || {
             install_tls_provider();
             let builder = Client::builder()
+                // With HTTP/2, all retries would share one connection, even if that has gone silent.
+                .http1_only()
                 .dns_resolver(Arc::new(reach))
                 .redirect(redirect::Policy::none())
                 .no_proxy();
@@ -248,5 +250,21 @@ fn retry_after(response: &Response) -> Option<Duration> {
         Err(_) => Some(Duration::from_millis(
             http_date_ms(text)?.saturating_sub(Clock::system().local_ms()),
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::crypto::tests::offered_protocols;
+
+    #[tokio::test]
+    async fn calls_over_https_share_no_connection() {
+        let webhooks = HttpWebhooks::new(Auth::Open, Receivers::default());
+        let client = webhooks.client(Reach::Loopback).unwrap();
+        let protocols = offered_protocols(async |url| {
+            client.post(url).send().await.unwrap_err();
+        });
+        assert_eq!(protocols.await, ["http/1.1"]);
     }
 }
