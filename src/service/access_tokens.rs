@@ -128,7 +128,7 @@ impl AccessTokens {
             outcome => return outcome.map(|()| text),
         };
         let mut undecided = HashMap::new();
-        while undecided.len() + 1 < ISSUE_ATTEMPTS_MAX && backoff.may_retry().await {
+        while undecided.len() + 1 < ISSUE_ATTEMPTS_MAX && backoff.may_start_over().await {
             undecided.insert(new.encode(), text);
             text = new_token(&new.token.id);
             new.public_key = SigningKey::of_token(text.as_bytes()).public_key();

@@ -130,7 +130,7 @@ impl Transfer<'_> {
             };
             let created = self.feeds.try_create::<C>(container, new, fill).await?;
             if created.is_none() {
-                if !backoff.may_retry().await {
+                if !backoff.may_start_over().await {
                     return Err(Error::TransactionConflict(stream.identity.name.to_string()).into());
                 }
                 live_version(stream).await?;

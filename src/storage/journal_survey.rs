@@ -267,7 +267,7 @@ pub(crate) async fn mark_vanished(store: &dyn Store, id: Incarnation, now_ms: u6
     let mut tombstone = Index::first(id, now_ms, None);
     tombstone.header.state = State::Tombstone;
     match store::write_despite_throttling(store, &Index::key(&id), tombstone.encode(), None).await {
-        Err(store::Error::Conflict { .. })
+        Err(store::Error::Conflict { .. } | store::Error::Indefinite { .. })
             if store
                 .get(&Index::key(&id))
                 .await

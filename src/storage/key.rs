@@ -834,6 +834,55 @@ mod tests {
             .prop_filter("valid", |name| StreamName::try_from(name.as_str()).is_ok())
     }
 
+    /// The store layer cannot import this module, so its list has keys of its own.
+    #[test]
+    fn only_writes_whose_late_duplicate_is_harmless_are_hedged() {
+        use crate::storage::format::{backup, subscription};
+        use crate::store::Operation::{Create, Delete, Put, Replace};
+        use crate::store::{Operation, is_harmless_twice};
+
+        let (container, listed) = entry("orders");
+        let hash = StreamHash::new(StreamKind::S2, container, "orders");
+        let id = new_restored_incarnation();
+        let object = ObjectId::fresh();
+        let name = BasinName::try_from("orders-eu").expect("valid");
+        let owner = ContainerName::Basin(name.clone());
+        let kinds: [(String, &[Operation]); 27] = [
+            (chunk(DataClass::Days4, &hash, id, object), &[Put, Delete]),
+            (page(&hash, id, object), &[Put, Delete]),
+            (events_note(&hash, id), &[Put, Delete]),
+            (deletion_note(&hash, id), &[Put, Delete]),
+            (history_note(&hash, id), &[Delete]),
+            (restore_note(&hash, id).expect("restored"), &[Delete]),
+            (submission(&inbox(&hash, id), 1, object), &[Put, Delete]),
+            (hint(&express_inbox(&hash, id)), &[Put, Delete]),
+            (due_stream(1, &hash, id), &[Put, Delete]),
+            (basin_entry(&name, id), &[Put, Delete]),
+            (catalog_entry(container, &listed), &[Delete]),
+            (subscription::changed_key(&owner), &[Put]),
+            (subscription::wake_stream_key(id), &[Put]),
+            (subscription::PUBLIC_KEYS.to_owned(), &[]),
+            (format!("{}1", erasures(&owner, None)), &[Create, Replace]),
+            (CLOCK.to_owned(), &[Put]),
+            (backup::object_key("run", object), &[Put, Delete]),
+            (format!("{}1", backup::GENERATIONS), &[Delete]),
+            (RESTORE.to_owned(), &[]),
+            (backup::RestoreMarker::key_of_streams(&owner), &[]),
+            (PLACE.to_owned(), &[]),
+            (STORE.to_owned(), &[]),
+            (format!("{TOKENS}a"), &[]),
+            (basin(&name), &[]),
+            (manifest(&hash), &[]),
+            (in_express(&manifest(&hash), object), &[]),
+            (journal_entry(id, 1), &[]),
+        ];
+        for (key, hedged) in kinds {
+            let mut writes = vec![Put, Create, Replace, Delete];
+            writes.retain(|write| is_harmless_twice(*write, &key));
+            assert_eq!(writes, hedged, "{key}");
+        }
+    }
+
     #[test]
     fn the_key_of_the_longest_stream_name_is_within_the_limits() {
         let (basin, entry) = entry(&"ü".repeat(256));

@@ -28,6 +28,7 @@ use crate::store::partition::Partition;
 use crate::store::profile_check::{read_profile, unlogged, warn_of_mistakes};
 use crate::store::profile_keys::with_reloaded_keys;
 use crate::store::proxied_credentials::with_proxy_route;
+use crate::store::role_credentials::naming_sts;
 
 /// Region if none is configured. S3-compatible services usually ignore it.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
@@ -76,15 +77,16 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     if setting("services").is_none() {
         config.set_service_config(Some(NoServices));
     }
-    let config = Box::pin(with_reloaded_keys(config.build(), Some(name))).await;
+    Box::pin(with_own_providers(config.build(), Some(name))).await
+}
+
+/// Adds to the credentials of the SDK the rotation of keys, the route through a proxy, and errors that name STS.
+async fn with_own_providers(config: SdkConfig, profile: Option<&str>) -> SdkConfig {
+    let config = Box::pin(with_reloaded_keys(config, profile)).await;
     let sts_url = service_url(&config, "sts");
-    Box::pin(with_proxy_route(
-        config,
-        Some(name),
-        proxied_http_client(),
-        sts_url,
-    ))
-    .await
+    let proxied = with_proxy_route(config, profile, proxied_http_client(), sts_url.clone());
+    let config = Box::pin(proxied).await;
+    Box::pin(naming_sts(config, profile, &sts_url)).await
 }
 
 /// Hides the endpoints that variables set for single services.
@@ -134,15 +136,7 @@ async fn load() -> SdkConfig {
     if variables.provide_credentials().await.is_ok() {
         return config;
     }
-    let config = Box::pin(with_reloaded_keys(config, None)).await;
-    let sts_url = service_url(&config, "sts");
-    Box::pin(with_proxy_route(
-        config,
-        None,
-        proxied_http_client(),
-        sts_url,
-    ))
-    .await
+    Box::pin(with_own_providers(config, None)).await
 }
 
 /// Region from a variable or profile. Empty values are ignored.

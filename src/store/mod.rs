@@ -21,6 +21,7 @@
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `file_url` | the folder that a percent-encoded URL means |
+//! | `harmless`, `hedging` | which requests may be sent twice, and the second attempt beside a silent one |
 //! | `limiter`, `pace` | the order and the rate of requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
 //! | `pages` | a listing, page by page |
@@ -35,6 +36,7 @@
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `retry_budget` | limit on the retries of a process while S3 keeps refusing |
 //! | `retrying` | wrapper that waits for the end of short outages |
+//! | `role_credentials` | names STS in the errors of a role's credentials |
 //! | `secrets` | AWS Secrets Manager |
 //! | `shared_work` | requests that several callers wait for |
 //! | `silence` | timeouts for requests that make no progress |
@@ -55,6 +57,8 @@ mod encryption;
 mod explain;
 mod express;
 mod file_url;
+mod harmless;
+mod hedging;
 mod limiter;
 mod listing;
 mod local;
@@ -74,6 +78,7 @@ mod renewing;
 mod response;
 mod retry_budget;
 mod retrying;
+mod role_credentials;
 mod s3;
 mod secrets;
 mod shared_work;
@@ -100,6 +105,9 @@ pub(crate) use explain::{
     actual_region, copy_of_source, explain_denial, explain_sdk_error, xml_element,
 };
 pub use express::WithExpress;
+#[cfg(test)]
+pub(crate) use harmless::is_harmless_twice;
+pub(crate) use hedging::resent_by_caller;
 pub(crate) use limiter::send_by;
 pub use local::LocalStore;
 pub(crate) use local::Purpose;
@@ -114,8 +122,8 @@ pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub(crate) use quirks::Quirks;
 pub(crate) use response::root_element;
+pub(crate) use retrying::write_despite_throttling;
 pub use retrying::{OUTAGE_WAIT, Retrying};
-pub(crate) use retrying::{resent_by_caller, write_despite_throttling};
 pub use s3::S3Options;
 pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;

@@ -71,14 +71,14 @@ fn is_set(variable: &str) -> bool {
 
 /// A source of credentials that sends requests to AWS.
 #[derive(Debug)]
-enum RemoteSource {
+pub(super) enum RemoteSource {
     Profile { name: Option<String> },
     WebIdentity,
 }
 
 impl RemoteSource {
     /// Follows the order of the SDK's default chain, so that both routes yield the same identity.
-    async fn find(profile: Option<&str>) -> Option<Self> {
+    pub(super) async fn find(profile: Option<&str>) -> Option<Self> {
         let settings = read_profile(profile).await.ok()?;
         let has = |key| settings.get(key).is_some();
         if REMOTE_SETTINGS.into_iter().any(has) {

@@ -8,10 +8,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
 };
 
 use crate::runtime::freeze::RenewableClient;
@@ -39,53 +38,40 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn client(
+    pub(super) fn new(
         network: Arc<dyn HttpConnector>,
         options: ClientOptions,
         clock: Clock,
-    ) -> object_store::Result<HttpClient> {
+    ) -> object_store::Result<Self> {
         let pool = RenewableClient::new(clock, move || network.connect(&options))?;
-        Ok(HttpClient::new(Self {
+        Ok(Self {
             pool,
             responses: AtomicU64::new(0),
             is_silent: AtomicBool::new(false),
-        }))
+        })
     }
-}
 
-#[async_trait]
-impl HttpService for Connections {
-    async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
+    /// Chooses the pool for a request to this URL.
+    pub(super) fn begin(
+        &self,
+        url: &http::Uri,
+    ) -> std::result::Result<PendingRequest<'_>, HttpError> {
         let client = self
             .pool
             .current()
             .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
-        let mut sent = PendingRequest {
+        Ok(PendingRequest {
             connections: self,
             client,
-            url: request.uri().clone(),
+            url: url.clone(),
             responses_before: self.responses.load(Ordering::Relaxed),
             response_due: Some(Deadline::after(SILENCE_MAX)),
-        };
-        let response = sent.client.execute(request).await?;
-        sent.response_due.take();
-        self.responses.fetch_add(1, Ordering::Relaxed);
-        self.is_silent.store(false, Ordering::Relaxed);
-        // A proxy that cannot reach the store responds like a store that throttles, but without a request id.
-        if response.status() == http::StatusCode::SERVICE_UNAVAILABLE
-            && !response.headers().contains_key("x-amz-request-id")
-            && let Some(route) = describe_route(&sent.url.to_string())
-        {
-            warn_once(&format!(
-                "a response with the status 503 may not come from the store; {route}"
-            ));
-        }
-        Ok(response)
+        })
     }
 }
 
 /// A running request. Its caller gives up by dropping it.
-struct PendingRequest<'a> {
+pub(super) struct PendingRequest<'a> {
     connections: &'a Connections,
     client: Arc<HttpClient>,
     url: http::Uri,
@@ -95,8 +81,32 @@ struct PendingRequest<'a> {
     response_due: Option<Deadline>,
 }
 
-impl Drop for PendingRequest<'_> {
-    fn drop(&mut self) {
+impl PendingRequest<'_> {
+    pub(super) async fn send(
+        &self,
+        request: HttpRequest,
+    ) -> std::result::Result<HttpResponse, HttpError> {
+        self.client.execute(request).await
+    }
+
+    /// Counts the response as a sign that the connections are alive.
+    pub(super) fn finish(mut self, response: &HttpResponse) {
+        self.response_due.take();
+        self.connections.responses.fetch_add(1, Ordering::Relaxed);
+        self.connections.is_silent.store(false, Ordering::Relaxed);
+        // A proxy that cannot reach the store responds like a store that throttles, but without a request id.
+        if response.status() == http::StatusCode::SERVICE_UNAVAILABLE
+            && !response.headers().contains_key("x-amz-request-id")
+            && let Some(route) = describe_route(&self.url.to_string())
+        {
+            warn_once(&format!(
+                "a response with the status 503 may not come from the store; {route}"
+            ));
+        }
+    }
+
+    /// Gives later requests a new pool, if the response is overdue and few other requests have got one.
+    pub(super) fn discard_dead_connections(&self) {
         let Connections {
             pool,
             responses,
@@ -115,6 +125,12 @@ impl Drop for PendingRequest<'_> {
                 tracing::warn!("no response from the store; {route}");
             }
         }
+    }
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        self.discard_dead_connections();
     }
 }
 

@@ -6,8 +6,8 @@
 //!
 //! No client waits for background work, so its requests are retried for much longer if the store throttles.
 //!
-//! A silent attempt has probably lost its connection, so it is given up early. Each retry may be silent for longer,
-//! because the store may be merely slow. No time limit ends a download that makes progress.
+//! A silent attempt is never retried, because it may still arrive. A harmless request gets a second attempt beside it instead:
+//! see `hedging.rs`. No time limit ends a download that makes progress.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,11 +18,9 @@ use bytes::Bytes;
 
 use crate::runtime::priority::Priority;
 use crate::runtime::timeout::until;
+use crate::store::hedging::{hedge_if_harmless, is_resent_by_caller};
 use crate::store::retry_budget::OverBudget;
-use crate::store::silence::{
-    CLIENT_SILENCE_MAX, SILENCE_MAX, SILENCE_MIN, Silent, limit_silence, silence_limit,
-    time_since_progress,
-};
+use crate::store::silence::{SilenceLimit, Silent, limit_silence, time_until_silent};
 use crate::store::{
     DELETED_ONCE, ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store,
     Trouble, watched,
@@ -37,47 +35,45 @@ pub(super) const THROTTLING_WAIT: Duration = Duration::from_secs(120);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause.
 const PAUSE_MAX: Duration = Duration::from_millis(800);
-/// Longest silence of the first attempt, and of each retry after a silent attempt.
-const SILENCES: [Duration; 4] = [
-    SILENCE_MIN,
-    CLIENT_SILENCE_MAX,
-    Duration::from_secs(15),
-    SILENCE_MAX,
-];
-/// Longest silence of a client's write that is sent only once. It leaves the operation time to start over.
-const SINGLE_WRITE_SILENCE: Duration = Duration::from_secs(3);
-/// Age of a request from which on a silent attempt is not retried, because the process may have been frozen.
-const SILENT_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Slowest rate at which a part of an object is read from a store that reports no progress, in bytes per second.
 const TRANSFER_RATE_MIN: u64 = 128 * 1024;
 /// Longest time for the transfer of a part.
 const TRANSFER_MAX: Duration = Duration::from_secs(26);
 
-tokio::task_local! {
-    static RESENT_BY_CALLER: ();
+fn silence_limit(operation: Operation) -> SilenceLimit {
+    match operation {
+        // A healthy store can need that long for the listing of a large bucket.
+        Operation::List => SilenceLimit::Longest,
+        // A commit has its own deadline, until which a late response is better than an unknown outcome.
+        Operation::Create | Operation::Replace if is_resent_by_caller() => SilenceLimit::Longest,
+        _ => SilenceLimit::ByPriority,
+    }
 }
 
-/// Runs a request beside which its caller sends a second one if it is slow. Such a request is not given up early, so
-/// that it still succeeds on a store that is merely slow.
-pub(crate) fn resent_by_caller<F: Future>(request: F) -> impl Future<Output = F::Output> {
-    RESENT_BY_CALLER.scope((), request)
+/// Sends a request with its retries, and with its hedge if it may have one.
+async fn send_with_retries<T, F>(
+    time_limit: Duration,
+    operation: Operation,
+    key: &str,
+    send: impl Fn() -> F,
+) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    hedge_if_harmless(operation, key, || repeat(time_limit, operation, key, &send)).await
 }
 
-fn is_resent_by_caller() -> bool {
-    RESENT_BY_CALLER.try_with(|()| ()).is_ok()
-}
-
-/// Sends a write that must not be retried. If no client waits, a late response is better than an unknown outcome.
-fn send_once<F: Future>(write: F) -> impl Future<Output = F::Output> {
-    let is_hurried = Priority::of_task().serves_client() && !is_resent_by_caller();
-    let silence_max = if is_hurried {
-        SINGLE_WRITE_SILENCE
-    } else {
-        SILENCE_MAX
-    };
-    // `write_despite_throttling` has chosen a limit for each of its attempts.
-    let silence_max = silence_limit().unwrap_or(silence_max);
-    limit_silence(silence_max, write)
+/// Sends a write that must not be retried after an error.
+async fn send_without_retries<T, F>(
+    operation: Operation,
+    key: &str,
+    send: impl Fn() -> F,
+) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let attempt = || limit_silence(silence_limit(operation), send());
+    hedge_if_harmless(operation, key, attempt).await
 }
 
 /// Store that retries failed reads and unconditional writes of another store for up to [`OUTAGE_WAIT`].
@@ -113,8 +109,8 @@ impl Retrying {
 /// Time limit for requests that may take longer than any outage.
 const UNLIMITED: Duration = Duration::from_secs(86_400);
 
-/// Retries a request while its outcome is indefinite. A refusal is final. Deletions, copies and conditional writes are
-/// retried only if the store throttles or is silent.
+/// Retries a request while its outcome is indefinite. A refusal is final, and so is silence. Deletions, copies and conditional
+/// writes are retried only if the store throttles.
 ///
 /// After a timeout, the error of the previous attempt is returned, because it says what is wrong with the store.
 async fn repeat<T, F>(
@@ -132,22 +128,15 @@ where
     );
     let waits_for_outage = is_read || operation == Operation::Put;
     let mut patience = Patience::new(time_limit);
-    if !is_read && key.starts_with(DELETED_ONCE) {
-        // A silent PUT may be under way. If its retry succeeded, it could still arrive after the token's revocation.
-        patience.silence_max = SILENCE_MAX;
-    }
     let mut last = None;
     let mut pause = PAUSE_MIN;
     loop {
-        match limit_silence(patience.silence_max, patience.wait_for(send())).await {
+        match limit_silence(silence_limit(operation), patience.wait_for(send())).await {
             None => return Err(last.unwrap_or_else(|| Error::unanswered(operation, key))),
             Some(Err(error @ Error::Indefinite { .. })) => {
-                let may_help = waits_for_outage || patience.is_throttled;
-                let is_retried = match error.cause::<Silent>() {
-                    Some(_) => patience.try_after_silence(operation),
-                    None => may_help && patience.try_again(&error, pause),
-                };
-                if !is_retried {
+                let may_help = (waits_for_outage || patience.is_throttled)
+                    && error.cause::<Silent>().is_none();
+                if !may_help || !patience.try_again(&error, pause) {
                     return Err(error);
                 }
                 last = Some(error);
@@ -177,12 +166,7 @@ struct Patience {
     if_client_waits: Deadline,
     /// The time to which throttling postpones `last_retry` and `timeout`, unless a client waits.
     if_throttled: Deadline,
-    /// No silent attempt is retried after this time.
-    if_silent: Deadline,
     is_throttled: bool,
-    has_time_limit: bool,
-    /// Longest silence of the next attempt.
-    silence_max: Duration,
 }
 
 impl Patience {
@@ -193,14 +177,7 @@ impl Patience {
             timeout: Deadline::after(time_limit),
             if_client_waits: outage_end,
             if_throttled: Deadline::after(THROTTLING_WAIT),
-            if_silent: Deadline::after(SILENT_AGE_MAX),
             is_throttled: false,
-            has_time_limit: time_limit < UNLIMITED,
-            silence_max: if is_resent_by_caller() {
-                CLIENT_SILENCE_MAX
-            } else {
-                SILENCE_MIN
-            },
         }
     }
 
@@ -218,9 +195,7 @@ impl Patience {
             if answer.is_some() {
                 return answer;
             }
-            if let Some(time) = time_since_progress() {
-                // The library resumes a download after one silence.
-                let time_left = (self.silence_max * 2).saturating_sub(time);
+            if let Some(time_left) = time_until_silent() {
                 self.timeout = self.timeout.max(Deadline::after(time_left));
             }
             if self.timeout.has_passed() {
@@ -246,30 +221,13 @@ impl Patience {
         true
     }
 
-    /// Decides whether another attempt follows a silent one, and gives it more time.
-    fn try_after_silence(&mut self, operation: Operation) -> bool {
-        let Some(longer) = SILENCES.into_iter().find(|limit| *limit > self.silence_max) else {
-            return false;
-        };
-        let is_hurried = self.has_time_limit || Priority::of_task().serves_client();
-        self.silence_max = match operation {
-            _ if self.if_silent.has_passed() => return false,
-            // A healthy store can need that long for the listing of a large bucket.
-            Operation::List if is_hurried => SILENCE_MAX,
-            _ if is_hurried && longer > CLIENT_SILENCE_MAX => return false,
-            _ => longer,
-        };
-        self.postpone(Deadline::after(OUTAGE_WAIT));
-        true
-    }
-
     fn postpone(&mut self, deadline: Deadline) {
         self.last_retry = self.last_retry.max(deadline);
         self.timeout = self.timeout.max(deadline);
     }
 }
 
-/// Replaces the version `base` of an object, or creates it, and sends the same bytes again if the store throttles or is silent.
+/// Replaces the version `base` of an object, or creates it, and sends the same bytes again if the store throttles.
 ///
 /// This is for objects without commit ids. A conflict may be one with an earlier attempt, so the caller must then read
 /// the object. An earlier attempt can also still arrive, so never use this for a catalog entry (I-20).
@@ -290,14 +248,14 @@ pub(crate) async fn write_despite_throttling(
 #[async_trait]
 impl Store for Retrying {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        repeat(self.read_timeout, Operation::Get, key, || {
+        send_with_retries(self.read_timeout, Operation::Get, key, || {
             self.inner.get(key)
         })
         .await
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        repeat(self.read_timeout, Operation::Get, key, || {
+        send_with_retries(self.read_timeout, Operation::Get, key, || {
             self.inner.get_if_changed(key, etag)
         })
         .await
@@ -307,40 +265,43 @@ impl Store for Retrying {
         let bytes = range.end.saturating_sub(range.start);
         let transfer = Duration::from_secs(bytes / TRANSFER_RATE_MIN).min(TRANSFER_MAX);
         let time_limit = self.read_timeout + transfer;
-        repeat(time_limit, Operation::GetRange, key, || {
+        send_with_retries(time_limit, Operation::GetRange, key, || {
             self.inner.get_range(key, range.clone())
         })
         .await
     }
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        repeat(UNLIMITED, Operation::Put, key, || {
+        send_with_retries(UNLIMITED, Operation::Put, key, || {
             self.inner.put(key, bytes.clone())
         })
         .await
     }
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        send_once(self.inner.create(key, bytes)).await
+        let send = || self.inner.create(key, bytes.clone());
+        send_without_retries(Operation::Create, key, send).await
     }
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        send_once(self.inner.replace(key, bytes, etag)).await
+        let send = || self.inner.replace(key, bytes.clone(), etag);
+        send_without_retries(Operation::Replace, key, send).await
     }
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        repeat(UNLIMITED, Operation::Copy, to, || self.inner.copy(from, to)).await
+        send_with_retries(UNLIMITED, Operation::Copy, to, || self.inner.copy(from, to)).await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
+        let send = || self.inner.delete(key);
         if key.starts_with(DELETED_ONCE) {
-            return send_once(self.inner.delete(key)).await;
+            return send_without_retries(Operation::Delete, key, send).await;
         }
-        repeat(UNLIMITED, Operation::Delete, key, || self.inner.delete(key)).await
+        send_with_retries(UNLIMITED, Operation::Delete, key, send).await
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        repeat(UNLIMITED, Operation::List, &query.prefix, || {
+        send_with_retries(UNLIMITED, Operation::List, &query.prefix, || {
             self.inner.list(query.clone())
         })
         .await

@@ -274,13 +274,13 @@ impl HttpConnector for SharedConnector {
             return Ok(client.clone());
         }
         let clock = self.clock.clone();
-        let client = Connections::client(
+        let connections = Connections::new(
             self.network.clone(),
             options.clone(),
             clock.clone().unwrap_or_else(Clock::system),
         )?;
         let client = HttpClient::new(ResponseReader {
-            client: SilenceTimeout::around(client),
+            client: SilenceTimeout::around(connections),
             clock,
             limiter: Limiter::new(),
             budget: RetryBudget::default(),

@@ -4,10 +4,11 @@
 //! too short for a large transfer on a slow line. So only *silence* is limited: the time in which a request neither
 //! sends nor receives anything.
 //!
-//! The caller knows whether it can retry, and chooses the limit with [`limit_silence`]. While other responses show that
-//! the store or the line is merely slow, the limit is longer. A write that ends as [`Silent`] may still take effect.
+//! A short silence only tells the caller that a second attempt may help ([`until_stalled`]). A long one ends the request
+//! ([`SilenceLimit`]). A write that ends as [`Silent`] may still take effect.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,17 +24,18 @@ use object_store::client::{
 use parking_lot::Mutex;
 
 use crate::runtime::priority::Priority;
+use crate::store::renewing::Connections;
 use crate::types::time::{Deadline, monotonic};
 
-/// The limit of a first attempt that can be retried.
-pub(super) const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// The longest limit of a client's retry, except for a listing.
-pub(super) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(7);
+/// Silence after which a request counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// The limit of a request for which a client waits.
+const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(7);
 /// The longest limit, which also applies if the caller has chosen none.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Unit in which silence is counted. A freeze of the process thus counts as one tick.
 const TICK: Duration = Duration::from_millis(250);
-/// Shortest time for which a slow response lengthens the limits.
+/// Shortest time for which a slow response is remembered.
 const SLOWNESS_KEPT: Duration = Duration::from_secs(10);
 /// Bytes of an upload that can wait in the buffers of sockets, where their progress is invisible.
 const BUFFERED_BYTES_MAX: usize = 6 * 1024 * 1024;
@@ -42,35 +44,68 @@ const DRAINED_BYTES_PER_TICK: usize = 128 * 1024;
 
 tokio::task_local! {
     static ATTEMPT: Attempt;
+    static HAS_STALLED: Cell<bool>;
+}
+
+/// How long a request may be silent.
+#[derive(Clone, Copy)]
+pub(super) enum SilenceLimit {
+    /// Shorter while a client waits. One may begin to wait for the shared work of a background task.
+    ByPriority,
+    Longest,
+}
+
+impl SilenceLimit {
+    fn duration(self) -> Duration {
+        match self {
+            Self::ByPriority if Priority::of_task().serves_client() => CLIENT_SILENCE_MAX,
+            Self::ByPriority | Self::Longest => SILENCE_MAX,
+        }
+    }
 }
 
 /// What the HTTP client and its caller tell each other, past the `object_store` library.
 struct Attempt {
-    silence_max: Duration,
+    limit: SilenceLimit,
+    /// When the attempt has last received data, or waited behind slow responses.
     progress_at: Cell<Option<Instant>>,
 }
 
-/// Lets the requests of an attempt fail as [`Silent`] after this time without progress.
+/// Lets the requests of an attempt fail as [`Silent`] at this limit.
 pub(super) fn limit_silence<F: Future>(
-    silence_max: Duration,
+    limit: SilenceLimit,
     attempt: F,
 ) -> impl Future<Output = F::Output> {
     let state = Attempt {
-        silence_max,
+        limit,
         progress_at: Cell::new(None),
     };
     ATTEMPT.scope(state, attempt)
 }
 
-/// The limit that the caller has chosen with [`limit_silence`].
-pub(super) fn silence_limit() -> Option<Duration> {
-    ATTEMPT.try_with(|attempt| attempt.silence_max).ok()
+/// Polls a request until it ends, or yields `None` as soon as it has stalled. The request can then be polled further.
+pub(super) fn until_stalled<F: Future>(
+    mut request: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    let watch = poll_fn(move |context| match request.as_mut().poll(context) {
+        Poll::Pending if HAS_STALLED.with(Cell::get) => Poll::Ready(None),
+        polled => polled.map(Some),
+    });
+    HAS_STALLED.scope(Cell::new(false), watch)
 }
 
-/// Within [`limit_silence`], the time since the attempt has last received data, or waited behind slow responses.
-pub(super) fn time_since_progress() -> Option<Duration> {
-    let at = ATTEMPT.try_with(|attempt| attempt.progress_at.get());
-    Some(monotonic().saturating_duration_since(at.ok()??))
+/// Ends [`until_stalled`]. Returns whether a caller was waiting in it.
+fn try_report_stall() -> bool {
+    HAS_STALLED.try_with(|stalled| stalled.set(true)).is_ok()
+}
+
+/// Within [`limit_silence`], the time until an attempt that has made progress reaches its limit.
+pub(super) fn time_until_silent() -> Option<Duration> {
+    let time_left = ATTEMPT.try_with(|attempt| {
+        let silence = monotonic().saturating_duration_since(attempt.progress_at.get()?);
+        Some(attempt.limit.duration().saturating_sub(silence))
+    });
+    time_left.ok()?
 }
 
 fn note_progress() {
@@ -85,14 +120,14 @@ pub(super) struct Silent(Duration);
 /// HTTP client whose requests fail as [`Silent`] instead of hanging.
 #[derive(Debug)]
 pub(super) struct SilenceTimeout {
-    client: HttpClient,
+    connections: Connections,
     line: Arc<Line>,
 }
 
 impl SilenceTimeout {
-    pub(super) fn around(client: HttpClient) -> HttpClient {
+    pub(super) fn around(connections: Connections) -> HttpClient {
         let line = Arc::default();
-        HttpClient::new(Self { client, line })
+        HttpClient::new(Self { connections, line })
     }
 }
 
@@ -107,11 +142,15 @@ impl HttpService for SilenceTimeout {
             request.extensions_mut().insert(upload.clone());
         }
         let began = monotonic();
+        let pending = self.connections.begin(request.uri())?;
+        // The hedge of a stalled request must not get another dead connection.
+        let on_stall = || pending.discard_dead_connections();
         let response = tokio::select! {
             biased;
-            response = self.client.execute(request) => response?,
-            silent = self.line.clone().time_out(upload) => return Err(silent),
+            response = pending.send(request) => response?,
+            silent = self.line.clone().time_out(upload, on_stall) => return Err(silent),
         };
+        pending.finish(&response);
         let is_success = response.status().is_success();
         if !response.status().is_server_error() {
             self.line.note_wait(monotonic() - began);
@@ -155,10 +194,11 @@ impl Line {
         }
     }
 
-    /// Completes when the current task's request has been silent for too long.
-    async fn time_out(self: Arc<Self>, upload: Upload) -> HttpError {
-        let mut limit = silence_limit().unwrap_or(SILENCE_MAX);
-        let was_background = Priority::of_task().is_background();
+    /// Completes when the current task's request has been silent for too long. Calls `on_stall` if its caller will hedge it.
+    async fn time_out(self: Arc<Self>, upload: Upload, on_stall: impl Fn()) -> HttpError {
+        let limit = ATTEMPT
+            .try_with(|attempt| attempt.limit)
+            .unwrap_or(SilenceLimit::Longest);
         let _running = (upload.buffered_bytes > 0).then(|| self.uploads.clone());
         let mut buffered_bytes = upload.buffered_bytes;
         let mut silence = Duration::ZERO;
@@ -169,26 +209,24 @@ impl Line {
                 buffered_bytes = upload.buffered_bytes;
                 silence = TICK;
             }
-            if silence == SILENCE_MIN && limit >= CLIENT_SILENCE_MAX {
-                // A retry or hedge has not helped, so the store is slow. Its caller may leave before the response shows that.
-                self.note_wait(silence);
-            }
+            // A client cannot wait for a congested line, so only background work allows for one. Hedges would double its traffic.
             let serves_client = Priority::of_task().serves_client();
-            if was_background && serves_client {
-                limit = limit.min(CLIENT_SILENCE_MAX);
-            }
-            // A client cannot wait for a congested line, so only background work allows for one.
-            let (uploads, longest) = if serves_client {
-                (1, CLIENT_SILENCE_MAX)
+            let uploads = if serves_client {
+                1
             } else {
-                (Arc::strong_count(&self.uploads) - 1, SILENCE_MAX)
+                Arc::strong_count(&self.uploads) - 1
             };
             buffered_bytes = buffered_bytes.saturating_sub(DRAINED_BYTES_PER_TICK / uploads.max(1));
-            if silence < longest.min(self.slowest_wait() * 2) {
-                if !serves_client {
-                    note_progress();
-                }
-            } else if silence >= limit && buffered_bytes == 0 {
+            if !serves_client && silence < SILENCE_MAX.min(self.slowest_wait() * 2) {
+                note_progress();
+                continue;
+            }
+            if buffered_bytes > 0 || silence < STALLED_AFTER {
+                continue;
+            }
+            if try_report_stall() {
+                on_stall();
+            } else if silence >= limit.duration() {
                 // The library does not retry this kind of error, except that it resumes a download.
                 return HttpError::new(HttpErrorKind::Unknown, Silent(silence));
             }
@@ -243,7 +281,7 @@ impl Body for Download {
             return Poll::Ready(frame);
         }
         let (_, timeout) = this.waiting.get_or_insert_with(|| {
-            let timeout: Timeout = Box::pin(this.line.clone().time_out(Upload::default()));
+            let timeout: Timeout = Box::pin(this.line.clone().time_out(Upload::default(), || ()));
             (monotonic(), timeout)
         });
         let silent = ready!(timeout.as_mut().poll(context));
@@ -356,7 +394,10 @@ mod tests {
     async fn transfers_that_take_a_minute_are_sent_once() {
         let (store, requests) = store(none, |_| SECOND).await;
         assert_eq!(store.get("key").await.unwrap().unwrap().bytes.len(), 60_000);
-        store.put("large", vec![0; 60 << 16].into()).await.unwrap();
+        store
+            .put("data/large", vec![0; 60 << 16].into())
+            .await
+            .unwrap();
         assert_eq!(requests.load(Ordering::SeqCst), 2);
     }
 
@@ -367,27 +408,10 @@ mod tests {
             let began = monotonic();
             store(head, body).await.0.get("key").await.unwrap();
             store(head, body).await.0.list(all_keys()).await.unwrap();
-            store(head, body).await.0.copy("key", "copy").await.unwrap();
+            let (store, _) = store(head, body).await;
+            store.copy("key", "data/copy").await.unwrap();
             assert!(monotonic() - began < SECOND * 8);
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_conditional_write_and_the_deletion_of_a_token_are_not_sent_again() {
-        let (store, requests) = store(|_| NEVER, none).await;
-        let began = monotonic();
-        store.create("catalog/a", Bytes::new()).await.unwrap_err();
-        store.delete("tokens/a").await.unwrap_err();
-        assert!(monotonic() - began < SECOND * 7);
-        assert_eq!(requests.load(Ordering::SeqCst), 2);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_store_is_noticed_although_the_caller_leaves_before_the_response() {
-        let (store, _) = store(|_| SECOND * 3, none).await;
-        let put = || tokio::time::timeout(SECOND * 9 / 2, store.put("key", Bytes::new()));
-        put().await.unwrap_err();
-        put().await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -398,17 +422,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_first_request_to_a_slow_store_is_given_up() {
-        let cases: [(Priority, Delay, usize); 2] = [
-            (Priority::New, |_| SECOND * 5, 1),
-            (Priority::Background, |_| SECOND * 20, 3),
-        ];
-        for (priority, head, given_up) in cases {
+    async fn background_work_hedges_only_its_first_request_to_a_slow_store() {
+        let heads: [Delay; 2] = [|_| SECOND * 5, |_| SECOND * 20];
+        for head in heads {
             let (store, requests) = store(head, none).await;
             for _ in 0..10 {
-                priority.scope(store.list(all_keys())).await.unwrap();
+                let list = store.list(all_keys());
+                Priority::Background.scope(list).await.unwrap();
+                let put = store.put("data/chunk", Bytes::new());
+                Priority::Background.scope(put).await.unwrap();
             }
-            assert_eq!(requests.load(Ordering::SeqCst), 10 + given_up);
+            assert_eq!(requests.load(Ordering::SeqCst), 2 * 10 + 1);
         }
     }
 }

@@ -28,6 +28,9 @@ const BURST: Duration = Duration::from_millis(200);
 /// Time after which a connection without a response breaks.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
+/// Delay of a request with [`RequestFault::Slow`]. It causes a hedge, but fits into the time of an append.
+const SLOW_REQUEST_TIME: Duration = Duration::from_millis(3_500);
+
 /// What is wrong with the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -43,6 +46,8 @@ pub(crate) enum Fault {
     Stalls,
     /// It answers after this additional time.
     Delays(Duration),
+    /// Like `Delays`, for the requests whose [kind](StoreRequest::kind) starts with this text.
+    DelaysKind(&'static str, Duration),
     /// It answers all requests with 500.
     Down,
 }
@@ -56,12 +61,14 @@ pub(crate) enum RequestFault {
     Silent,
     /// The bucket executes it, but it gets no response.
     ResponseLost,
+    /// The bucket executes and answers it after 3.5 s, even if its caller has given up.
+    Slow,
 }
 
 /// Identifies a request in each run of an operation, although keys are random and concurrent requests change places.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoreRequest {
-    /// The method and the first segment of the key, such as `PUT manifest` or `LIST catalog`.
+    /// The method and the first segment of the key, such as `PUT manifest` or `LIST catalog`. Below `meta/`, it has two segments.
     pub(crate) kind: String,
     /// Its number among the requests of this kind, from 1.
     pub(crate) number: usize,
@@ -87,7 +94,7 @@ struct State {
     busy_until: Option<Instant>,
     traffic: Traffic,
     recording: Option<Recording>,
-    /// The request that [`RequestFault::Silent`] has held back.
+    /// The request that [`RequestFault::Silent`] or [`RequestFault::Slow`] has held back.
     late_request: Option<(Parts, Bytes)>,
 }
 
@@ -129,8 +136,19 @@ struct StoredObject {
 impl SimulatedBucket {
     /// The S3 store of one process, with a limiter of its own.
     pub(crate) fn store(&self) -> Arc<dyn Store> {
+        self.store_below("")
+    }
+
+    /// Like [`Self::store`], for the keys below a prefix.
+    pub(crate) fn store_below(&self, prefix: &str) -> Arc<dyn Store> {
         let options = S3Options::at("http://simulated.invalid", "key", "secret");
-        s3_over(Arc::new(self.clone()), "bucket", "", None, &options).unwrap()
+        s3_over(Arc::new(self.clone()), "bucket", prefix, None, &options).unwrap()
+    }
+
+    /// Removes the objects whose keys match.
+    pub(crate) fn lose(&self, is_lost: impl Fn(&str) -> bool) {
+        let state = self.0.lock();
+        state.content.lock().objects.retain(|key, _| !is_lost(key));
     }
 
     pub(crate) fn set_fault(&self, fault: Fault) {
@@ -173,12 +191,11 @@ impl SimulatedBucket {
         self.0.lock().recording.take().unwrap().requests
     }
 
-    /// Executes the request that [`RequestFault::Silent`] has held back, if there is one.
-    pub(crate) fn execute_late_request(&self) {
+    /// Executes the request that a fault has held back, if there is one.
+    pub(crate) fn execute_late_request(&self) -> Option<HttpResponse> {
         let mut state = self.0.lock();
-        if let Some((request, body)) = state.late_request.take() {
-            state.content.lock().execute(&request, body);
-        }
+        let (request, body) = state.late_request.take()?;
+        Some(state.content.lock().execute(&request, body))
     }
 
     /// The traffic since the last call.
@@ -200,7 +217,16 @@ impl HttpService for SimulatedBucket {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let fault = self.0.lock().fault;
-        let response = self.0.lock().respond(&head, body);
+        let own_fault = self.0.lock().record(&head);
+        let mut response = self.0.lock().respond(&head, body, own_fault);
+        if own_fault == Some(RequestFault::Slow) {
+            let bucket = self.clone();
+            let execution = tokio::spawn(async move {
+                sleep(SLOW_REQUEST_TIME).await;
+                bucket.execute_late_request()
+            });
+            response = execution.await.unwrap();
+        }
         let Latencies { put_ms, other_ms } = self.0.lock().latencies;
         let latency_ms = if head.method == Method::PUT {
             put_ms
@@ -213,21 +239,29 @@ impl HttpService for SimulatedBucket {
             let cause = std::io::Error::other("timed out");
             return Err(HttpError::new(HttpErrorKind::Timeout, cause));
         };
-        if let Fault::Delays(time) = fault {
-            sleep(time).await;
+        match fault {
+            Fault::Delays(time) => sleep(time).await,
+            Fault::DelaysKind(kind, time) if kind_of(&head).starts_with(kind) => sleep(time).await,
+            _ => {}
         }
         Ok(response)
     }
 }
 
 impl State {
-    /// Handles a request, and returns its response if it gets one.
-    fn respond(&mut self, request: &Parts, body: Bytes) -> Option<HttpResponse> {
+    /// Counts a request, and returns its own fault.
+    fn record(&mut self, request: &Parts) -> Option<RequestFault> {
         self.traffic.requests += 1;
-        let own_fault = self
-            .recording
-            .as_mut()
-            .and_then(|recording| recording.add(request));
+        self.recording.as_mut()?.add(request)
+    }
+
+    /// Handles a request, and returns its response if it gets one now.
+    fn respond(
+        &mut self,
+        request: &Parts,
+        body: Bytes,
+        own_fault: Option<RequestFault>,
+    ) -> Option<HttpResponse> {
         if self.fault == Fault::Down {
             return Some(error(500, "InternalError"));
         }
@@ -235,7 +269,7 @@ impl State {
             self.traffic.refused += 1;
             return Some(error(503, "SlowDown"));
         }
-        if own_fault == Some(RequestFault::Silent) {
+        if matches!(own_fault, Some(RequestFault::Silent | RequestFault::Slow)) {
             self.late_request = Some((request.clone(), body));
             return None;
         }
@@ -268,13 +302,7 @@ impl State {
 impl Recording {
     /// Records a request, and returns its fault.
     fn add(&mut self, request: &Parts) -> Option<RequestFault> {
-        let query = request.uri.query().unwrap_or_default();
-        let prefix = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "prefix");
-        let (method, key) = match prefix {
-            Some((_, prefix)) => ("LIST", prefix.into_owned()),
-            None => (request.method.as_str(), key_of(request.uri.path())),
-        };
-        let kind = format!("{method} {}", key.split('/').next().unwrap());
+        let kind = kind_of(request);
         let earlier = self.requests.iter().filter(|other| other.kind == kind);
         let number = earlier.count() + 1;
         self.requests.push(StoreRequest { kind, number });
@@ -368,6 +396,19 @@ impl Content {
         let result = format!("<ListBucketResult>{contents}</ListBucketResult>");
         finish(status(200), result)
     }
+}
+
+/// See [`StoreRequest::kind`].
+fn kind_of(request: &Parts) -> String {
+    let query = request.uri.query().unwrap_or_default();
+    let prefix = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "prefix");
+    let (method, key) = match prefix {
+        Some((_, prefix)) => ("LIST", prefix.into_owned()),
+        None => (request.method.as_str(), key_of(request.uri.path())),
+    };
+    let segments = if key.starts_with("meta/") { 2 } else { 1 };
+    let start: Vec<_> = key.split('/').take(segments).collect();
+    format!("{method} {}", start.join("/"))
 }
 
 fn key_of(path: &str) -> String {

@@ -148,6 +148,26 @@ async fn the_error_names_both_routes() {
 }
 
 #[tokio::test]
+async fn the_error_of_a_role_names_sts_with_and_without_a_proxy() {
+    let network = Network::start().await;
+    for route in [&network.direct, &network.proxy] {
+        route.inject_every(1, "POST", "", Fault::Answer(403));
+    }
+    let sts = format!("with STS at http://{}", network.direct.address);
+    let [token, role] = WEB_IDENTITY;
+    let no_proxy = ("HTTP_PROXY", "");
+    let cases: [(&[_], _); 3] = [
+        (&[token, role], "the web identity"),
+        (&[token, role, no_proxy], "the web identity"),
+        (&[("AWS_PROFILE", "from-keys"), no_proxy], "the AWS profile"),
+    ];
+    for (variables, source) in cases {
+        let (_, log) = network.inspect(variables).await;
+        assert!(log.contains(&format!("{source} {sts}")), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_source_profile_without_a_role_does_not_hide_the_role_of_the_container() {
     let network = Network::start().await;
     network

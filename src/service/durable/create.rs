@@ -95,7 +95,7 @@ impl Creator<'_> {
                 }
                 NameState::Changing => {}
             }
-            if !backoff.may_retry().await {
+            if !backoff.may_start_over().await {
                 return Err(ServiceError::TransactionConflict(target.name.to_string()).into());
             }
         }

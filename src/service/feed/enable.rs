@@ -97,7 +97,8 @@ impl FeedSetup<'_> {
         container: &ContainerName,
         config: &FeedConfig,
     ) -> Result<FeedInfo> {
-        let deadline = self.context.deadline();
+        let mut deadline = self.context.deadline();
+        let mut may_start_over = true;
         let mut marker = None;
         let mut has_begun = false;
         while !deadline.has_passed() {
@@ -143,6 +144,12 @@ impl FeedSetup<'_> {
             has_begun |= *state != FeedState::Removing;
             if *state != FeedState::Active {
                 self.advance_feed(&linked).boxed().await?;
+                let events = self.context.engine.stream(&linked.identity);
+                if may_start_over && *state == FeedState::Enabling && events.known_live().is_err() {
+                    // The creation of the feed's stream has failed, and a silent PUT of its catalog entry outlasts the deadline.
+                    may_start_over = false;
+                    deadline = self.context.deadline();
+                }
                 continue;
             }
             if let Some(marker) = marker.take() {

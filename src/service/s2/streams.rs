@@ -222,7 +222,7 @@ impl Streams {
                 return Ok((created, Provision::Created));
             }
             // Another process created the stream, or replaced the basin: look again.
-            if !backoff.may_retry().await {
+            if !backoff.may_start_over().await {
                 return Err(Error::TransactionConflict(name.to_string()));
             }
         }

@@ -38,6 +38,16 @@ impl Backoff {
         true
     }
 
+    /// Like [`Self::may_retry`], but allows the first retry even after the deadline. One silent write can outlast the deadline,
+    /// and must not fail an operation that can start over.
+    pub(crate) async fn may_start_over(&mut self) -> bool {
+        if self.attempts > 0 && self.deadline.has_passed() {
+            return false;
+        }
+        self.pause().await;
+        true
+    }
+
     /// Pauses, at most until the deadline.
     pub async fn pause(&mut self) {
         self.attempts += 1;

@@ -10,6 +10,7 @@ mod hot_spots;
 mod scenario;
 mod server;
 mod simulated_time;
+mod slow_store;
 mod table;
 
 use std::time::Duration;

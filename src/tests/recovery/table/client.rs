@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use http::HeaderName;
 use prost::encoding::bytes::encode as encode_field;
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::api::{Auth, RootToken};
@@ -13,6 +14,7 @@ use crate::engine::JournalOptions;
 use crate::library::Process;
 use crate::store::SimulatedBucket;
 use crate::tests::recovery::server::{BASIN, LARGE_RECORD_BYTES, SERVER, Server};
+use crate::tests::recovery::table::commands::{self, BACKUP_PREFIX};
 use crate::tests::recovery::table::reply::{Reply, SESSION_TYPE};
 use crate::tests::recovery::table::rows::TABLE;
 
@@ -25,6 +27,7 @@ pub(super) type Variables = BTreeMap<String, String>;
 
 pub(super) struct Client {
     server: Server,
+    bucket: SimulatedBucket,
     pub(super) variables: Variables,
 }
 
@@ -34,7 +37,11 @@ impl Client {
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
         let journal = (process == SERVER).then(JournalOptions::default);
         let server = Server::open(bucket, process, journal, auth);
-        Self { server, variables }
+        Self {
+            server,
+            bucket: bucket.clone(),
+            variables,
+        }
     }
 
     /// Runs steps that must succeed.
@@ -42,6 +49,10 @@ impl Client {
         for step in expand(steps) {
             if let Some(secs) = step.strip_prefix("WAIT ") {
                 sleep(Duration::from_secs_f64(secs.parse().unwrap())).await;
+            } else if step == "LOSE STORE" {
+                self.bucket.lose(|key| !key.starts_with(BACKUP_PREFIX));
+            } else if let Some(prefix) = step.strip_prefix("LOSE ") {
+                self.bucket.lose(|key| key.starts_with(prefix));
             } else {
                 require_success(&step, &self.send(&step).await)?;
             }
@@ -59,6 +70,14 @@ impl Client {
     }
 
     pub(super) async fn send(&mut self, step: &str) -> Reply {
+        if commands::is_command(step) {
+            return Reply::of_command(commands::run(step, &self.bucket).await);
+        }
+        if step == "START" {
+            let opened = commands::open(&self.bucket, SERVER.open_mode()).await;
+            *self = Self::start(&self.bucket, SERVER, self.variables.clone());
+            return Reply::of_command(opened.map(|()| Value::Null));
+        }
         let mut step = step.split(" => ").next().unwrap().to_owned();
         for (name, value) in &self.variables {
             step = step.replace(&format!("<{name}>"), value);

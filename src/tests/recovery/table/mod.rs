@@ -4,6 +4,7 @@
 //! `docs/design/progress-tests.md`.
 
 mod client;
+mod commands;
 mod reply;
 mod rows;
 mod trial;
@@ -14,10 +15,11 @@ use crate::store::RequestFault;
 use crate::tests::recovery::table::rows::{Row, TABLE, operation_of};
 use crate::tests::recovery::table::trial::{Caches, Fixture, Reference};
 
-const FAULTS: [RequestFault; 3] = [
+const FAULTS: [RequestFault; 4] = [
     RequestFault::Refused,
     RequestFault::Silent,
     RequestFault::ResponseLost,
+    RequestFault::Slow,
 ];
 
 #[derive(Default)]
@@ -150,7 +152,8 @@ fn the_table_has_each_operation_of_the_apis() {
         assert!(TABLE.rows.contains_key(name), "there is no row {name}");
     }
     let names = TABLE.rows.keys().chain(&TABLE.without_store);
-    let listed: BTreeSet<_> = names.map(|name| operation_of(name)).collect();
+    let mut listed: BTreeSet<_> = names.map(|name| operation_of(name)).collect();
+    listed.remove("command");
     let differences: Vec<_> = documented.symmetric_difference(&listed).collect();
     assert!(
         differences.is_empty(),

@@ -2,6 +2,8 @@
 #
 #   METHOD PATH | HEADER=VALUE JSON => STATUS   a request; its headers, body and expected status are optional
 #   WAIT SECONDS
+#   START, BACKUP, VERIFY, RESTORE, REPAIR      the start of a server, or a command
+#   LOSE PREFIX, LOSE STORE                     the bucket loses these objects, or all but the backup
 #   NAME                                        the steps of a script
 #   COUNT times STEP                            a repetition, in which <n> counts from 0
 #
@@ -13,11 +15,15 @@ allowed_errors:
   - request: DELETE tokens
     faults: [Refused, Silent, ResponseLost]
     rows: [revokeAccessToken]
+  # After a second attempt, the first one could bring the marker back, or remove that of a later restore.
+  - { request: PUT meta/restore, faults: [Silent, ResponseLost], rows: [command/restore] }
+  - { request: DELETE meta/restore, faults: [Silent, ResponseLost], rows: [command/restore] }
 
 quick_rows: [
     accountMetrics, append, append/chunk, append/creating, append/foreign_journal, append/in_feed, append/old_cache,
     append/outdated_cache, append/own_journal, append/session, appendEvents, appendEvents/conditional,
     appendEvents/delivered, appendToDurableStream/producer, checkTail, checkTail/feed, checkTail/token, claimWake,
+    command/repair, command/restore, command/serve,
     createBasin, createBasinSubscription, createDurableStream, createStream, deleteBasin, deleteStream,
     enableBasinFeed, eraseRecords, getBasinSubscription, issueAccessToken, listAccessTokens, listBasins, listStreams,
     putSnapshot, read, read/feed_long_poll, read/foreign_journal, read/session, readDurableStream/sse, readEvents,
@@ -122,6 +128,29 @@ scripts:
     - &claim POST /v1/stream/__ds/subscriptions/p/claim {"worker":"w"}
 
 rows:
+  # Commands. Each is a new process, so the empty warm-up only saves the second run.
+  command/serve: { given: [stream], warm_up: [WAIT 0], request: START, after_success: [records], next: *append }
+  command/serve/new_store:
+    given: [LOSE STORE]
+    warm_up: [WAIT 0]
+    request: START
+    next: PUT /v1/basins/recovery {}
+  command/backup: { given: [long_stream], warm_up: [WAIT 0], request: BACKUP, effect: [VERIFY], next: *append }
+  # An erasure is refused if the marker of the restore has come back.
+  command/restore:
+    given: [long_stream, BACKUP, LOSE STORE, START]
+    warm_up: [WAIT 0]
+    request: RESTORE
+    effect: [records]
+    after_success: [GET /v1/streams, 'POST /v1/streams/a/erase {"positions":[0]}']
+    next: *append
+  command/repair:
+    given: [stream, append_chunk, append, LOSE data/]
+    warm_up: [WAIT 0]
+    request: REPAIR
+    effect: [GET /v1/streams/a/records?seq_num=1]
+    next: *append
+
   # Basins
   listBasins: { given: [basin], request: GET /v1/basins }
   getBasinConfig: { given: [basin], request: GET /v1/basins/recovery }

@@ -7,7 +7,9 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use serde_json::{Value, json};
 
+use crate::config::stores::BoxError;
 use crate::tests::recovery::table::rows::TABLE;
+use crate::types::error::describe;
 
 pub(super) const SESSION_TYPE: &str = "s2s/proto";
 const TERMINAL_FLAG: u8 = 0x80;
@@ -32,6 +34,18 @@ impl Reply {
             status: 500,
             headers: Vec::new(),
             body: reason.into(),
+        }
+    }
+
+    /// The outcome of a command. Its failure is no definite error, because a part of its work may be done.
+    pub(super) fn of_command(outcome: Result<Value, BoxError>) -> Self {
+        match outcome {
+            Ok(report) => Self {
+                status: 200,
+                headers: Vec::new(),
+                body: report,
+            },
+            Err(error) => Self::broken_off(&describe(&*error)),
         }
     }
 

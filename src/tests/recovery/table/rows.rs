@@ -25,7 +25,7 @@ pub(super) struct Table {
     pub(super) varying_fields: Vec<String>,
     /// Lists of steps that rows use by name.
     pub(super) scripts: BTreeMap<String, Vec<String>>,
-    /// The name of a row is an `operationId`, optionally followed by `/` and a variant.
+    /// The name of a row is an `operationId` or `command`, optionally followed by `/` and a variant.
     pub(super) rows: BTreeMap<String, Row>,
 }
 

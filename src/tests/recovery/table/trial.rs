@@ -6,14 +6,15 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::library::Process;
-use crate::storage::startup;
 use crate::store::{RequestFault, SimulatedBucket, StoreRequest};
 use crate::tests::recovery::table::client::{Client, Variables, require_success};
-use crate::tests::recovery::table::{reply::Reply, rows::Row};
+use crate::tests::recovery::table::{commands, reply::Reply, rows::Row};
 use crate::tests::recovery::{server::SERVER, simulated_time};
-use crate::types::time::{Clock, monotonic, wall_ms};
+use crate::types::time::{monotonic, wall_ms};
 
 const OPERATION_TIME_MAX: Duration = Duration::from_secs(10);
+/// A command waits 30 s for a write that it must not send twice.
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(40);
 /// Store requests within this time after the response still belong to the operation.
 const FOLLOW_UP_TIME: Duration = Duration::from_millis(300);
 /// The seeds differ, because a trial would otherwise draw the ids of the given objects again.
@@ -81,14 +82,7 @@ impl Fixture {
         };
         let set_up = Box::pin(async {
             let bucket = SimulatedBucket::default();
-            startup::open(
-                &*bucket.store(),
-                "simulated",
-                process.open_mode(),
-                &Clock::system(),
-            )
-            .await
-            .unwrap();
+            commands::open(&bucket, process.open_mode()).await.unwrap();
             let mut client = Client::start(&bucket, process, Variables::new());
             client.run(&row.given).await?;
             sleep(FOLLOW_UP_TIME).await;
@@ -289,7 +283,12 @@ impl Run<'_> {
         let sent = monotonic();
         let reply = self.client.send(step).await;
         let time = monotonic() - sent;
-        if time > OPERATION_TIME_MAX {
+        let time_max = if commands::is_command(step) {
+            COMMAND_TIME_MAX
+        } else {
+            OPERATION_TIME_MAX
+        };
+        if time > time_max {
             self.verdict
                 .violations
                 .push(format!("{what} took {time:.1?}"));
