@@ -64,6 +64,8 @@ mod verify;
 
 use std::sync::Arc;
 
+use futures::future::try_join;
+
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
 pub(crate) use rescue::Rescue;
 pub use restore::Restore;
@@ -74,7 +76,9 @@ pub(crate) use schedule::Schedule;
 pub use selection::Selection;
 
 use crate::backup::archive::Archive;
+use crate::engine::Engine;
 use crate::service::Service;
+use crate::storage::format::backup::Generation;
 use crate::storage::{frame::Damaged, placement, startup::PROBE_TIMEOUT};
 use crate::store::{self, ProbeError, Store, probe_with_workarounds};
 use crate::types::{id::random_hex, name::ContainerName, time::Deadline};
@@ -189,17 +193,28 @@ impl Backup {
         Ok(probed)
     }
 
-    /// Id and URL of the store that was saved last, if known.
-    pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
+    /// The newest readable generation, which may be unfinished.
+    async fn last_generation(&self) -> Result<Option<Generation>> {
         for key in self.archive.generations().await?.iter().rev() {
             if let Some(found) = self.archive.load_readable(key).await? {
-                if found.doc.source_url.is_empty() {
-                    return Ok(None);
-                }
-                return Ok(Some((found.doc.source, found.doc.source_url)));
+                return Ok(Some(found.doc));
             }
         }
         Ok(None)
+    }
+
+    /// Id and URL of the store that was saved last, if known.
+    pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
+        let last = self.last_generation().await?;
+        Ok(last
+            .filter(|last| !last.source_url.is_empty())
+            .map(|last| (last.source, last.source_url)))
+    }
+
+    /// Fails if this is the backup of another store.
+    pub(crate) async fn check_source(&self, store: &Engine) -> Result<()> {
+        let (last, record) = try_join(self.last_generation(), save::load_record(store)).await?;
+        last.map_or(Ok(()), |last| save::check_source(&last, record.as_ref()))
     }
 
     /// Shows the progress of long calls, if there is a terminal.

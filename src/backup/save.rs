@@ -77,6 +77,18 @@ pub(super) fn source_id(record: Option<&StoreRecord>) -> String {
         .unwrap_or_default()
 }
 
+/// Fails unless a generation was made of the store with this record.
+pub(super) fn check_source(generation: &Generation, record: Option<&StoreRecord>) -> Result<()> {
+    let id = source_id(record);
+    if generation.source == id {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "this is the backup of the store with the id {}, not of {id}: use another folder or prefix",
+        generation.source
+    )))
+}
+
 /// The newest generations of one scope.
 pub(super) struct Series<'a> {
     backup: &'a Backup,
@@ -106,14 +118,8 @@ impl<'a> Series<'a> {
         let keys = backup.archive.generations().await?;
         let mut generations = newest_first(&backup.archive, &keys);
         while let Some(found) = generations.try_next().await? {
-            // Refuse another store. Backups of an empty replacement would cause those of the lost store to be pruned.
-            if found.doc.source != series.source_id() {
-                return Err(Error::Refused(format!(
-                    "this is the backup of the store with the id {}, not of {}: use another folder or prefix",
-                    found.doc.source,
-                    series.source_id()
-                )));
-            }
+            // Backups of an empty replacement would cause those of the lost store to be pruned.
+            check_source(&found.doc, series.record.as_ref())?;
             if found.doc.scope != series.scope_key() {
                 continue;
             }

@@ -36,6 +36,7 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     }
     if let Some(from) = &config.backup {
         repairer = repairer.with_backup(Box::pin(backup::open(from, &clock)).await?);
+        Box::pin(repairer.check_backup()).await?;
     }
     repair(&repairer, &config).await.map_err(|error| {
         if config.new_history && !config.dry_run {

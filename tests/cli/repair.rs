@@ -159,3 +159,21 @@ async fn a_repair_ends_the_editions_and_on_request_the_histories_of_intact_strea
     let moved = client.patch(SUBSCRIPTION).json(&json!({"position": 0}));
     assert_eq!(moved.send().await.is(200).json()["status"], "active");
 }
+
+#[tokio::test]
+async fn the_backup_of_another_store_is_refused_before_anything_changes() {
+    let [own, other, backup] = [(); 3].map(|()| tempfile::tempdir().expect("a temporary folder"));
+    for folder in [&own, &other] {
+        filled(&ServerOptions::on_folder(folder.path()).start()).await;
+    }
+    let backup = format!("file://{}", backup.path().display());
+    let saved = leat(other.path(), &["backup", "--to", &backup]);
+    assert!(saved.status.success(), "{}", text(&saved));
+    std::fs::remove_dir_all(own.path().join("manifest")).expect("removed");
+
+    let output = leat(own.path(), &["repair", "--from", &backup, "--yes"]);
+    let said = text(&output);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("backup of the store with the id"), "{said}");
+    assert_eq!(files(own.path(), "manifest").len(), 0);
+}

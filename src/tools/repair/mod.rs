@@ -51,7 +51,7 @@ use tokio::sync::Semaphore;
 
 pub(crate) use renewal::Renewal;
 
-use crate::backup::{Backup, Mode, Rescue};
+use crate::backup::{self, Backup, Mode, Rescue};
 use crate::engine::{self, Engine};
 use crate::runtime::progress::Progress;
 use crate::service::{self, Service};
@@ -169,6 +169,14 @@ impl Repairer {
             Progress::show(activity, things)
         } else {
             Progress::default()
+        }
+    }
+
+    /// Fails if the backup belongs to another store. A repair would find nothing in it, and give up what the right one has.
+    pub(crate) async fn check_backup(&self) -> backup::Result<()> {
+        match &self.backup {
+            Some(backup) => backup.check_source(&self.engine()).await,
+            None => Ok(()),
         }
     }
 
