@@ -22,7 +22,7 @@ use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
 use crate::engine::{Engine, ManifestVersion};
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, FoundStream};
-use crate::storage::cas::header::Document;
+use crate::storage::cas::header::{Document, DocumentHeader};
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
 use crate::storage::{self, lost_stream::LostStream};
@@ -124,18 +124,9 @@ impl Copier {
                 loaded => loaded?,
             };
         }
-        let header = &saved.manifest.header;
-        let now_ms = self.source.clock().now_ms();
-        let is_deleted = version.is_some_and(|now| {
-            let has_ended = now.doc.header.incarnation != header.incarnation
-                || !now.doc.header.is_live()
-                || row.is_none() && !exists(&now, now_ms);
-            // A manifest that was rolled back to an old copy has the same lineage, but a lower version. That is a loss,
-            // not a deletion.
-            let is_earlier = now.doc.header.has_lineage_of(header)
-                && now.doc.header.version < earlier.row.version;
-            has_ended && !is_earlier && !now.doc.header.was_lost_since(header)
-        });
+        let now_ms = row.is_none().then(|| self.source.clock().now_ms());
+        let is_deleted = version
+            .is_some_and(|now| proves_deletion(&now, &earlier.row, &saved.manifest.header, now_ms));
         // A loss that was already reported still counts after a deletion, because the operator may have deleted the
         // rest of the stream in order to restore it.
         if is_deleted && !earlier.is_reported {
@@ -255,6 +246,23 @@ impl Copier {
         self.progress.add_bytes(chunk.chunk_bytes());
         Ok(chunk.id)
     }
+}
+
+/// Whether the version `now` proves that the stream in a `row`, which has this `header`, was deleted and not lost (I-28).
+/// A lifetime that is over at `now_ms` counts as a deletion.
+pub(super) fn proves_deletion(
+    now: &ManifestVersion,
+    row: &Row,
+    header: &DocumentHeader,
+    now_ms: Option<u64>,
+) -> bool {
+    let has_ended = now.doc.header.incarnation != header.incarnation
+        || !now.doc.header.is_live()
+        || now_ms.is_some_and(|now_ms| !exists(now, now_ms));
+    // A manifest that was rolled back to an old copy has the same lineage, but a lower version. That is a loss, not a
+    // deletion.
+    let is_earlier = now.doc.header.has_lineage_of(header) && now.doc.header.version < row.version;
+    has_ended && !is_earlier && !now.doc.header.was_lost_since(header)
 }
 
 /// Whether a stream is live, completely created, and not expired at this time.

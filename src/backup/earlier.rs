@@ -77,6 +77,11 @@ impl EarlierGenerations {
             .is_some_and(|(generation, _)| generation.has_damage_in(container))
     }
 
+    /// Whether a section that was needed so far could not be read.
+    pub(super) fn has_unreadable_rows(&self) -> bool {
+        self.tables.iter().any(|(_, table)| table.has_damage)
+    }
+
     /// Time at which the newest generation began.
     pub(super) fn began_ms(&self) -> Option<u64> {
         self.tables

@@ -1,8 +1,8 @@
 //! Detects saved records that a later state of a stream lacks.
 //!
 //! A backup that simply mirrored the store would also mirror its data loss, and pruning would then remove the last good
-//! copy. So a run compares each stream with its earlier rows, and a restore compares an existing stream with the saved
-//! one. Records that were trimmed, have expired or were erased are no loss.
+//! copy. So a run compares each stream with its earlier rows, and a restore or repair compares an existing stream with the
+//! saved one. Records that were trimmed, have expired or were erased are no loss.
 //!
 //! Digests of the records themselves are compared, so it does not matter what has replaced them: a new stream of that
 //! name, a repair, or an old copy of the manifest. Chunks that both states share are not read. Nor is a saved chunk
@@ -59,6 +59,8 @@ pub(super) struct StreamState<'a> {
     /// The chunks that hold records, oldest first, with their keys.
     chunks: Vec<(Ref, String)>,
     last_read: ReadRecords,
+    /// Whether placeholders and guesses may stand for saved records; see [`Self::allowing_repairs`].
+    allows_repairs: bool,
 }
 
 impl<'a> StreamState<'a> {
@@ -87,6 +89,7 @@ impl<'a> StreamState<'a> {
             erased: BTreeMap::new(),
             chunks,
             last_read: ReadRecords::default(),
+            allows_repairs: false,
         }
     }
 
@@ -107,7 +110,37 @@ impl<'a> StreamState<'a> {
             erased: BTreeMap::new(),
             chunks,
             last_read: ReadRecords::default(),
+            allows_repairs: false,
         })
+    }
+
+    /// Lets the results of a repair count as the saved records at their positions: placeholders, and records that had
+    /// arrived when the stream was saved. Only a guess can have moved those, so they need not be read.
+    pub(super) fn allowing_repairs(self) -> Self {
+        Self {
+            allows_repairs: true,
+            ..self
+        }
+    }
+
+    /// The end of the records from `seq_num` on that [`Self::allowing_repairs`] accepts in the place of the `saved` ones,
+    /// if there are any.
+    async fn end_of_accepted(&mut self, seq_num: u64, saved: &Manifest) -> Result<Option<u64>> {
+        if !self.allows_repairs || self.manifest.created_at_ms != saved.created_at_ms {
+            return Ok(None);
+        }
+        let saved_ms = saved.log.last_arrival_ms;
+        if let Some((chunk, _)) = self.chunk_of(seq_num)
+            && chunk.last_arrival_ms <= saved_ms
+        {
+            return Ok(Some(chunk.end_seq()));
+        }
+        let record = self.record(seq_num).await?;
+        let is_accepted = record.is_some_and(|record| {
+            record.arrival_ms <= saved_ms
+                || record.digest == digest(&placeholder(&self.manifest, 0))
+        });
+        Ok(is_accepted.then_some(seq_num + 1))
     }
 
     /// Whether the stream's lifetime or retention leaves nothing of it at `at_ms`.
@@ -163,6 +196,10 @@ impl<'a> StreamState<'a> {
         while seq_num < self.manifest.log.next_seq_num {
             if !held.contains(&seq_num) {
                 return Ok(Some(seq_num));
+            }
+            if let Some(end) = later.end_of_accepted(seq_num, &self.manifest).await? {
+                seq_num = end;
+                continue;
             }
             if let Some(&(chunk, _)) = self.chunk_of(seq_num) {
                 let is_shared = shared

@@ -27,12 +27,14 @@
 //! | `prune`, `unused`, `verify` | removal of generations and of their objects, and their check |
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
-//! | `rescue`, `saved_stream` | find and read what a repair takes from a backup |
+//! | `rescue`, `saved_rows`, `saved_stream` | find and read what a repair takes from a backup |
+//! | `comparison` | what a store still lacks after its repair |
 //!
 //! `storage/format/backup.rs` has the format, `docs/backup.md` the manual.
 
 mod archive;
 mod candidates;
+mod comparison;
 mod containers;
 mod copier;
 mod earlier;
@@ -52,6 +54,7 @@ mod restore;
 mod restorer;
 mod run;
 mod save;
+mod saved_rows;
 mod saved_stream;
 mod scan;
 mod schedule;
@@ -66,6 +69,7 @@ use std::sync::Arc;
 
 use futures::future::try_join;
 
+pub(crate) use comparison::{Comparison, Lack, LackingStream};
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
 pub(crate) use rescue::Rescue;
 pub use restore::Restore;
@@ -215,6 +219,15 @@ impl Backup {
     pub(crate) async fn check_source(&self, store: &Engine) -> Result<()> {
         let (last, record) = try_join(self.last_generation(), save::load_record(store)).await?;
         last.map_or(Ok(()), |last| save::check_source(&last, record.as_ref()))
+    }
+
+    /// Finds what the newest complete generation has of the selection, and the store lacks. It changes nothing.
+    pub(crate) async fn compare(
+        &self,
+        store: &Engine,
+        selection: &Selection,
+    ) -> Result<Comparison> {
+        comparison::compare(&self.archive, store, selection).await
     }
 
     /// Shows the progress of long calls, if there is a terminal.

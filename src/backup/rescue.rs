@@ -1,24 +1,30 @@
 //! Finds in a backup what a repair needs: the saved versions of a stream, and the erasures that came after them.
 //!
-//! It looks at the newest generations, and at those that they keep for records which the store has lost (I-29).
+//! It looks at the newest generations, and at those that they keep for records which the store has lost (I-29). A
+//! stream that a repair has renamed is found by its incarnation, and gets the erasures of both names.
 //!
 //! Like a restore, a repair applies only the erasures that it has loaded. So it first writes the marker that keeps
 //! further ones from beginning (I-38). The next repair from a backup removes the marker of an interrupted one, which
 //! also expires after a day. So only one may run at a time. See `docs/design/repairs.md`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use futures::{TryStreamExt, future::try_join};
+use tokio::sync::{Mutex, OnceCell};
 
 use crate::backup::saved_stream::{SavedStream, SavedVersion};
-use crate::backup::table::{Rows, container_in, load_section, section_of};
-use crate::backup::{Backup, Mode, Result, archive::Archive, erasures::Erasures};
+use crate::backup::{Backup, Error, Mode, Result, archive::Archive, erasures::Erasures};
+use crate::backup::{saved_rows::SavedRows, table::container_in};
 use crate::engine::Engine;
+use crate::runtime::concurrent::each;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, RestoreMarker, Row, Subject};
 use crate::storage::format::erasure_rule::{ChunkEraser, Rule};
 use crate::storage::format::{erased::Form, erasure::Erasure, manifest::Manifest};
-use crate::storage::{damaged::SET_ASIDE, key, stream_notes::noted_history};
+use crate::storage::{
+    damaged::SET_ASIDE, key, lost_stream::is_renamed, stream_notes::noted_history,
+};
 use crate::store::{Store, list_all};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{event::History, id::Incarnation, time::rfc3339};
@@ -29,40 +35,57 @@ const GENERATIONS_MAX: usize = 4;
 const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
 /// What the marker of a repair has in the place of a generation.
 const REPAIR: &str = "repair";
+/// Basins and buckets whose erasures stay in memory although no step uses them.
+const CONTAINERS_MAX: usize = 256;
 
-/// Reads a backup for the steps of one plan.
+/// Reads a backup for the steps of one plan, which run concurrently and share what it has loaded.
 pub(crate) struct Rescue {
     archive: Archive,
     target: Engine,
     mode: Mode,
-    /// The basin or bucket of the last step. Steps come in the order of their names, so they share its rows.
-    open: Mutex<Option<OpenContainer>>,
+    /// The basins and buckets of the steps.
+    containers: Vec<ContainerName>,
+    /// Keys of all generations, oldest first.
+    keys: OnceCell<Vec<String>>,
+    /// The generations that were loaded so far, by key. One that is unfinished or unreadable is `None`.
+    generations: Mutex<HashMap<String, Option<Arc<SavedRows>>>>,
+    /// By the keys of their rows.
+    open: Mutex<HashMap<String, Arc<OpenContainer>>>,
 }
 
+/// A basin or bucket that a step has needed.
 struct OpenContainer {
-    name: ContainerName,
     opened_ms: u64,
     /// Newest first.
-    tables: Vec<Table>,
+    tables: OnceCell<Vec<Table>>,
 }
 
 /// What one generation has of a basin or bucket.
 struct Table {
-    generation: Generation,
-    /// The index and the rows of the last section that was needed.
-    section: Option<(usize, Rows)>,
+    rows: Arc<SavedRows>,
+    /// The row keys of its streams. They are loaded only for a stream that has got another name.
+    by_incarnation: OnceCell<HashMap<Incarnation, String>>,
     erasures: Erasures,
     /// The erasures that cannot be read: the keys and dates of their damaged records.
     unreadable: Vec<(String, u64)>,
 }
 
 impl Rescue {
-    pub(crate) fn new(backup: &Backup, target: &Engine, mode: Mode) -> Self {
+    /// Prepares the search for streams of these basins and buckets. No others may be asked for.
+    pub(crate) fn new(
+        backup: &Backup,
+        target: &Engine,
+        mode: Mode,
+        containers: Vec<ContainerName>,
+    ) -> Self {
         Self {
             archive: backup.archive.clone(),
             target: target.clone(),
             mode,
-            open: Mutex::new(None),
+            containers,
+            keys: OnceCell::new(),
+            generations: Mutex::default(),
+            open: Mutex::default(),
         }
     }
 
@@ -78,32 +101,24 @@ impl Rescue {
         let Some(identity) = &stream.identity else {
             return Ok(None);
         };
-        let now_ms = self.target.clock().now_ms();
-        let mut last = self.open.lock().await;
-        let open = match last.take() {
-            Some(open)
-                if open.name == *container && now_ms.abs_diff(open.opened_ms) < RENEWED_MS =>
-            {
-                open
-            }
-            _ => Box::pin(self.open_container(container, now_ms)).await?,
-        };
-        let key = Subject::Stream(container.clone(), identity.name.clone()).key();
+        let open = self.open(container).await;
+        let load = || Box::pin(self.load_tables(container, open.opened_ms));
         let mut versions = Vec::new();
-        let mut saved_ms = 0;
-        for table in &mut last.insert(open).tables {
+        for table in open.tables.get_or_try_init(load).await? {
+            let incarnation = stream.header.incarnation;
+            let row = table.find_row(container, &identity.name, incarnation);
             // A stream that a repair has listed again has another time of creation. It may have been deleted.
-            if let Some(row) = table.load_row(&self.archive, &key).await?
+            if let Some(row) = Box::pin(row).await?
                 && let Ok(saved) = row.manifest()
-                && saved.header.incarnation == stream.header.incarnation
+                && saved.header.incarnation == incarnation
                 && saved.created_at_ms == stream.created_at_ms
             {
-                saved_ms = table.saved_ms(&row, &saved).max(saved_ms);
                 versions.push(table.version(&row, saved, &identity.name));
             }
         }
         // An older note must not overrule the backup, because the note of a later history may be missing.
-        let since_ms = saved_ms.saturating_sub(CLOCK_ERROR_MS_MAX);
+        let saved_ms = versions.iter().map(|version| version.saved_ms).max();
+        let since_ms = saved_ms.unwrap_or(0).saturating_sub(CLOCK_ERROR_MS_MAX);
         let history = match history {
             None => noted_history(&**self.target.store(), stream, since_ms).await?,
             known => known,
@@ -118,8 +133,8 @@ impl Rescue {
         id: Incarnation,
     ) -> Result<Option<Container>> {
         let key = Subject::Container(name.clone()).key();
-        for mut table in self.tables(&key).await? {
-            if let Some(row) = table.load_row(&self.archive, &key).await?
+        for rows in self.searched_generations(&key).await? {
+            if let Some(row) = rows.row(&key).await?
                 && let Ok(saved) = container_in(&row, name)
                 && saved.header().incarnation == id
             {
@@ -134,15 +149,38 @@ impl Rescue {
         store: &dyn Store,
         only: Option<&ContainerName>,
     ) -> Result<()> {
-        for listed in list_all(store, key::RESTORE.to_owned()).await? {
-            if only.is_none_or(|name| listed.key == RestoreMarker::key_of_streams(name))
-                && let Some(object) = store.get(&listed.key).await?
+        let mut markers = list_all(store, key::RESTORE.to_owned()).await?;
+        markers.retain(|listed| {
+            only.is_none_or(|name| listed.key == RestoreMarker::key_of_streams(name))
+        });
+        let removals = each(markers, |listed| async move {
+            if let Some(object) = store.get(&listed.key).await?
                 && RestoreMarker::decode(&object.bytes, 0).generation == REPAIR
             {
                 store.delete(&listed.key).await?;
             }
-        }
-        Ok(())
+            Ok::<_, Error>(())
+        });
+        removals.try_collect().await
+    }
+
+    /// The entry that all steps in a basin or bucket share. An old one is replaced, so that the marker is renewed.
+    async fn open(&self, name: &ContainerName) -> Arc<OpenContainer> {
+        let now_ms = self.target.clock().now_ms();
+        let mut all = self.open.lock().await;
+        let is_full = all.len() >= CONTAINERS_MAX;
+        all.retain(|_, open| {
+            let is_in_use = Arc::strong_count(open) > 1;
+            now_ms.abs_diff(open.opened_ms) < RENEWED_MS && (is_in_use || !is_full)
+        });
+        let entry = all.entry(Subject::Container(name.clone()).key());
+        let open = entry.or_insert_with(|| {
+            Arc::new(OpenContainer {
+                opened_ms: now_ms,
+                tables: OnceCell::new(),
+            })
+        });
+        open.clone()
     }
 
     async fn write_marker(&self, name: &ContainerName, now_ms: u64) -> Result<()> {
@@ -162,108 +200,147 @@ impl Rescue {
         Ok(())
     }
 
-    async fn open_container(&self, name: &ContainerName, now_ms: u64) -> Result<OpenContainer> {
+    async fn load_tables(&self, name: &ContainerName, now_ms: u64) -> Result<Vec<Table>> {
+        let row_key = Subject::Container(name.clone()).key();
+        let generations = Box::pin(self.searched_generations(&row_key));
+        let in_store = Box::pin(self.load_erasures_under_marker(name, now_ms));
+        let (generations, (stored, unreadable)) = try_join(generations, in_store).await?;
+        let mut tables = Vec::new();
+        for rows in generations {
+            let mut erasures = Erasures::new(rows.row(&row_key).await?.as_ref());
+            let later = Box::pin(rows.later_erasures(name, &self.containers)).await?;
+            erasures.all.extend(later.all.clone());
+            erasures.all.extend(stored.all.clone());
+            let mut unreadable = unreadable.clone();
+            unreadable.retain(|(key, _)| !erasures.all.keys().any(|known| key.contains(known)));
+            tables.push(Table {
+                rows,
+                by_incarnation: OnceCell::new(),
+                erasures,
+                unreadable,
+            });
+        }
+        Ok(tables)
+    }
+
+    /// Keeps further erasures from beginning, unless this is a dry run. Returns those that the store has, and the keys
+    /// and dates of the damaged ones.
+    async fn load_erasures_under_marker(
+        &self,
+        name: &ContainerName,
+        now_ms: u64,
+    ) -> Result<(Erasures, Vec<(String, u64)>)> {
         if self.mode == Mode::Apply {
             self.write_marker(name, now_ms).await?;
         }
         let store = &**self.target.store();
-        let row_key = Subject::Container(name.clone()).key();
-        let mut tables = self.tables(&row_key).await?;
-        for table in &mut tables {
-            let row = table.load_row(&self.archive, &row_key).await?;
-            let saved = Erasures::new(row.as_ref())
-                .with_later(&self.archive, name, &table.generation.key())
-                .await?;
-            table.erasures = saved.with_stored(store, name).await?;
-            // A repair sets a destroyed record aside before it removes it, so one of the two listings has it.
-            let set_aside =
-                list_all(store, format!("{SET_ASIDE}{}", key::erasures(name, None))).await?;
-            let set_aside = set_aside
-                .into_iter()
-                .map(|listed| (listed.key, listed.last_modified_ms));
-            let damaged = table
-                .erasures
-                .damaged
-                .iter()
-                .map(|key| (key.clone(), u64::MAX));
-            let is_saved = |key: &str| table.erasures.all.keys().any(|known| key.contains(known));
-            table.unreadable = damaged
-                .chain(set_aside)
-                .filter(|(key, _)| !is_saved(key))
-                .collect();
+        let stored = Erasures::default().with_stored(store, name).await?;
+        let damaged = stored.damaged.iter().map(|key| (key.clone(), u64::MAX));
+        let mut unreadable: Vec<_> = damaged.collect();
+        // A repair sets a destroyed record aside before it removes it, so one of the two listings has it.
+        for listed in list_all(store, format!("{SET_ASIDE}{}", key::erasures(name, None))).await? {
+            unreadable.push((listed.key, listed.last_modified_ms));
         }
-        Ok(OpenContainer {
-            name: name.clone(),
-            opened_ms: now_ms,
-            tables,
-        })
+        Ok((stored, unreadable))
     }
 
     /// The generations that are searched for the basin or bucket with this row key, newest first.
-    async fn tables(&self, container: &str) -> Result<Vec<Table>> {
-        let mut tables = Vec::new();
+    async fn searched_generations(&self, container: &str) -> Result<Vec<Arc<SavedRows>>> {
+        let keys = self.keys.get_or_try_init(|| self.archive.generations());
+        let mut searched = Vec::new();
         let mut kept = BTreeSet::new();
-        for key in self.archive.generations().await?.iter().rev() {
-            if (tables.len() < GENERATIONS_MAX || kept.contains(key))
-                && let Some(found) = self.archive.load_readable(key).await?
-                && found.doc.is_complete()
-                && found
-                    .doc
+        for key in keys.await?.iter().rev() {
+            if (searched.len() < GENERATIONS_MAX || kept.contains(key))
+                && let Some(rows) = self.complete_generation(key).await?
+                && rows
+                    .generation
                     .scope
                     .as_deref()
                     .is_none_or(|scope| scope == container)
             {
-                kept.extend(found.doc.kept.iter().cloned());
-                tables.push(Table {
-                    generation: found.doc,
-                    section: None,
-                    erasures: Erasures::default(),
-                    unreadable: Vec::new(),
-                });
+                kept.extend(rows.generation.kept.iter().cloned());
+                searched.push(rows);
             }
         }
-        Ok(tables)
+        Ok(searched)
+    }
+
+    async fn complete_generation(&self, key: &str) -> Result<Option<Arc<SavedRows>>> {
+        let mut loaded = self.generations.lock().await;
+        if let Some(known) = loaded.get(key) {
+            return Ok(known.clone());
+        }
+        let found = self.archive.load_readable(key).await?;
+        let rows = found
+            .filter(|found| found.doc.is_complete())
+            .map(|found| Arc::new(SavedRows::new(&self.archive, found.doc)));
+        loaded.insert(key.to_owned(), rows.clone());
+        Ok(rows)
     }
 }
 
 impl Table {
-    /// Loads a row; `None` if the generation lacks it, or its section is damaged.
-    async fn load_row(&mut self, archive: &Archive, key: &str) -> Result<Option<Row>> {
-        let index = section_of(&self.generation.sections, key);
-        if self
-            .section
-            .as_ref()
-            .is_none_or(|(loaded, _)| *loaded != index)
-            && let Some(section) = self.generation.sections.get(index)
-        {
-            let rows = match load_section(archive, section).await {
-                Err(error) if error.is_damage() => Rows::new(),
-                rows => rows?,
-            };
-            self.section = Some((index, rows));
-        }
-        Ok(self
-            .section
-            .as_ref()
-            .and_then(|(_, rows)| rows.get(key).cloned()))
+    fn generation(&self) -> &Generation {
+        &self.rows.generation
     }
 
+    /// The row under the name of a stream, or under the name that it had before a repair.
+    async fn find_row(
+        &self,
+        container: &ContainerName,
+        name: &StreamName,
+        incarnation: Incarnation,
+    ) -> Result<Option<Row>> {
+        let key = Subject::Stream(container.clone(), name.clone()).key();
+        let row = self.rows.row(&key).await?;
+        if row.is_some() || !is_renamed(name, incarnation) {
+            return Ok(row);
+        }
+        let prefix = Subject::Container(container.clone()).key();
+        let load = || self.rows.keys_by_incarnation(&prefix);
+        let keys = self.by_incarnation.get_or_try_init(load).await?;
+        let Some(former) = keys.get(&incarnation) else {
+            return Ok(None);
+        };
+        // Under another name, no erasure would find the copies that a feed or the parked events have.
+        let has_originals = |row: &Row| {
+            row.manifest()
+                .is_ok_and(|saved| !Form::of(&saved).has_copies())
+        };
+        Ok(self.rows.row(former).await?.filter(has_originals))
+    }
+
+    /// The version in a row, for a stream that now has this name.
     fn version(&self, row: &Row, mut saved: Manifest, name: &StreamName) -> SavedVersion {
+        // The history depends on the version number, which only the row has.
+        saved.header.version = row.version;
+        // An erasure by query selects by name, so a stream that has got another name needs the rules of both.
+        let mut renamed = None;
+        if let Some(former) = saved.identity.as_ref().filter(|saved| saved.name != *name) {
+            let mut identity = former.clone();
+            identity.name = name.clone();
+            renamed = Some(Manifest {
+                identity: Some(identity),
+                ..saved.clone()
+            });
+        }
+        let forms: Vec<_> = [&saved].into_iter().chain(&renamed).collect();
+        let rules = |saved: &&Manifest| self.erasures.rules(self.generation(), row, saved);
         let eraser = ChunkEraser {
-            rules: self.erasures.rules(&self.generation, row, &saved),
+            rules: forms.iter().flat_map(rules).collect(),
             form: Form::of(&saved),
             into: (saved.header.incarnation, saved.data_class()),
         };
-        // The history depends on the version number, which only the row has.
-        saved.header.version = row.version;
         let is_unfinished = |erasure: &Erasure| {
-            erasure.finished_ms.is_none()
-                && Rule::for_saved(erasure, &saved, &saved.header).is_some()
+            let selects =
+                |saved: &&Manifest| Rule::for_saved(erasure, saved, &saved.header).is_some();
+            erasure.finished_ms.is_none() && forms.iter().any(selects)
         };
         SavedVersion {
-            generation: rfc3339(self.generation.began_ms()),
+            generation: rfc3339(self.generation().began_ms()),
+            saved_ms: self.saved_ms(row, &saved),
             keys: row.chunk_keys(&saved),
-            obstacle: self.obstacle(row, &saved, name),
+            obstacle: forms.iter().find_map(|saved| self.obstacle(row, saved)),
             has_unfinished_erasure: self.erasures.all.values().any(is_unfinished),
             eraser,
             manifest: saved,
@@ -272,15 +349,16 @@ impl Table {
 
     /// The earliest time at which a row can have been saved.
     fn saved_ms(&self, row: &Row, saved: &Manifest) -> u64 {
-        if self.generation.may_have_older_row(&row.key) {
+        if self.generation().may_have_older_row(&row.key) {
             saved.log.last_arrival_ms
         } else {
-            self.generation.began_ms()
+            self.generation().began_ms()
         }
     }
 
     /// Why the records of a row may have erased content that no rule finds.
-    fn obstacle(&self, row: &Row, saved: &Manifest, name: &StreamName) -> Option<String> {
+    fn obstacle(&self, row: &Row, saved: &Manifest) -> Option<String> {
+        let name = &saved.identity.as_ref()?.name;
         let saved_ms = self.saved_ms(row, saved);
         let is_unreadable = self.unreadable.iter().any(|(key, at_ms)| {
             at_ms.saturating_add(CLOCK_ERROR_MS_MAX) >= saved_ms

@@ -11,12 +11,15 @@ use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::record::decode_run;
 use crate::storage::format::salvage::{Slot, bounded, fill_gaps, is_whole};
 use crate::storage::format::{backup, erasure_rule::ChunkEraser, index::Ref, manifest::Manifest};
+use crate::storage::format::{durable_state::Stage, identity::Identity};
 use crate::types::{event::History, id::ObjectId};
 
 /// A stream as one generation has it.
 pub(crate) struct SavedVersion {
     /// Name of the generation.
     pub(crate) generation: String,
+    /// The earliest time at which this version can have been saved.
+    pub(crate) saved_ms: u64,
     /// It names all chunks directly, without index pages.
     pub(crate) manifest: Manifest,
     /// Why the later erasures cannot be applied. Records are then not read by their numbers.
@@ -83,6 +86,24 @@ impl SavedStream {
     /// The newest manifest of any history. Its settings count, but its numbers may not.
     pub(crate) fn newest_of_any_history(&self) -> Option<&Manifest> {
         self.versions.first().map(|version| &version.manifest)
+    }
+
+    /// The name that the stream had before a repair gave it the `current` one.
+    pub(crate) fn former_identity(&self, current: &Identity) -> Option<&Identity> {
+        let versions = self.versions.iter();
+        versions
+            .filter_map(|version| version.manifest.identity.as_ref())
+            .find(|saved| saved.name != current.name)
+    }
+
+    /// A version that was saved after a time, and in which the stream is not deleted.
+    pub(crate) fn alive_after(&self, at_ms: u64) -> Option<&SavedVersion> {
+        self.versions.iter().find(|version| {
+            let log = &version.manifest.log;
+            let durable = log.durable.as_deref();
+            version.saved_ms.max(log.last_arrival_ms) > at_ms
+                && durable.is_none_or(|durable| durable.stage == Stage::Ready)
+        })
     }
 
     /// Reads the saved copies of the very chunk, snapshot or producer page that a ref names.

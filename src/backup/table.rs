@@ -143,7 +143,7 @@ impl TableReader {
                     self.has_damage = true;
                     tracing::warn!(
                         error = describe(&error),
-                        "an earlier generation is damaged; copying that part again"
+                        "a part of an earlier generation is damaged; going on without it"
                     );
                 }
                 rows => (self.rows, self.replaced) = rows?,

@@ -205,20 +205,28 @@ async fn open_to_save(
     Ok(backup.with_source_url(url.to_string()))
 }
 
-/// Fails if `store` is a copy of the backed-up store, which still exists at another URL. A copy has the same id, and
-/// its backups would cause the original's generations to be pruned.
-async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxError> {
+/// The id of the backed-up store and the URL at which it was, if `store` is a copy of it or has moved. Both have the same id.
+pub(super) async fn other_place(
+    backup: &Backup,
+    store: &StoreUrl,
+) -> Result<Option<(String, StoreUrl)>, BoxError> {
     let Some((id, url)) = backup.last_source().await? else {
-        return Ok(());
+        return Ok(None);
     };
     let url: StoreUrl = url.parse()?;
     if url == *store || store::Place::of(&url, None).await == store::Place::of(store, None).await {
-        return Ok(());
+        return Ok(None);
     }
-    // A store with another id is not a copy. The backup run itself refuses it.
-    if !stores::is_at(store, &id).await? {
+    // A store with another id is not a copy. The backup run or the repair itself refuses it.
+    Ok(stores::is_at(store, &id).await?.then_some((id, url)))
+}
+
+/// Fails if `store` is a copy of the backed-up store, which still exists at another URL. A copy has the same id, and
+/// its backups would cause the original's generations to be pruned.
+async fn check_not_a_copy(backup: &Backup, store: &StoreUrl) -> Result<(), BoxError> {
+    let Some((id, url)) = other_place(backup, store).await? else {
         return Ok(());
-    }
+    };
     let advice = "use another folder or prefix for the backup of a copy. If the store has moved, run `leat backup --moved` once";
     match stores::is_at(&url, &id).await {
         Ok(false) => Ok(()),

@@ -1,26 +1,31 @@
 //! `leat repair`: shows a plan, asks, carries it out, and verifies again.
 //!
 //! One repair can uncover further damage, so this loops until a plan is empty or makes no progress. Plans that lose
-//! data need confirmation. A successful run also drops the saved states in its scope, or begins a new history if asked
-//! to, because no verification can detect a rollback. `tools/repair` has the repairs themselves.
+//! data need confirmation. Once the streams are intact, the command drops the saved states in its scope, or begins a new
+//! history if asked to, because no verification can detect a rollback. Last, it compares the store with the backup.
+//! `tools/repair` has the repairs themselves.
 
 use std::{io::Write, sync::Arc};
 
+use crate::backup::Selection;
 use crate::commands::{backup, output::Stdout};
 use crate::config::stores::{BoxError, TRANSFER_WRITE_TIMEOUT, open, open_mode};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::runtime::question::confirm;
+use crate::serve::raise_file_limit;
 use crate::storage::damaged::SET_ASIDE;
 use crate::tools::inspect;
-use crate::tools::repair::{Renewal, Repairer};
-use crate::types::{display::count, error::describe, name::ContainerName};
+use crate::tools::repair::{Missing, Plan, Renewal, Repairer, Summary};
+use crate::types::{display::count, error::ErrorWithCause, error::describe, name::ContainerName};
 use crate::{engine, store::Retrying, types::time::Clock};
 
 /// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
 const PLANS_MAX: usize = 12;
 
-/// Runs the command. It fails unless the last verification has found no problem.
+/// Runs the command. It fails if the last verification has found a problem, or if a stream lacks saved records.
 pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), BoxError> {
+    // The store and the backup can have hundreds of connections together.
+    raise_file_limit();
     let clock = Clock::system();
     let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
     let store = Arc::new(Retrying::without_timeouts(store));
@@ -34,11 +39,21 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     {
         return accept_feed(&repairer, basin).await;
     }
+    let mut warning = String::new();
     if let Some(from) = &config.backup {
-        repairer = repairer.with_backup(Box::pin(backup::open(from, &clock)).await?);
+        let backup = Box::pin(backup::open(from, &clock)).await?;
+        let own_url = stores.main.without_links();
+        if let Some((_, url)) = Box::pin(backup::other_place(&backup, &own_url)).await? {
+            warning = format!(
+                "WARNING: this is the backup of `{url}`, which has the same id. If both stores were in use after one was \
+                 copied from the other, it has records that this store never had.\n"
+            );
+        }
+        repairer = repairer.with_backup(backup);
         Box::pin(repairer.check_backup()).await?;
     }
-    repair(&repairer, &config).await.map_err(|error| {
+    let repaired = Box::pin(repair(&repairer, &config, &warning)).await;
+    let last = repaired.map_err(|error| {
         if config.new_history && !config.dry_run {
             format!("no history was begun: {}", describe(&*error)).into()
         } else {
@@ -46,10 +61,50 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
         }
     })?;
     if config.new_history {
-        begin_histories(&repairer, &config).await
+        if let Some(last) = &last {
+            write!(Stdout, "{last}")?;
+        }
+        begin_histories(&repairer, &config).await?;
     } else {
-        drop_states(&repairer, &config).await
+        drop_states(&repairer, &config).await?;
+        compare(&repairer, &config, last.as_ref()).await?;
     }
+    if last.is_some_and(|last| !last.is_empty()) {
+        return Err("the streams are intact, but a subscription or token is not".into());
+    }
+    Ok(())
+}
+
+/// Prints the `last` plan, and what the store still lacks of the backup. Fails if that includes records.
+async fn compare(
+    repairer: &Repairer,
+    config: &RepairConfig,
+    last: Option<&Plan>,
+) -> Result<(), BoxError> {
+    let selection = match (config.container.clone(), config.stream.clone()) {
+        (Some(container), Some(stream)) => Selection::Stream(container, stream),
+        (Some(container), None) => Selection::Container(container),
+        (None, _) => Selection::Store,
+    };
+    let comparison = repairer.compare(&selection).await.map_err(|error| {
+        let problem = "the store was not compared with the backup; run the command again";
+        ErrorWithCause::new(problem, error)
+    })?;
+    let from = config.backup.as_ref();
+    let url = from.map(|from| from.url.to_string()).unwrap_or_default();
+    let missing = Missing { comparison, url };
+    let out = &mut Stdout;
+    match last {
+        // The last line of an empty plan would say that there are no problems.
+        Some(last) if missing.has_losses() => write!(out, "{}", last.details())?,
+        Some(last) => write!(out, "{last}")?,
+        None => {}
+    }
+    write!(out, "{missing}")?;
+    if missing.has_losses() {
+        return Err("the store lacks records that the backup has".into());
+    }
+    Ok(())
 }
 
 async fn accept_feed(repairer: &Repairer, basin: &ContainerName) -> Result<(), BoxError> {
@@ -106,37 +161,41 @@ async fn begin_histories(repairer: &Repairer, config: &RepairConfig) -> Result<(
     Ok(writeln!(out, "Began another history in {streams}.")?)
 }
 
-/// Carries out plans until one is empty.
-async fn repair(repairer: &Repairer, config: &RepairConfig) -> Result<(), BoxError> {
+/// Carries out plans until the streams are intact. Returns the last plan, which is not printed yet, or `None` if a repair
+/// has removed the only stream of the scope. The `warning` is printed after each other plan.
+async fn repair(
+    repairer: &Repairer,
+    config: &RepairConfig,
+    warning: &str,
+) -> Result<Option<Plan>, BoxError> {
     let out = &mut Stdout;
     let mut previous = None;
-    for _ in 0..PLANS_MAX {
-        let plan = match repairer
-            .plan(config.container.as_ref(), config.stream.as_ref())
-            .await
-        {
+    let mut summary = Summary::default();
+    for applied in 0..PLANS_MAX {
+        let planned = repairer.plan(config.container.as_ref(), config.stream.as_ref());
+        let plan = match planned.await {
             Err(inspect::Error::StreamNotFound(..)) if previous.is_some() => {
-                return Ok(writeln!(out, "The stream was removed.")?);
+                writeln!(out, "The stream was removed.")?;
+                return Ok(None);
+            }
+            Err(
+                error @ (inspect::Error::StreamNotFound(..) | inspect::Error::ContainerNotFound(_)),
+            ) if !config.new_history => {
+                // The backup may have what the store has lost without a trace.
+                compare(repairer, config, None).await?;
+                return Err(error.into());
             }
             plan => plan?,
         };
-        out.write_all(plan.to_string().as_bytes())?;
-        if plan.is_empty() {
-            // An earlier run may have been interrupted after its last commit.
-            if !config.dry_run
-                && let Some(problem) = repairer.remove_markers(&plan).await
-            {
-                return Err(problem.to_string().into());
+        if plan.has_intact_streams() {
+            // Later plans have pushed the summary of the first one off the screen.
+            if applied > 1 {
+                write!(out, "{}", summary.afterwards())?;
             }
-            if !config.dry_run
-                && config.backup.is_some()
-                && previous.is_none()
-                && let Some(problem) = repairer.repeat_erasures().await
-            {
-                return Err(problem.to_string().into());
-            }
-            return Ok(());
+            finish(repairer, config, &plan, previous.as_ref()).await?;
+            return Ok(Some(plan));
         }
+        out.write_all(format!("{plan}{warning}").as_bytes())?;
         if !plan.is_progress_after(previous.as_ref()) {
             break;
         }
@@ -158,7 +217,30 @@ async fn repair(repairer: &Repairer, config: &RepairConfig) -> Result<(), BoxErr
         for failure in repairer.apply(&plan).await {
             writeln!(out, "Not completed: {failure}")?;
         }
+        summary.add(&plan);
         previous = Some(plan);
     }
     Err("problems remain".into())
+}
+
+/// Does what follows the last commit of a repair, because an earlier run may have been interrupted there.
+async fn finish(
+    repairer: &Repairer,
+    config: &RepairConfig,
+    last: &Plan,
+    previous: Option<&Plan>,
+) -> Result<(), BoxError> {
+    if config.dry_run {
+        return Ok(());
+    }
+    if let Some(problem) = repairer.remove_markers(last).await {
+        return Err(problem.to_string().into());
+    }
+    if config.backup.is_some()
+        && previous.is_none()
+        && let Some(problem) = repairer.repeat_erasures().await
+    {
+        return Err(problem.to_string().into());
+    }
+    Ok(())
 }

@@ -690,6 +690,11 @@ fn encode_name(name: &str) -> String {
     parts.join("/")
 }
 
+fn decode_name(encoded: &str) -> Option<String> {
+    let text = encoded.replace('/', "").to_ascii_uppercase();
+    String::from_utf8(BASE32HEX_NOPAD.decode(text.as_bytes()).ok()?).ok()
+}
+
 /// Catalog entry: lists a stream of a basin or bucket. The object is empty, its key contains all fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogEntry {
@@ -738,6 +743,11 @@ pub const TOKENS: &str = "tokens/";
 #[must_use]
 pub fn token(id: &TokenId) -> String {
     format!("{TOKENS}{}", encode_name(id.as_str()))
+}
+
+/// Parses the id in the key of an access token.
+pub(crate) fn parse_token(key: &str) -> Option<TokenId> {
+    TokenId::try_from(decode_name(key.strip_prefix(TOKENS)?)?.as_str()).ok()
 }
 
 /// Key prefix of all access tokens whose id starts with `prefix`. Some others have it too.
@@ -796,8 +806,7 @@ pub fn catalog_entry(container: Incarnation, entry: &CatalogEntry) -> String {
 #[must_use]
 pub fn parse_catalog_entry(container: Incarnation, key: &str) -> Option<CatalogEntry> {
     let (encoded, leaf) = key.strip_prefix(&catalog(container))?.rsplit_once("/!")?;
-    let text = encoded.replace('/', "").to_ascii_uppercase();
-    let name = String::from_utf8(BASE32HEX_NOPAD.decode(text.as_bytes()).ok()?).ok()?;
+    let name = decode_name(encoded)?;
     let mut parts = leaf.split('-');
     Some(CatalogEntry {
         name: StreamName::try_from(name.as_str()).ok()?,

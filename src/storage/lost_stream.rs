@@ -14,7 +14,7 @@ use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::storage::{Error, cas::document::load};
 use crate::store::{self, ListQuery, Listed, Pages, Store, list_all};
-use crate::types::id::Incarnation;
+use crate::types::{id::Incarnation, name::StreamName};
 
 /// Objects that are removed at the same time.
 const REMOVALS_AT_ONCE: usize = 16;
@@ -32,6 +32,40 @@ pub(crate) struct LostStream {
     manifest: String,
     /// Prefixes of its chunks and index pages.
     prefixes: Vec<String>,
+}
+
+/// The name under which a repair brings back an incarnation whose own name is in use again.
+pub(crate) fn lost_name(incarnation: Incarnation) -> String {
+    format!("lost-{incarnation}")
+}
+
+/// Whether a repair has given a stream its [`lost_name`].
+pub(crate) fn is_renamed(name: &StreamName, incarnation: Incarnation) -> bool {
+    name.as_str().trim_end_matches('-') == lost_name(incarnation)
+}
+
+/// The prefixes of the chunks and index pages of an incarnation.
+pub(crate) fn object_prefixes(stream: &Identity, incarnation: Incarnation) -> Vec<String> {
+    let hash = stream.hash();
+    let chunks = DataClass::ALL.map(|class| key::chunks(class, &hash, incarnation));
+    let pages = key::pages(&hash, incarnation);
+    chunks.into_iter().chain([pages]).collect()
+}
+
+/// The identity that a lost incarnation gets under another name. Hyphens are appended until the name hashes to other key
+/// prefixes, because the sweeper removes everything under the former ones.
+pub(crate) fn renamed(former: &Identity, incarnation: Incarnation, name: &str) -> Identity {
+    let former_prefixes = object_prefixes(former, incarnation);
+    let names = (0..64).filter_map(|hyphens| {
+        StreamName::try_from(format!("{name}{}", "-".repeat(hyphens)).as_str()).ok()
+    });
+    let mut candidates = names.map(|name| Identity {
+        name,
+        ..former.clone()
+    });
+    candidates
+        .find(|candidate| object_prefixes(candidate, incarnation) != former_prefixes)
+        .expect("one name in 256 has the same prefixes")
 }
 
 /// The catalog entries of one name.
@@ -59,8 +93,7 @@ impl LostStream {
     ) -> Result<Option<Self>, Error> {
         let hash = identity.hash();
         let mut prefixes = Vec::new();
-        let chunks = DataClass::ALL.map(|class| key::chunks(class, &hash, incarnation));
-        for prefix in chunks.into_iter().chain([key::pages(&hash, incarnation)]) {
+        for prefix in object_prefixes(identity, incarnation) {
             let query = ListQuery {
                 prefix: prefix.clone(),
                 start_after: None,

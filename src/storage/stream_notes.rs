@@ -49,12 +49,12 @@ pub(crate) async fn noted_history(
     Ok(note.map(|note| parse(&note.bytes)))
 }
 
-/// Whether an incarnation is known to be deleted.
-pub(crate) async fn has_deletion_note(
+/// The time at which the deletion of an incarnation was noted, if it was.
+pub(crate) async fn noted_deletion_ms(
     store: &dyn Store,
     hash: &StreamHash,
     incarnation: Incarnation,
-) -> store::Result<bool> {
+) -> store::Result<Option<u64>> {
     let note = store.get(&key::deletion_note(hash, incarnation)).await?;
-    Ok(note.is_some())
+    Ok(note.map(|note| note.last_modified_ms))
 }

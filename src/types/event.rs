@@ -373,7 +373,7 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but its append had other ids, types, tags or data: if this request repeats it in another form, such as an array in another order, the events are stored; only other events need other ids"
+        "the event at position {position} has the `id` of the first event, but the earlier append had other ids, types, tags or data. If this request is a retry, its events are already stored: keep the id. If these are new events, give them new ids"
     )]
     IdInUse {
         /// Position of the event with that id.

@@ -20,6 +20,7 @@ mod owners;
 mod places;
 mod proxies;
 mod repair;
+mod repair_comparison;
 mod retention;
 mod serve;
 mod settings;

@@ -400,9 +400,14 @@ impl Erasure {
     ///
     /// The new erasure knows no position in that incarnation, so it first [follows](Self::follow) the repair.
     pub(crate) fn for_revived(&self, revived: &Manifest) -> Option<Self> {
+        self.for_renamed(revived.identity.as_ref()?, revived)
+    }
+
+    /// Like [`Self::for_revived`], for an incarnation that had the identity `former` before its repair.
+    pub(crate) fn for_renamed(&self, former: &Identity, revived: &Manifest) -> Option<Self> {
         let identity = revived.identity.as_ref()?;
         let may_select = self.positions.is_empty()
-            && self.own().identity() == *identity
+            && self.own().identity() == *former
             && self.origin.has_copies == Form::of(revived).has_copies()
             && revived.first_arrival_ms()? <= self.started_ms;
         if !may_select {

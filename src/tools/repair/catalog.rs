@@ -336,14 +336,10 @@ pub(super) async fn list_again(
             identity.name.as_str()
         )));
     }
-    let mut cipher = None;
-    for name in Container::names(work.store()).await? {
-        if let Some(Container::Basin(basin)) = Container::load(work.store(), &name).await?
-            && basin.header.incarnation == identity.container
-        {
-            cipher = basin.config.stream_cipher;
-        }
-    }
+    let cipher = match work.container_of(identity).await? {
+        Some(Container::Basin(basin)) => basin.config.stream_cipher,
+        _ => None,
+    };
     work.does(format!(
         "list the stream {:?} again, because it has chunks",
         identity.name.as_str()

@@ -11,26 +11,26 @@ use crate::storage::format::placeholder::{metered_bytes, rebuild};
 use crate::storage::format::salvage::{Slot, bounded, fill_gaps, is_whole};
 use crate::tools::repair::overlap::{Digest, is_compatible};
 use crate::tools::repair::piece::Source;
-use crate::tools::repair::{loose::LooseChunks, numbering::Numbering};
+use crate::tools::repair::{numbering::Numbering, unreferenced::UnreferencedChunks};
 use crate::tools::repair::{work::Result, writer::Writer};
 
 /// Completes the `remains` of a chunk from other chunks of the store, if they have all its records.
 pub(super) async fn complete_from_store(
     writer: &mut Writer<'_, '_>,
-    loose: &mut LooseChunks,
+    unreferenced: &mut UnreferencedChunks,
     lost: &Ref,
     mut remains: Vec<Slot>,
 ) -> Result<Vec<Slot>> {
     let stream = writer.stream;
-    if let Some(copy) = loose.find(lost)
-        && let Source::Loose = copy.source
+    if let Some(copy) = unreferenced.find(lost)
+        && let Source::Unreferenced = copy.source
     {
         fill_gaps(&mut remains, copy.read(writer).await?);
         return Ok(remains);
     }
     // The chunk itself must not count as a source of its records.
-    loose.numbered.retain(|named| named.id != lost.id);
-    let numbering = Numbering::load(writer, loose, *lost, Vec::new());
+    unreferenced.numbered.retain(|named| named.id != lost.id);
+    let numbering = Numbering::load(writer, unreferenced, *lost, Vec::new());
     let pieces = Box::pin(numbering).await?.lay_out();
     let mut is_guess = pieces.iter().any(|piece| piece.is_guess);
     let mut found = Vec::new();
@@ -45,7 +45,7 @@ pub(super) async fn complete_from_store(
     };
     let arrivals = lost.first_arrival_ms..=lost.last_arrival_ms;
     let mut has_traces = false;
-    for other in loose.chunks.values().map(|chunk| &chunk.summary) {
+    for other in unreferenced.chunks.values().map(|chunk| &chunk.summary) {
         if other.id == lost.id
             || other.first_arrival_ms > lost.last_arrival_ms
             || other.last_arrival_ms < lost.first_arrival_ms
@@ -74,7 +74,7 @@ pub(super) async fn complete_from_store(
         fill_gaps(&mut remains, found);
         return Ok(remains);
     }
-    loose.has_doubts |= has_traces;
+    unreferenced.may_hold_lost_records |= has_traces;
     if !is_usable || stream.is_feed() {
         return Ok(remains);
     }

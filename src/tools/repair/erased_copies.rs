@@ -7,15 +7,15 @@ use std::collections::{BTreeSet, HashMap};
 
 use crate::storage::format::erased::{Form, is_accepted_loss};
 use crate::storage::format::{index::Ref, manifest::Manifest, salvage::Slot};
-use crate::tools::repair::loose::LooseChunks;
-use crate::tools::repair::overlap::{Digest, is_erased, is_within};
+use crate::tools::repair::overlap::{Digest, has_times_within, is_erased};
 use crate::tools::repair::piece::{Piece, Source};
+use crate::tools::repair::unreferenced::UnreferencedChunks;
 use crate::tools::repair::{work::Result, writer::Writer};
 
 /// The positions in a layout that must be erased before it is written.
 pub(super) async fn find(
     writer: &Writer<'_, '_>,
-    loose: &LooseChunks,
+    unreferenced: &UnreferencedChunks,
     pieces: &[Piece],
     bounds: &Ref,
 ) -> Result<BTreeSet<u64>> {
@@ -26,12 +26,12 @@ pub(super) async fn find(
     let stream = writer.stream;
     let is_saved = |piece: &Piece| match piece.source {
         Source::Saved | Source::Unerased => true,
-        Source::Loose => !piece.is_guess,
+        Source::Unreferenced => !piece.is_guess,
         _ => false,
     };
-    for chunk in loose.chunks.values() {
+    for chunk in unreferenced.chunks.values() {
         let copy = &chunk.summary;
-        if chunk.erased == 0 || !is_within(copy, bounds) {
+        if chunk.erased == 0 || !has_times_within(copy, bounds) {
             continue;
         }
         let rivals = rivals_of(copy, pieces);

@@ -9,6 +9,7 @@ use std::ops::Range;
 use crate::service::{Service, ServiceResult, events::erasure::Mode};
 use crate::storage::format::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::SalvageOutcome};
+use crate::storage::lost_container::LostContainer;
 use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};
 use crate::store::list_all;
 use crate::tools::repair::work::{Error, Result, Work};
@@ -93,7 +94,7 @@ pub(super) async fn warn_of_guess(
                 None => format!("the positions {:?}", erasure.positions.keys()),
             };
             work.loses(format!(
-                "perhaps the erasure of {selection} from {}: look for its records at the guessed positions, and erase them again",
+                "the erasure of {selection} from {} may miss its records: look for them at the guessed positions, and erase them again",
                 rfc3339(erasure.started_ms)
             ));
         }
@@ -106,6 +107,7 @@ pub(super) async fn warn_of_guess(
 ///
 /// An erasure may have begun in another incarnation, or in none: without chunks, a lost stream looks like an interrupted
 /// creation. Such an erasure is stored again for this incarnation. `since_ms` is the time at which the incarnation has begun.
+/// If the backup knows the former name of a renamed stream, the erasures of that name reach it, too.
 pub(super) async fn extend_to(
     work: &mut Work<'_>,
     identity: &Identity,
@@ -114,13 +116,19 @@ pub(super) async fn extend_to(
 ) -> Result<()> {
     let incarnation = rebuilt.header.incarnation;
     let mut known = erasures_of(work, identity).await?;
+    let mut candidates = known.clone();
+    let saved = work.saved.as_ref();
+    if let Some(former) = saved.and_then(|saved| saved.former_identity(identity)) {
+        candidates.extend(erasures_of(work, former).await?);
+    }
     let mut added = Vec::new();
-    for erasure in known.clone() {
+    for erasure in candidates {
+        let origin = erasure.own().identity();
         // A restore has applied the erasures that were older than it, or has undone them on purpose.
         let is_before_restore = key::is_restored(incarnation) && erasure.started_ms < since_ms;
-        if erasure.own().incarnation() != incarnation
+        if (erasure.own().incarnation() != incarnation || origin != *identity)
             && !is_before_restore
-            && let Some(new) = erasure.for_revived(rebuilt)
+            && let Some(new) = erasure.for_renamed(&origin, rebuilt)
             && !known.iter().any(|other| other.is_same_as(&new))
         {
             known.push(new.clone());
@@ -144,8 +152,14 @@ pub(super) async fn extend_to(
 
 /// The erasures that were requested for the name of a stream.
 async fn erasures_of(work: &Work<'_>, stream: &Identity) -> Result<Vec<Erasure>> {
+    // The key of an erasure has the name of its basin or bucket, which a repair may have changed since.
+    let new_name = LostContainer(stream.container).new_name(stream.kind);
+    let prefix = match work.container.as_ref().filter(|name| **name != new_name) {
+        Some(container) => key::erasures(container, Some(&stream.name)),
+        None => key::ERASURES.to_owned(),
+    };
     let mut erasures = Vec::new();
-    for listed in list_all(work.store(), key::ERASURES.to_owned()).await? {
+    for listed in list_all(work.store(), prefix).await? {
         if !key::may_be_erasure_of(&listed.key, &stream.name) {
             continue;
         }

@@ -174,20 +174,13 @@ pub(super) async fn add_member(
 
 /// The feed whose events belong under this name.
 pub(super) async fn feed_at(work: &Work<'_>, identity: &Identity) -> Result<Option<FeedRef>> {
-    for name in Container::names(work.store()).await? {
-        match Container::load(work.store(), &name).await {
-            Ok(Some(found)) if found.header().incarnation == identity.container => {
-                let link = found
-                    .header()
-                    .feed_link()
-                    .filter(|link| link.config.name == identity.name);
-                return Ok(link.map(|link| link.feed.clone()));
-            }
-            Err(error) if !error.is_damaged() => return Err(error.into()),
-            _ => {}
-        }
-    }
-    Ok(None)
+    let container = work.container_of(identity).await?;
+    let link = container
+        .as_ref()
+        .and_then(|record| record.header().feed_link());
+    Ok(link
+        .filter(|link| link.config.name == identity.name)
+        .map(|link| link.feed.clone()))
 }
 
 /// The header for the new record of a basin or bucket, with the feed that is among its streams.

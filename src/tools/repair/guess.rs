@@ -9,9 +9,11 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use crate::storage::format::index::Ref;
-use crate::tools::repair::loose::Chunk;
-use crate::tools::repair::overlap::{has_more_erased, is_compatible, is_within, remainder, shared};
+use crate::tools::repair::overlap::{
+    has_more_erased, has_times_within, is_compatible, overlap, uncovered,
+};
 use crate::tools::repair::piece::{Digests, Piece, Source};
+use crate::tools::repair::unreferenced::Chunk;
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{PLACEHOLDERS_MAX, Writer};
 use crate::types::id::ObjectId;
@@ -52,7 +54,7 @@ impl Unnumbered {
         bounds: &Ref,
     ) -> Result<Self> {
         chunks.retain(|Chunk { summary, .. }| {
-            is_within(summary, bounds) || may_be_overtaken(summary, bounds)
+            has_times_within(summary, bounds) || may_be_overtaken(summary, bounds)
         });
         chunks.sort_by_key(|chunk| {
             let size = Reverse((chunk.erased, chunk.summary.count));
@@ -62,7 +64,7 @@ impl Unnumbered {
         let mut placeholders = HashSet::new();
         for chunk in chunks {
             let source = if chunk.is_intact {
-                Source::Loose
+                Source::Unreferenced
             } else {
                 Source::Damaged
             };
@@ -72,18 +74,18 @@ impl Unnumbered {
             };
             let mut copies = Copies::default();
             // Earlier releases wrote equal chunks of this size for different positions.
-            if chunk.lost != PLACEHOLDERS_MAX || !chunk.is_all_lost() {
+            if chunk.lost != PLACEHOLDERS_MAX || !chunk.has_only_placeholders() {
                 copies = Copies::find(writer, digests, &piece, &known).await?;
             }
             all.revived.extend(copies.revived);
             let mut parts = Vec::new();
-            for free in remainder(piece.span.seq_nums(), copies.ranges) {
+            for free in uncovered(piece.span.seq_nums(), copies.ranges) {
                 parts.push(digests.cut(writer, &piece, free).await?);
             }
             if !copies.may_be_distinct && chunk.is_intact {
                 all.unplaced.insert(chunk.summary.id, count_of(&parts));
             }
-            if chunk.is_all_lost() {
+            if chunk.has_only_placeholders() {
                 placeholders.insert(chunk.summary.id);
             }
             if !parts.is_empty() {
@@ -147,7 +149,7 @@ impl Unnumbered {
     /// Takes the pieces that have arrived in the time of a gap, as far as they fit into it.
     pub(super) fn take_for(&mut self, gap: &Ref) -> Vec<Piece> {
         let mut taken = self.pieces.clone();
-        taken.retain(|piece| is_within(&piece.span, gap));
+        taken.retain(|piece| has_times_within(&piece.span, gap));
         let count = count_of(&taken);
         let bytes: u64 = taken.iter().map(|piece| piece.span.metered_bytes).sum();
         // A chunk is probably that of a failed append if the others fill the gap exactly, and none of them has its size.
@@ -212,7 +214,7 @@ impl Copies {
             may_be_distinct: true,
             revived: Vec::new(),
         };
-        if known.iter().any(|other| other.has_chunk_of(piece)) {
+        if known.iter().any(|other| other.has_same_chunk(piece)) {
             return Ok(whole);
         }
         let mut copies = Self::default();
@@ -235,7 +237,7 @@ impl Copies {
                     ..whole
                 });
             }
-            let range = shared(&own, &others);
+            let range = overlap(&own, &others);
             let records = own.get(range.clone()).unwrap_or_default();
             let mut arrivals = records.iter().flatten().map(|record| record.arrival_ms);
             if let Some(first_ms) = arrivals.next() {

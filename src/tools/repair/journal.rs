@@ -273,7 +273,7 @@ pub(super) async fn detach(
     writer.shrink(&mut next).await?;
     let lost = writer.finish().await?.lost;
     let saved = next.log.next_seq_num - base.doc.log.next_seq_num - lost;
-    work.does(format!(
+    work.does_with_records(format!(
         "take the stream out of the journal, with {} from there",
         count(saved, "record")
     ));

@@ -27,13 +27,14 @@ use crate::storage::feed_role::former_feed_name;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::{manifest::Manifest, salvage::SalvageOutcome, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
-use crate::storage::key::{self, CatalogEntry, DataClass};
+use crate::storage::key::{self, CatalogEntry};
+use crate::storage::lost_stream::{lost_name, object_prefixes, renamed};
 use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};
-use crate::storage::{self, stream_notes::has_deletion_note, unusable_manifest::UnusableManifest};
+use crate::storage::{self, stream_notes::noted_deletion_ms, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
 use crate::tools::repair::erasures::{self, warn_of_new_name};
 use crate::tools::repair::journal::Journals;
-use crate::tools::repair::work::{Error, NEW_HISTORY, Result, Work};
+use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{
     catalog::{find_by_marker, list_again},
     feed::feed_at,
@@ -43,9 +44,10 @@ use crate::tools::repair::{
 };
 use crate::types::display::records;
 use crate::types::id::{Incarnation, StreamHash};
-use crate::types::name::StreamName;
+use crate::types::time::rfc3339;
 
 const COMPLETE_DELETION: &str = "complete the deletion of the stream";
+const FEED_POSITIONS: &str = "a feed must not use the positions after the backup again";
 
 /// Replaces a manifest that cannot be read.
 pub(super) async fn replace_damaged(
@@ -218,7 +220,6 @@ pub(super) async fn replace_lost(
     if !found.entries.contains(entry) || found.object.is_some() != found.intact.is_some() {
         return Err(Error::Changed);
     }
-    let is_deleted = has_deletion_note(work.store(), &identity.hash(), entry.incarnation).await?;
     match found.intact.as_ref().map(|manifest| &manifest.header) {
         Some(header) if header.incarnation == entry.incarnation => {
             if header.is_live() {
@@ -226,17 +227,21 @@ pub(super) async fn replace_lost(
             }
             work.does(COMPLETE_DELETION);
         }
-        Some(_) if is_deleted => work.does(COMPLETE_DELETION),
+        Some(_) if Box::pin(is_deleted(work, identity, entry)).await? => {
+            work.does(COMPLETE_DELETION)
+        }
         Some(header) if header.state != State::Tombstone => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");
             warn_of_new_name(work, identity).await?;
-            work.ignores_backup("the stream gets another name; `leat restore` can bring its saved state into another store");
             stop_appends(work, journals, identity, entry.incarnation).await?;
             // A lost feed gets the name of a former feed. Erasures then find the copies in it, and the new feed does
             // not collect them.
             let name = match feed_at(work, identity).await? {
-                Some(_) => former_feed_name(entry.incarnation).to_string(),
-                None => format!("lost-{}", entry.incarnation),
+                Some(_) => {
+                    work.ignores_backup(FEED_POSITIONS);
+                    former_feed_name(entry.incarnation).to_string()
+                }
+                None => lost_name(entry.incarnation),
             };
             copy_to_free_name(work, identity, entry, &name).await?;
         }
@@ -257,6 +262,30 @@ pub(super) async fn replace_lost(
         found.unlist(entry).await?;
     }
     Ok(())
+}
+
+/// Whether a note says that an incarnation was deleted. It is an error if the backup contradicts the note, as it does after an
+/// earlier copy has undone the deletion: only the operator knows which is right.
+async fn is_deleted(work: &Work<'_>, identity: &Identity, entry: &CatalogEntry) -> Result<bool> {
+    let hash = identity.hash();
+    let Some(noted_ms) = noted_deletion_ms(work.store(), &hash, entry.incarnation).await? else {
+        return Ok(false);
+    };
+    let (Some(backup), Some(container)) = (work.backup, &work.container) else {
+        return Ok(true);
+    };
+    let stream = Manifest::new(identity, None, entry, String::new());
+    let saved = Box::pin(backup.stream(container, &stream, None)).await?;
+    let Some(alive) = saved.as_ref().and_then(|saved| saved.alive_after(noted_ms)) else {
+        return Ok(true);
+    };
+    Err(Error::Impossible(format!(
+        "a note says that it was deleted at {}, but the backup of {} has it alive: to keep the stream, delete the object `{}` \
+         and repair again; to complete its deletion, repair this stream without --from",
+        rfc3339(noted_ms),
+        alive.generation,
+        key::deletion_note(&hash, entry.incarnation)
+    )))
 }
 
 /// Stops a server that still appends to a lost incarnation, in its journal or in the express store.
@@ -302,22 +331,7 @@ async fn copy_to_free_name(
 ) -> Result<()> {
     // The incarnation stays, because encrypted records depend on it.
     let id = entry.incarnation;
-    let prefixes = |stream: &Identity| {
-        let chunks = DataClass::ALL.map(|class| key::chunks(class, &stream.hash(), id));
-        [&chunks[..], &[key::pages(&stream.hash(), id)]].concat()
-    };
-    // Append hyphens until the name hashes to other key prefixes, because the sweeper removes everything under the
-    // former ones.
-    let names = (0..64).filter_map(|hyphens| {
-        StreamName::try_from(format!("{name}{}", "-".repeat(hyphens)).as_str()).ok()
-    });
-    let free = names
-        .map(|name| Identity {
-            name,
-            ..identity.clone()
-        })
-        .find(|candidate| prefixes(candidate) != prefixes(identity));
-    let free = free.expect("one name in 256 has the same prefixes");
+    let free = renamed(identity, id, name);
     work.does(format!("move its records to the stream {}", free.name));
     let store = work.store();
     if !work.may_commit()? {
@@ -327,7 +341,11 @@ async fn copy_to_free_name(
     if !entries.is_empty() {
         return Ok(());
     }
-    for (from, to) in prefixes(identity).iter().zip(&prefixes(&free)) {
+    // Without this note, the next plan would trust the numbers in a backup of a former history.
+    let note = |stream: &Identity| key::history_note(&stream.hash(), id);
+    store.copy(&note(identity), &note(&free)).await?;
+    let former_prefixes = object_prefixes(identity, id);
+    for (from, to) in former_prefixes.iter().zip(&object_prefixes(&free, id)) {
         let copy = |listed: store::Listed| async move {
             let new_key = listed.key.replacen(from, to, 1);
             store
@@ -361,7 +379,7 @@ async fn rebuild(
     found: &UnusableManifest<'_>,
     entry: &CatalogEntry,
 ) -> Result<()> {
-    if has_deletion_note(work.store(), &identity.hash(), entry.incarnation).await? {
+    if Box::pin(is_deleted(work, identity, entry)).await? {
         work.does(COMPLETE_DELETION);
         work.loses("the list of its forks, so its name is free again; the forks stay");
         if work.may_commit()? {
@@ -374,7 +392,7 @@ async fn rebuild(
     // A feed must not use sequence numbers a second time. The next plan builds a new one.
     if let Some(feed) = feed_at(work, identity).await? {
         work.loses("the newest events, and the positions of the readers of the feed: it is built again from the streams");
-        work.ignores_backup("a feed must not use the positions after the backup again");
+        work.ignores_backup(FEED_POSITIONS);
         copy_to_free_name(work, identity, entry, former_feed_name(feed.id).as_str()).await?;
         if work.may_commit()? {
             found
@@ -434,11 +452,11 @@ async fn rebuild(
     }
     // The newest records leave no trace, so their positions may be used again (I-34).
     next.header.begin_history();
-    work.does(format!(
+    work.does_with_records(format!(
         "write a new manifest with {}",
         records(&(next.first_held()..next.log.next_seq_num))
     ));
-    work.does(NEW_HISTORY);
+    work.begins_history();
     work.loses_from(next.log.next_seq_num);
     erasures::extend_to(work, identity, &next, since_ms).await?;
     if work.may_commit()? {

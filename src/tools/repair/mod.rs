@@ -9,49 +9,58 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `work` | what all steps share |
+//! | `plan`, `effect` | what the steps do and lose, and how that is printed |
+//! | `missing` | prints what the store still lacks of its backup afterwards |
+//! | `work`, `memory` | what all steps share, and how many run at once |
 //! | `catalog` | records of basins and buckets, catalog entries, due markers |
 //! | `manifest`, `rebuild` | manifests, and the content of one that is lost |
 //! | `feed` | feeds, their checkpoints and markers |
 //! | `journal` | journals and their streams |
-//! | `objects` | chunks, index pages, snapshots, producer pages and event indexes |
+//! | `objects`, `rewrite` | chunks, index pages, snapshots, producer pages and event indexes |
 //! | `erasures` | records of erasures; erases again what a repair may have brought back |
 //! | `renewal` | begins another edition or history of streams that seem intact |
 //! | `chunk` | finds the records of a lost chunk in other chunks |
 //! | `saved` | takes lost records from a backup |
 //! | `erased_copies` | keeps saved records erased if only a chunk shows their erasure |
-//! | `loose` | lists the objects whose refs are lost |
+//! | `unreferenced` | lists the objects whose refs are lost |
 //! | `numbering`, `guess` | give their records the stored sequence numbers, or guessed ones |
 //! | `piece`, `overlap` | runs of records, and how their copies are recognised |
 //! | `writer` | writes chunks and index pages, with placeholders for lost records |
 
 mod catalog;
 mod chunk;
+mod effect;
 mod erased_copies;
 mod erasures;
 mod feed;
 mod guess;
 mod journal;
-mod loose;
 mod manifest;
+mod memory;
+mod missing;
 mod numbering;
 mod objects;
 mod overlap;
 mod piece;
+mod plan;
 mod rebuild;
 mod renewal;
+mod rewrite;
 mod saved;
+mod unreferenced;
 mod work;
 mod writer;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
-use tokio::sync::Semaphore;
 
+pub(crate) use missing::Missing;
+pub use plan::Plan;
+pub(crate) use plan::Summary;
 pub(crate) use renewal::Renewal;
 
-use crate::backup::{self, Backup, Mode, Rescue};
+use crate::backup::{self, Backup, Comparison, Mode, Rescue, Selection};
 use crate::engine::{self, Engine};
 use crate::runtime::progress::Progress;
 use crate::service::{self, Service};
@@ -59,14 +68,14 @@ use crate::storage::placement::Placement;
 use crate::store::Store;
 use crate::tools::inspect::{self, Damage, Finding, Problem};
 use crate::tools::repair::journal::Journals;
-use crate::tools::repair::objects::Flaw;
-use crate::tools::repair::work::{Effect, Error, Work};
+use crate::tools::repair::rewrite::Flaw;
+use crate::tools::repair::work::{Error, Work};
+use crate::tools::repair::{effect::Effect, memory::Memory};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::{display::count, error::describe, time::Clock};
+use crate::types::{error::describe, time::Clock};
 
-/// Steps that run at the same time. Fewer of them may be large steps, which hold chunks in memory.
-const STEPS_AT_ONCE: usize = 32;
-const LARGE_STEPS_AT_ONCE: usize = 4;
+/// Steps that run at the same time, as far as their [`Memory`] allows.
+const STEPS_AT_ONCE: usize = 128;
 
 /// Plans and carries out repairs of a store.
 #[derive(Debug)]
@@ -76,19 +85,6 @@ pub struct Repairer {
     options: engine::Options,
     shows_progress: bool,
     backup: Option<Backup>,
-}
-
-/// Problems, how each is repaired, and what that loses. `Display` writes it for an operator.
-#[derive(Debug)]
-pub struct Plan {
-    streams: u64,
-    /// The only basin or bucket that was checked.
-    scope: Option<ContainerName>,
-    has_backup: bool,
-    /// Each finding with the effect of its repair, or with the reason why it cannot be repaired.
-    steps: Vec<(Finding, Result<Effect, String>)>,
-    /// The streams whose placeholders stay, each with the reason.
-    notes: Vec<String>,
 }
 
 /// The repair of one finding.
@@ -180,6 +176,14 @@ impl Repairer {
         }
     }
 
+    /// Finds what the backup has of the selection, and the store lacks. Without a backup, that is nothing.
+    pub(crate) async fn compare(&self, selection: &Selection) -> backup::Result<Comparison> {
+        match &self.backup {
+            Some(backup) => Box::pin(backup.compare(&self.engine(), selection)).await,
+            None => Ok(Comparison::default()),
+        }
+    }
+
     /// Verifies a stream, a container if `stream` is `None`, or the store if both are `None`, and plans its repair.
     pub async fn plan(
         &self,
@@ -207,18 +211,17 @@ impl Repairer {
         let effects = self.run(&steps, self.progress("Planning", "repairs")).await;
         let mut steps: Vec<_> = verified.findings.into_iter().zip(effects).collect();
         // Placeholders are no problem unless the backup has their records.
-        let mut notes = Vec::new();
+        let mut notes = BTreeMap::<_, Vec<_>>::new();
         steps.retain(|(finding, effect)| {
             let idle = effect
                 .as_ref()
                 .ok()
-                .filter(|effect| effect.actions.is_empty());
+                .filter(|effect| effect.lines.is_empty());
             let Some(why) = idle.and_then(|effect| effect.refusal.as_ref()) else {
                 return true;
             };
-            for problem in &finding.problems {
-                notes.push(format!("{problem}; they stay, because {why}"));
-            }
+            let streams = notes.entry(why.clone()).or_default();
+            streams.extend_from_slice(&finding.problems);
             false
         });
         Ok(Plan {
@@ -248,10 +251,13 @@ impl Repairer {
             .iter()
             .zip(&effects)
             .any(|(step, outcome)| step.may_leave_attached(outcome));
-        let has_unplanned = plan
-            .steps
-            .iter()
-            .any(|(finding, effect)| effect.is_err() && finding.damage != Damage::Inconsistent);
+        let has_unplanned = plan.steps.iter().any(|(finding, effect)| {
+            effect.is_err()
+                && !matches!(
+                    finding.damage,
+                    Damage::Inconsistent | Damage::SubscriptionOrToken
+                )
+        });
         if !may_be_attached && !has_unplanned {
             let progress = self.progress("Repairing", "journals");
             effects.extend(self.run(&journals, progress).await);
@@ -339,7 +345,7 @@ impl Repairer {
     /// Carries out the steps that have an accepted effect, and plans the others.
     async fn run(&self, steps: &[Step<'_>], progress: Progress) -> Vec<Result<Effect, String>> {
         let engine = self.engine();
-        let large = Semaphore::new(LARGE_STEPS_AT_ONCE);
+        let memory = Memory::new();
         let journals = Journals::new(steps.iter().map(|step| &step.finding.damage));
         let is_planned = steps.iter().all(|step| step.accepted.is_none());
         let mode = if is_planned {
@@ -347,30 +353,22 @@ impl Repairer {
         } else {
             Mode::Apply
         };
+        let containers = steps
+            .iter()
+            .filter_map(|step| step.finding.container.clone());
+        let mut containers: Vec<_> = containers.collect();
+        containers.dedup();
         let backup = self
             .backup
             .as_ref()
-            .map(|backup| Rescue::new(backup, &engine, mode));
+            .map(|backup| Rescue::new(backup, &engine, mode, containers));
         let backup = backup.as_ref();
         let engine = &engine;
         let journals = &journals;
-        let large = &large;
+        let memory = &memory;
         let progress = &progress;
         let runs = stream::iter(steps).map(|step| async move {
             let damage = &step.finding.damage;
-            let is_large = matches!(
-                damage,
-                Damage::Placeholders(..)
-                    | Damage::Objects(..)
-                    | Damage::Manifest(_)
-                    | Damage::LostManifest(..)
-            ) || backup.is_some()
-                && matches!(damage, Damage::Attached(..) | Damage::StrayManifest(_));
-            let _permit = if is_large {
-                large.acquire().await.ok()
-            } else {
-                None
-            };
             let mut work = Work {
                 engine,
                 placement: &self.placement,
@@ -379,6 +377,8 @@ impl Repairer {
                 backup,
                 container: step.finding.container.clone(),
                 saved: None,
+                memory,
+                share: None,
             };
             let done = repair(&mut work, journals, damage).await;
             progress.add(1);
@@ -439,86 +439,10 @@ fn repair<'a>(
             feed::add_member(work, identity, feed_ref).boxed_local()
         }
         Damage::Erasure(key) => erasures::repair(work, key).boxed_local(),
+        Damage::SubscriptionOrToken => impossible("a repair replaces no subscription or token"),
         Damage::Inconsistent => {
             impossible("its checksums are valid; delete the stream, and restore it from a backup")
         }
         Damage::Unchecked => impossible("it may be intact; run the command again"),
-    }
-}
-
-impl Plan {
-    /// Whether no problem was found.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.steps.is_empty()
-    }
-
-    /// Whether something is lost or uncertain after the repair.
-    #[must_use]
-    pub fn has_losses(&self) -> bool {
-        self.effects().any(|effect| !effect.losses.is_empty())
-    }
-
-    /// Whether this plan has a possible repair and differs from the `previous` one, so that another round is
-    /// worthwhile.
-    pub(crate) fn is_progress_after(&self, previous: Option<&Self>) -> bool {
-        self.effects().next().is_some()
-            && previous.is_none_or(|previous| previous.steps != self.steps)
-    }
-
-    fn effects(&self) -> impl Iterator<Item = &Effect> {
-        self.steps
-            .iter()
-            .filter_map(|(_, effect)| effect.as_ref().ok())
-    }
-}
-
-impl fmt::Display for Plan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (finding, effect) in &self.steps {
-            for problem in &finding.problems {
-                writeln!(f, "{problem}")?;
-            }
-            match effect {
-                Ok(Effect {
-                    actions, losses, ..
-                }) => {
-                    for action in actions {
-                        writeln!(f, "  repair: {action}")?;
-                    }
-                    for loss in losses {
-                        writeln!(f, "  LOST:   {loss}")?;
-                    }
-                }
-                Err(why) => writeln!(f, "  stays as it is: {why}")?,
-            }
-        }
-        for note in &self.notes {
-            writeln!(f, "note: {note}")?;
-        }
-        if self.has_losses() && !self.has_backup {
-            writeln!(
-                f,
-                "If you have a backup, run `leat repair --from BACKUP` instead: it puts back what the backup has, with its numbers."
-            )?;
-        }
-        write!(f, "Checked {}: ", count(self.streams, "stream"))?;
-        if self.is_empty() {
-            return writeln!(f, "found no problems.");
-        }
-        let lossy = self
-            .effects()
-            .filter(|effect| !effect.losses.is_empty())
-            .count();
-        let possible = self.effects().count();
-        write!(
-            f,
-            "{} without loss, {lossy} with loss",
-            count((possible - lossy) as u64, "repair")
-        )?;
-        match self.steps.len() - possible {
-            0 => writeln!(f, "."),
-            others => writeln!(f, ", {others} not possible."),
-        }
     }
 }

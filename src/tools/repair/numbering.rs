@@ -14,23 +14,23 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::storage::format::{index::Ref, placeholder::add_range, salvage::is_whole};
+use crate::storage::format::{index::Ref, placeholder::add_range};
 use crate::storage::ranges::LOST_RECORDS_MAX;
 use crate::tools::repair::erased_copies;
 use crate::tools::repair::guess::Unnumbered;
-use crate::tools::repair::loose::{Chunk, LooseChunks, moved};
-use crate::tools::repair::overlap::{intersection, is_compatible, is_within, remainder, skip};
+use crate::tools::repair::overlap::{
+    has_times_within, intersection, is_compatible, skip, uncovered,
+};
 use crate::tools::repair::piece::{Digests, Piece, Source};
-use crate::tools::repair::work::Result;
-use crate::tools::repair::writer::{Writer, check_gap, span};
+use crate::tools::repair::unreferenced::{Chunk, UnreferencedChunks, moved};
+use crate::tools::repair::writer::{Uploaded, Writer, check_gap, span};
+use crate::tools::repair::{memory::REQUESTS_AT_ONCE, work::Result};
 use crate::types::{display::records, id::ObjectId};
-
-const COPIES_AT_ONCE: usize = 16;
 
 /// Lays out the records of one span of a stream.
 pub(super) struct Numbering<'n, 'a, 'w> {
     writer: &'n mut Writer<'a, 'w>,
-    loose: &'n mut LooseChunks,
+    unreferenced: &'n mut UnreferencedChunks,
     /// The numbers and times within which all records lie.
     bounds: Ref,
     /// The records with stored numbers, by their first one. They do not overlap, and their times do not decrease.
@@ -90,7 +90,7 @@ fn declare_lost_erasures(
         add_range(&mut ranges, *at..at + 1);
     }
     for range in ranges {
-        writer.work.loses(format!(
+        writer.work.loses_records(format!(
             "{}: the saved content stays out, because the store has an erased copy with the same times; \
              the record of that erasure is lost, so request it again",
             records(&range)
@@ -98,10 +98,47 @@ fn declare_lost_erasures(
     }
     for range in suspected {
         if erased.range(range.clone()).next().is_none() {
-            writer.work.loses(format!(
-                "perhaps an erasure in {}, whose record is lost: check these records, and erase them again",
+            writer.work.loses_records(format!(
+                "erased content may return in {}, because the record of an erasure is lost: check these records, and erase them again",
                 records(range)
             ));
+        }
+    }
+}
+
+/// Writes the chunks for a piece, without the content at the `erased` positions.
+async fn upload(
+    writer: &Writer<'_, '_>,
+    piece: &Piece,
+    erased: &BTreeSet<u64>,
+) -> Result<Uploaded> {
+    let work = &*writer.work;
+    let span = piece.span;
+    let whole = Ref {
+        id: piece.chunk.id,
+        ..span
+    };
+    let is_unchanged = piece.is_whole() && erased.range(span.seq_nums()).next().is_none();
+    match piece.source {
+        Source::Indexed if is_unchanged && !piece.is_guess => Ok(Uploaded::unchanged(whole)),
+        Source::Indexed | Source::Unreferenced if is_unchanged => {
+            let _memory = work.memory.for_object(whole.chunk_bytes()).await;
+            let copy = moved(&whole, ObjectId::fresh(), writer.stream.data_class());
+            work.copy(&writer.key(&whole), &writer.key(&copy)).await?;
+            Ok(Uploaded::unchanged(copy))
+        }
+        Source::Lost => {
+            let _memory = work.memory.for_records(&span).await;
+            writer.upload_gap(span).await
+        }
+        _ => {
+            let _memory = work.memory.for_records(&piece.chunk).await;
+            if let Source::Damaged = piece.source {
+                work.set_aside(&writer.key(&piece.chunk)).await?;
+            }
+            let mut slots = Box::pin(piece.read(writer)).await?;
+            erased_copies::erase(writer.stream, erased, span.base_seq, &mut slots);
+            writer.upload(span, slots).await
         }
     }
 }
@@ -110,32 +147,32 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
     /// Finds the records within `bounds`. `others` are the pieces whose numbers are stored outside index pages.
     pub(super) async fn load(
         writer: &'n mut Writer<'a, 'w>,
-        loose: &'n mut LooseChunks,
+        unreferenced: &'n mut UnreferencedChunks,
         bounds: Ref,
         others: Vec<Piece>,
     ) -> Result<Self> {
         let find = |refs: &[Ref]| -> Vec<Piece> {
             refs.iter()
                 .filter(|named| !intersection(&named.seq_nums(), &bounds.seq_nums()).is_empty())
-                .filter_map(|named| loose.find(named))
+                .filter_map(|named| unreferenced.find(named))
                 .collect()
         };
         // Chunks in the store come first, because they need no upload. Of two versions, the erased one is newer.
-        let (mut complete, incomplete): (Vec<_>, Vec<_>) = find(&loose.numbered)
+        let (mut complete, incomplete): (Vec<_>, Vec<_>) = find(&unreferenced.numbered)
             .into_iter()
-            .partition(|piece| loose.is_complete(piece));
-        let chunk_of = |piece: &Piece| loose.chunks.get(&piece.chunk.id);
+            .partition(|piece| unreferenced.is_complete(piece));
+        let chunk_of = |piece: &Piece| unreferenced.chunks.get(&piece.chunk.id);
         complete.sort_by_key(|piece| chunk_of(piece).is_none_or(|chunk| chunk.erased == 0));
-        let mut tentative = find(&loose.tentative);
+        let mut tentative = find(&unreferenced.tentative);
         for piece in &mut tentative {
             piece.is_guess = true;
-            if chunk_of(piece).is_some_and(Chunk::is_all_lost) {
+            if chunk_of(piece).is_some_and(Chunk::has_only_placeholders) {
                 piece.source = Source::Lost;
             }
         }
         let mut numbering = Self {
             writer,
-            loose,
+            unreferenced,
             bounds,
             stored: BTreeMap::new(),
             numbered: HashSet::new(),
@@ -150,10 +187,10 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         {
             Box::pin(numbering.offer(&piece)).await?;
         }
-        let mut chunks: Vec<_> = numbering.loose.chunks.values().copied().collect();
+        let mut chunks: Vec<_> = numbering.unreferenced.chunks.values().copied().collect();
         chunks.retain(|Chunk { summary, .. }| {
             !numbering.numbered.contains(&summary.id)
-                && !numbering.loose.placed.contains(&summary.id)
+                && !numbering.unreferenced.placed.contains(&summary.id)
         });
         let known = numbering.stored.values().cloned().collect();
         let digests = &mut numbering.digests;
@@ -173,7 +210,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let has_other_end = range.end == self.bounds.end_seq()
             && piece.is_whole()
             && piece.span.last_arrival_ms != self.bounds.last_arrival_ms;
-        if has_other_end || !is_within(&piece.span, &self.bounds) {
+        if has_other_end || !has_times_within(&piece.span, &self.bounds) {
             return Ok(());
         }
         let earlier = self.stored.range(..range.end).rev();
@@ -189,7 +226,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         }
         let taken = rivals.iter().map(|rival| rival.span.seq_nums()).collect();
         let mut parts = Vec::new();
-        for free in remainder(range.clone(), taken) {
+        for free in uncovered(range.clone(), taken) {
             let part = self.cut(&piece, free.clone()).await?;
             if free != range && matches!(part.source, Source::Lost) {
                 continue;
@@ -249,7 +286,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
 
     /// Whether two pieces agree about the positions that both have.
     async fn has_same_records(&mut self, own: &Piece, other: &Piece) -> Result<bool> {
-        if own.has_chunk_of(other) && own.origin() == other.origin() {
+        if own.has_same_chunk(other) && own.chunk_start() == other.chunk_start() {
             return Ok(true);
         }
         let start = own.span.base_seq.max(other.span.base_seq);
@@ -276,7 +313,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let has_guess = pieces.iter().any(|piece| piece.is_guess);
         if has_guess && !self.writer.stream.header.is_without_losses() {
             for piece in &mut pieces {
-                piece.is_guess |= matches!(piece.source, Source::Named | Source::Damaged)
+                piece.is_guess |= matches!(piece.source, Source::Indexed | Source::Damaged)
                     && piece.span.end_seq() > saved_end;
             }
         }
@@ -294,7 +331,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let trim_point = self.writer.needed_from;
         let is_start_known = end.is_some();
         // A page still tells how far the stream has reached if its last chunks are gone.
-        let ends = self.loose.numbered.iter().chain(&end);
+        let ends = self.unreferenced.numbered.iter().chain(&end);
         let last = self.stored.values().next_back().map(|last| last.span);
         let end = ends
             .max_by_key(|known| known.end_seq())
@@ -322,7 +359,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                 // A journal has a current trim point, so all records from there on have existed.
                 if is_start_known
                     && !self
-                        .loose
+                        .unreferenced
                         .numbered
                         .iter()
                         .any(|named| named.base_seq == first.base_seq)
@@ -350,7 +387,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             span.base_seq += trimmed;
             span.count -= trimmed;
         }
-        self.loose.has_doubts = true;
+        self.unreferenced.may_hold_lost_records = true;
         Ok(pieces)
     }
 
@@ -396,14 +433,18 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
     pub(super) async fn write(self, mut pieces: Vec<Piece>) -> Result<Vec<Ref>> {
         let Self {
             writer,
-            loose,
+            unreferenced,
             mut numbered,
             ..
         } = self;
         numbered.retain(|id| !self.covered.contains(id));
-        let erased = Box::pin(erased_copies::find(writer, loose, &pieces, &self.bounds)).await?;
-        let mut refs = Vec::new();
-        let mut copies = Vec::new();
+        let erased = Box::pin(erased_copies::find(
+            writer,
+            unreferenced,
+            &pieces,
+            &self.bounds,
+        ))
+        .await?;
         for piece in &mut pieces {
             if piece.is_guess && writer.stream.is_feed() {
                 numbered.remove(&piece.chunk.id);
@@ -411,7 +452,8 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             }
             let span = piece.span;
             let is_lost = matches!(piece.source, Source::Lost);
-            loose.has_doubts |= (is_lost || piece.is_guess) && span.end_seq() > writer.needed_from;
+            unreferenced.may_hold_lost_records |=
+                (is_lost || piece.is_guess) && span.end_seq() > writer.needed_from;
             if piece.is_guess && !is_lost {
                 let source = if piece.skipped == 0 {
                     piece.chunk
@@ -420,36 +462,15 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                 };
                 writer.note_guess(&span, source.first_arrival_ms);
             }
-            let whole = Ref {
-                id: piece.chunk.id,
-                ..span
-            };
-            let is_unchanged = piece.is_whole() && erased.range(span.seq_nums()).next().is_none();
-            match piece.source {
-                Source::Lost => refs.extend(writer.lost_chunks(span).await?),
-                Source::Named if is_unchanged && !piece.is_guess => refs.push(whole),
-                Source::Named | Source::Loose if is_unchanged => {
-                    let copy = moved(&whole, ObjectId::fresh(), writer.stream.data_class());
-                    copies.push((writer.key(&whole), writer.key(&copy)));
-                    refs.push(copy);
-                }
-                _ => {
-                    if let Source::Damaged = piece.source {
-                        writer.work.set_aside(&writer.key(&piece.chunk)).await?;
-                    }
-                    let mut slots = Box::pin(piece.read(writer)).await?;
-                    erased_copies::erase(writer.stream, &erased, span.base_seq, &mut slots);
-                    loose.has_doubts |= !is_whole(&slots, &span);
-                    refs.extend(writer.chunks(span, slots).await?);
-                }
-            }
         }
-        let work = &*writer.work;
-        let copies = stream::iter(&copies).map(|(from, to)| work.copy(from, to));
-        copies
-            .buffer_unordered(COPIES_AT_ONCE)
-            .try_collect::<()>()
-            .await?;
+        let uploads = stream::iter(&pieces).map(|piece| Box::pin(upload(writer, piece, &erased)));
+        let uploads: Vec<_> = uploads.buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        let mut refs = Vec::new();
+        for (piece, uploaded) in pieces.iter().zip(uploads) {
+            unreferenced.may_hold_lost_records |=
+                uploaded.has_placeholders() && !matches!(piece.source, Source::Lost);
+            refs.extend(writer.accept(uploaded));
+        }
         for piece in self.rejected {
             if let Source::Journal(slots) = piece.source {
                 writer
@@ -462,8 +483,10 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let served = pieces
             .iter()
             .filter(|piece| piece.span.base_seq >= writer.needed_from);
-        loose.placed.extend(self.unnumbered.into_placed(served));
-        loose.placed.extend(numbered);
+        unreferenced
+            .placed
+            .extend(self.unnumbered.into_placed(served));
+        unreferenced.placed.extend(numbered);
         Ok(refs)
     }
 }

@@ -1,40 +1,36 @@
 //! Replaces damaged or missing chunks, index pages, snapshots and producer pages.
 //!
-//! What can be salvaged is written to new objects, as are the index pages above them. Lost records become placeholders,
-//! so the others keep their sequence numbers. One commit swaps the refs, and fails if the sweeper has changed them
-//! meanwhile. If a number is a guess, that commit also begins another history.
+//! `rewrite.rs` writes what can be salvaged to new objects, and then the index pages above them. One commit swaps the refs.
+//! If a number is a guess, that commit also begins another history.
+//!
+//! Appends go on meanwhile, and move refs into new index pages. The commit then fails, and only those pages are written
+//! again. The step starts over only if the new objects may be gone, or the damaged ones have changed.
 //!
 //! This file also renews a wrong event index, and ends the history of a stream that was rolled back.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
+use crate::engine::Stream;
 use crate::storage::cas::commit::check_writer;
 use crate::storage::format::feed_position::after_loss;
-use crate::storage::format::index::{Ref, Target};
-use crate::storage::format::salvage::{Slot, is_whole};
 use crate::storage::format::{
-    identity::Identity, manifest::Manifest, placeholder::replace_objects,
+    identity::Identity, index::Ref, manifest::Manifest, placeholder::replace_objects,
 };
-use crate::storage::index_page::StoredPage;
-use crate::tools::repair::work::{Effect, Error, NEW_HISTORY, Result, Work};
-use crate::tools::repair::{chunk::complete_from_store, numbering::Numbering, saved};
-use crate::tools::repair::{loose::LooseChunks, writer::Writer};
+use crate::tools::repair::rewrite::{Flaw, NewIndex, Rewrite};
+use crate::tools::repair::work::{Error, Result, Work};
+use crate::tools::repair::{effect::Effect, writer::Writer};
 use crate::types::{display::count, event::History, id::ObjectId};
 
 const NEW_INDEX: &str = "start a new event index; queries are slower until a sweep has built it";
 const INLINE: &str = "they lie in the manifest, and a repair replaces only those in chunks";
 const NO_RECORDS: &str = "the backup has no readable records for them";
 
-/// Attempts to replace objects whose refs a busy writer keeps moving into new index pages.
+/// How often a step starts over.
 const ATTEMPTS_MAX: usize = 4;
-
-/// What is wrong with the objects that a step replaces.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flaw {
-    Damage,
-    /// They are intact chunks with placeholders. The step has no effect unless a backup has some of those records.
-    Placeholders,
-}
+/// How often the new objects are linked into the index of a busy stream.
+const COMMITS_MAX: usize = 32;
+/// Bytes of records for each byte of memory that their refs need, if all chunks are small.
+const BYTES_PER_INDEX_BYTE: u64 = 64;
 
 /// Commits a version of a stream that names none of these objects. Appends may go on meanwhile.
 pub(super) async fn replace(
@@ -65,26 +61,14 @@ async fn try_replace(
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     check_writer(base, identity)?;
+    work.reserve(base.metered_bytes() / BYTES_PER_INDEX_BYTE)
+        .await;
     work.load_saved(base, Some(base.header.history())).await?;
-    let mut index = Rewrite::load(
-        Writer::new(work, base),
-        damaged.iter().copied().collect(),
-        flaw,
-    )
-    .await?;
-    let mut replaced = HashMap::new();
-    let mut rewritten = base.clone();
-    for refs in rewritten.levels.iter_mut().rev() {
-        for old in std::mem::take(refs) {
-            let new = Box::pin(index.rewrite(old)).await?;
-            if new != [old] {
-                replaced.insert(old.id, new.first().copied());
-            }
-            refs.extend(new);
-        }
-    }
-    if flaw == Flaw::Placeholders && replaced.is_empty() {
-        let work = index.writer.work;
+    let mut rewrite = Rewrite::new(Writer::new(work, base), damaged, flaw);
+    Box::pin(rewrite.replace_chunks()).await?;
+    let index = Box::pin(rewrite.index_of(base)).await?;
+    if flaw == Flaw::Placeholders && index.replaced.is_empty() {
+        let work = rewrite.writer.work;
         let why = work.backup_obstacle().or(work.effect.refusal.as_deref());
         let refusal = Some(why.unwrap_or(NO_RECORDS).to_owned());
         work.effect = Effect {
@@ -93,62 +77,90 @@ async fn try_replace(
         };
         return Ok(());
     }
-    // A chunk of very many placeholders is replaced by several, which may need index pages.
-    let has_more_refs = rewritten.refs().count() > base.refs().count();
-    if has_more_refs {
-        rewritten.tail.0.clear();
-        index.writer.shrink(&mut rewritten).await?;
-    }
-    if let Some(durable) = &base.log.durable {
-        if let Some(snapshot) = &durable.snapshot_ref
-            && damaged.contains(&snapshot.object.id)
-        {
-            let loss = format!("the snapshot at offset {:016x}", snapshot.at);
-            let new = index.rewrite_side_object(snapshot.object, loss).await?;
-            replaced.insert(snapshot.object.id, new);
-        }
-        if let Some(page) = durable.producers.page
-            && damaged.contains(&page.object.id)
-        {
-            let loss = "the state of older producers: their repeated appends are not recognised";
-            let new = index
-                .rewrite_side_object(page.object, loss.to_owned())
-                .await?;
-            replaced.insert(page.object.id, new);
-        }
-    }
-    let Rewrite { writer, loose, .. } = index;
+    let side_objects = Box::pin(rewrite.replace_side_objects()).await?;
+    let declared = Box::pin(rewrite.declare()).await?;
+    let work = &mut *rewrite.writer.work;
     let all = base.log.next_seq_num - base.log.trim_point;
-    let declared = writer.finish().await?;
-    let kept = all.saturating_sub(declared.lost);
-    work.does(format!(
-        "replace {}, and keep {kept} of {}",
+    work.does_with_records(format!(
+        "replace {}, and keep {} of {}",
         count(damaged.len() as u64, "object"),
+        all.saturating_sub(declared.lost),
         count(all, "record")
     ));
-    loose.set_aside(work).await?;
     if declared.has_guess {
-        work.does(NEW_HISTORY);
+        work.begins_history();
     }
-    let edit = |now: &Manifest| {
-        let mut next = if declared.has_guess {
+    if !work.may_commit()? {
+        return Ok(());
+    }
+    let swap = Swap {
+        base,
+        side_objects,
+        has_guess: declared.has_guess,
+    };
+    Box::pin(swap.commit(&stream, &mut rewrite, index)).await
+}
+
+/// The commit that puts new objects in the place of damaged ones.
+struct Swap<'a> {
+    /// The version that was current when the first new object was written.
+    base: &'a Manifest,
+    /// The replacement of each damaged snapshot and producer page; `None` if its content is lost.
+    side_objects: HashMap<ObjectId, Option<Ref>>,
+    has_guess: bool,
+}
+
+impl Swap<'_> {
+    /// Commits the new objects. After a conflict, it links them into the index of the current version.
+    async fn commit(
+        &self,
+        stream: &Stream,
+        rewrite: &mut Rewrite<'_, '_>,
+        mut index: NewIndex,
+    ) -> Result<()> {
+        for _ in 0..COMMITS_MAX {
+            let edit = |now: &Manifest| self.apply_to(now, &index);
+            match Box::pin(rewrite.writer.work.update(stream, edit)).await {
+                Err(Error::Changed) => {}
+                done => return done,
+            }
+            let current = stream.refresh_live().await?;
+            if !self.may_name_new_objects(&current.doc) {
+                break;
+            }
+            index = Box::pin(rewrite.index_of(&current.doc)).await?;
+        }
+        Err(Error::Changed)
+    }
+
+    /// Under another epoch, the sweeper may have collected the new objects (I-8).
+    fn may_name_new_objects(&self, version: &Manifest) -> bool {
+        version.header.history() == self.base.header.history()
+            && version.collection_epoch == self.base.collection_epoch
+    }
+
+    /// The version after `now`; `None` if `now` no longer has the refs that the new index replaces.
+    fn apply_to(&self, now: &Manifest, index: &NewIndex) -> Option<Manifest> {
+        let mut next = if self.has_guess {
             after_loss(now)
         } else {
             now.next()
         };
-        let has_refs = replace_objects(&mut next, &replaced) == replaced.len()
-            && (!has_more_refs || now.levels == base.levels);
-        if has_more_refs {
-            next.levels.clone_from(&rewritten.levels);
+        if replace_objects(&mut next, &index.replaced) != index.replaced.len() {
+            return None;
+        }
+        // A client may have replaced a damaged snapshot or producer page meanwhile, which is just as good.
+        replace_objects(&mut next, &self.side_objects);
+        if let Some(levels) = &index.levels {
+            if now.levels != levels.former {
+                return None;
+            }
+            next.levels.clone_from(&levels.new);
         }
         next.header.renew_event_index();
-        next.classes_used |= base.data_class().bit();
-        // Under another epoch, the sweeper may have collected the new objects (I-8).
-        let may_name_new_objects = now.header.history() == base.header.history()
-            && now.collection_epoch == base.collection_epoch;
-        (has_refs && may_name_new_objects).then_some(next)
-    };
-    work.update(&stream, edit).await
+        next.classes_used |= self.base.data_class().bit();
+        self.may_name_new_objects(now).then_some(next)
+    }
 }
 
 /// Replaces the event index with this id by one without segments. Queries and the sweeper build them from the records.
@@ -181,7 +193,7 @@ pub(super) async fn end_history(
     let stream = work.engine.stream(identity);
     let base = &stream.refresh_live().await?.doc;
     check_writer(base, identity)?;
-    work.does(NEW_HISTORY);
+    work.begins_history();
     if base.header.event_index().is_some() {
         work.does(NEW_INDEX);
     }
@@ -189,131 +201,4 @@ pub(super) async fn end_history(
     work.loses_from(lost_from);
     let end = |now: &Manifest| (now.header.history() == history).then(|| after_loss(now));
     work.update(&stream, end).await
-}
-
-/// Rewrites the index of one version.
-struct Rewrite<'a, 'w> {
-    writer: Writer<'a, 'w>,
-    damaged: HashSet<ObjectId>,
-    /// Content of the index pages that can be read.
-    pages: HashMap<ObjectId, Vec<Ref>>,
-    loose: LooseChunks,
-    flaw: Flaw,
-}
-
-impl<'a, 'w> Rewrite<'a, 'w> {
-    async fn load(writer: Writer<'a, 'w>, damaged: HashSet<ObjectId>, flaw: Flaw) -> Result<Self> {
-        let store = writer.work.store();
-        let stream = writer.stream;
-        let mut open = stream.levels.concat();
-        open.extend(stream.side_objects());
-        let mut used = HashSet::new();
-        let mut pages = HashMap::new();
-        while let Some(object) = open.pop() {
-            // A damaged object is searched for records, too: an intact chunk may lie under the key of another one.
-            if !damaged.contains(&object.id) {
-                used.insert(object.id);
-            }
-            if !object.is_page() {
-                continue;
-            }
-            let stored =
-                StoredPage::fetch(store, &stream.hash, stream.header.incarnation, &object).await?;
-            match stored.salvage()? {
-                Some(page) => {
-                    open.extend(&page.refs);
-                    pages.insert(object.id, page.refs);
-                }
-                None if damaged.contains(&object.id) => {}
-                None => return Err(Error::Changed),
-            }
-        }
-        let mut loose = match flaw {
-            Flaw::Damage => LooseChunks::load(store, stream, &used).await?,
-            Flaw::Placeholders => LooseChunks::default(),
-        };
-        // The damaged chunks have positions, so they must not fill the gap of a lost page.
-        loose.placed.extend(&damaged);
-        Ok(Self {
-            loose,
-            flaw,
-            writer,
-            damaged,
-            pages,
-        })
-    }
-
-    /// Refs to the same records that lead to no damaged object.
-    async fn rewrite(&mut self, object: Ref) -> Result<Vec<Ref>> {
-        let is_damaged = self.damaged.contains(&object.id);
-        let Target::Page { level, .. } = object.target else {
-            return if is_damaged {
-                self.rewrite_chunk(object).await
-            } else {
-                Ok(vec![object])
-            };
-        };
-        let mut refs = Vec::new();
-        if let Some(old) = self.pages.remove(&object.id) {
-            for child in &old {
-                refs.extend(Box::pin(self.rewrite(*child)).await?);
-            }
-            if refs == old && !is_damaged {
-                return Ok(vec![object]);
-            }
-        } else {
-            let saved = saved::pieces(self.writer.work, &self.loose, &object);
-            let numbering = Numbering::load(&mut self.writer, &mut self.loose, object, saved);
-            let mut numbering = Box::pin(numbering).await?;
-            let pieces = numbering.lay_out();
-            refs = Box::pin(numbering.write(pieces)).await?;
-            for below in 0..level {
-                refs = self.writer.pages(below, &refs).await?;
-            }
-        }
-        if is_damaged {
-            self.writer
-                .work
-                .set_aside(&self.writer.key(&object))
-                .await?;
-        }
-        Ok(vec![self.writer.page(level, refs).await?])
-    }
-
-    async fn rewrite_chunk(&mut self, chunk: Ref) -> Result<Vec<Ref>> {
-        if self.flaw == Flaw::Placeholders {
-            return Ok(vec![
-                Box::pin(saved::replace_placeholders(&mut self.writer, chunk)).await?,
-            ]);
-        }
-        let mut slots = self.salvage(&chunk).await?;
-        if !is_whole(&slots, &chunk) {
-            slots = Box::pin(saved::complete_by_numbers(&mut self.writer, &chunk, slots)).await?;
-        }
-        if !is_whole(&slots, &chunk) {
-            let completed = complete_from_store(&mut self.writer, &mut self.loose, &chunk, slots);
-            slots = Box::pin(completed).await?;
-        }
-        self.writer.chunks(chunk, slots).await
-    }
-
-    /// Writes a snapshot or producer page again. If its content is lost, this reports the `loss` and returns `None`.
-    async fn rewrite_side_object(&mut self, object: Ref, loss: String) -> Result<Option<Ref>> {
-        let slots = self.salvage(&object).await?;
-        if !is_whole(&slots, &object) {
-            self.writer.work.loses(loss);
-            return Ok(None);
-        }
-        Ok(Some(Ref {
-            metered_bytes: object.metered_bytes,
-            ..self.writer.chunk(object, slots).await?
-        }))
-    }
-
-    /// Sets a chunk aside, and reads what is left of it in the store and in the backup.
-    async fn salvage(&self, chunk: &Ref) -> Result<Vec<Slot>> {
-        self.writer.work.set_aside(&self.writer.key(chunk)).await?;
-        let remains = self.writer.remains(chunk).await?;
-        saved::complete_from_copy(self.writer.work, chunk, remains).await
-    }
 }

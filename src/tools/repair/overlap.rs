@@ -1,7 +1,10 @@
 //! Recognises the same records in two objects (*pure*).
 //!
 //! Merges, erasures, repairs and unused uploads leave several copies of a record, and no copy has a sequence number.
-//! A repair that counted each copy would move all later records. So it compares runs of records by their [`Digest`]s.
+//! A repair that counted each copy would move all later records. So it compares sequences of records by their [`Digest`]s.
+//!
+//! Two things make that more than a test for equality. One copy of a record may be erased, so a digest also has the hash
+//! that the record would have after an erasure. And a damaged record or a placeholder has no digest, so it matches anything.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,14 +19,15 @@ use crate::storage::format::{
 use crate::types::erasure::ERASED;
 use crate::types::record::SequencedRecord;
 
-/// What a comparison needs of a record.
+/// The times of a record and hashes of its content, which are all that a comparison needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Digest {
     pub(super) arrival_ms: u64,
     pub(super) timestamp: u64,
+    /// The hash of the headers and the body.
     pub(super) content: u64,
-    /// The hash of the content after an erasure.
-    erased: u64,
+    /// The hash that they have after an erasure.
+    content_if_erased: u64,
 }
 
 impl Digest {
@@ -43,16 +47,16 @@ impl Digest {
             arrival_ms: *arrival_ms,
             timestamp: record.timestamp,
             content,
-            erased: form.erase(&record).as_ref().map_or(content, hash),
+            content_if_erased: form.erase(&record).as_ref().map_or(content, hash),
         })
     }
 
     /// Whether both are the same record, of which one copy may be erased.
-    fn is_like(&self, other: &Self) -> bool {
+    fn is_same_record(&self, other: &Self) -> bool {
         self.timestamp == other.timestamp
             && (self.content == other.content
-                || self.content == other.erased
-                || self.erased == other.content)
+                || self.content == other.content_if_erased
+                || self.content_if_erased == other.content)
     }
 }
 
@@ -66,51 +70,53 @@ fn hash(record: &SequencedRecord) -> u64 {
     hasher.finish()
 }
 
-/// The pairs in which both records are known, if the runs begin at the same position.
-fn pairs<'a>(
+/// Pairs the records of two sequences that begin at the same position, and leaves out the pairs with an unknown record.
+fn known_pairs<'a>(
     own: &'a [Option<Digest>],
     other: &'a [Option<Digest>],
 ) -> impl Iterator<Item = (Digest, Digest)> + 'a {
     own.iter().zip(other).filter_map(|(a, b)| a.zip(*b))
 }
 
-/// Whether two runs that begin at the same position have no different records.
+/// Whether two sequences that begin at the same position agree wherever both records are known.
 pub(super) fn is_compatible(own: &[Option<Digest>], other: &[Option<Digest>]) -> bool {
-    pairs(own, other).all(|(a, b)| a.is_like(&b))
+    known_pairs(own, other).all(|(a, b)| a.is_same_record(&b))
 }
 
-/// The indexes of the `own` records that the `other` run has, too. Both are parts of one stream, so either contains the
-/// other, or begins with its end.
-pub(super) fn shared(own: &[Option<Digest>], other: &[Option<Digest>]) -> Range<usize> {
-    let first_known = |run: &[Option<Digest>]| run.iter().position(Option::is_some);
+/// The indexes of the `own` records that the `other` sequence has, too, although the positions of neither are known.
+///
+/// Both are parts of one stream, so one contains the other or begins with its end. This tries each such alignment, and
+/// takes the longest in which all known records agree: `[c, d, e]` overlaps `[a, b, c, d]` at its indexes `0..2`.
+pub(super) fn overlap(own: &[Option<Digest>], other: &[Option<Digest>]) -> Range<usize> {
+    let first_known = |records: &[Option<Digest>]| records.iter().position(Option::is_some);
     let (Some(own_known), Some(other_known)) = (first_known(own), first_known(other)) else {
         return 0..0;
     };
-    let starts = (0..other.len())
-        .map(|at| (0, at))
-        .chain((1..own.len()).map(|at| (at, 0)));
+    let own_begins_later = (0..other.len()).map(|other_start| (0, other_start));
+    let own_begins_earlier = (1..own.len()).map(|own_start| (own_start, 0));
     let mut longest = 0..0;
-    for (own_at, other_at) in starts {
-        let length = (own.len() - own_at).min(other.len() - other_at);
+    for (own_start, other_start) in own_begins_later.chain(own_begins_earlier) {
+        let length = (own.len() - own_start).min(other.len() - other_start);
+        // Skip the leading unknown records at once. A long gap would otherwise be scanned for each alignment.
         let unknown = own_known
-            .saturating_sub(own_at)
-            .max(other_known.saturating_sub(other_at));
-        let mut pairs = pairs(
-            own.get(own_at + unknown..).unwrap_or_default(),
-            other.get(other_at + unknown..).unwrap_or_default(),
+            .saturating_sub(own_start)
+            .max(other_known.saturating_sub(other_start));
+        let mut pairs = known_pairs(
+            own.get(own_start + unknown..).unwrap_or_default(),
+            other.get(other_start + unknown..).unwrap_or_default(),
         )
         .peekable();
         if length > longest.len()
             && pairs.peek().is_some()
-            && pairs.all(|(a, b)| a.arrival_ms == b.arrival_ms && a.is_like(&b))
+            && pairs.all(|(a, b)| a.arrival_ms == b.arrival_ms && a.is_same_record(&b))
         {
-            longest = own_at..own_at + length;
+            longest = own_start..own_start + length;
         }
     }
     longest
 }
 
-/// Whether one of the `own` records is erased, although the `other` run, which has the same records, has its content.
+/// Whether one of the `own` records is an erased copy of a record that still has its content in the `other` sequence.
 pub(super) fn has_more_erased(own: &[Option<Digest>], other: &[Option<Digest>]) -> bool {
     let contents: HashSet<_> = other
         .iter()
@@ -120,7 +126,7 @@ pub(super) fn has_more_erased(own: &[Option<Digest>], other: &[Option<Digest>]) 
     let erasable: HashSet<_> = other
         .iter()
         .flatten()
-        .map(|record| (record.timestamp, record.erased))
+        .map(|record| (record.timestamp, record.content_if_erased))
         .collect();
     let mut own = own
         .iter()
@@ -129,21 +135,22 @@ pub(super) fn has_more_erased(own: &[Option<Digest>], other: &[Option<Digest>]) 
     own.any(|record| erasable.contains(&record) && !contents.contains(&record))
 }
 
-/// Whether the times of some records lie within those of a span.
-pub(super) fn is_within(records: &Ref, span: &Ref) -> bool {
+/// Whether some `records` have arrived during a `span`, and have no later timestamp than its last record.
+pub(super) fn has_times_within(records: &Ref, span: &Ref) -> bool {
     records.first_arrival_ms >= span.first_arrival_ms
         && records.last_arrival_ms <= span.last_arrival_ms
         && records.last_timestamp <= span.last_timestamp
 }
 
-/// In an encrypted stream, an erased record looks like a placeholder. In doubt it must stay erased.
+/// Whether the content of a record was erased. In an encrypted stream, an erased record looks like a placeholder, and in
+/// doubt it must stay erased.
 pub(super) fn is_erased(stream: &Manifest, record: &StampedRecord) -> bool {
     stream.cipher.is_some() && is_placeholder(stream, record)
         || record.headers.iter().any(|header| header.name == ERASED)
 }
 
 /// The parts of `all` that lie in none of the `taken` ranges.
-pub(super) fn remainder(all: Range<u64>, mut taken: Vec<Range<u64>>) -> Vec<Range<u64>> {
+pub(super) fn uncovered(all: Range<u64>, mut taken: Vec<Range<u64>>) -> Vec<Range<u64>> {
     taken.sort_by_key(|range| range.start);
     let mut free = Vec::new();
     let mut at = all.start;
@@ -156,6 +163,7 @@ pub(super) fn remainder(all: Range<u64>, mut taken: Vec<Range<u64>>) -> Vec<Rang
     free
 }
 
+/// The positions that lie in both ranges. The result is empty if there are none.
 pub(super) fn intersection(a: &Range<u64>, b: &Range<u64>) -> Range<u64> {
     a.start.max(b.start)..a.end.min(b.end)
 }

@@ -1,7 +1,11 @@
-//! A run of consecutive records that a repair has found, and where it can be read.
+//! A range of consecutive records that a repair has found, and the source from which they can be read.
 //!
-//! Sources overlap, so a repair often needs only a part of an object. A [`Piece`] describes that part without holding
-//! its records, so the memory of a repair does not grow with the bytes of a stream.
+//! A repair puts a stream together from chunks in the store, from the backup and from journals. These sources overlap, so it
+//! often needs only a part of one. For example, if the backup has the records 0 to 9 and a chunk has 5 to 14, the stream
+//! gets two [`Piece`]s: all of the backup's, and the last five records of the chunk.
+//!
+//! A piece from a chunk holds no records, so the memory of a repair does not grow with the bytes of a stream. Pieces are
+//! compared by the [`Digests`] of their records, and read only when the new chunks are written.
 
 use std::{collections::HashMap, ops::Range, rc::Rc};
 
@@ -20,15 +24,16 @@ const CACHED_DIGESTS_MAX: usize = 500_000;
 /// Where the records of a [`Piece`] are.
 #[derive(Clone)]
 pub(super) enum Source {
-    /// An intact chunk that an index page names. It can keep its key.
-    Named,
-    /// Another intact chunk. It needs a new key, because a server or sweeper may still remove it as unused.
-    Loose,
+    /// An intact chunk to which a surviving index page refers. It can keep its key.
+    Indexed,
+    /// An intact chunk to which no page refers. It is copied to a new key, because a server or sweeper may still delete it as garbage.
+    Unreferenced,
     /// A chunk in which some blocks may still be readable.
     Damaged,
-    /// An intact chunk that the backup has, too. The erasures since the backup must be applied to it.
+    /// An intact chunk of the store that the backup has, too. It may have content that was erased since the backup, so it is
+    /// written again without that.
     Unerased,
-    /// The backup.
+    /// A chunk or the inline tail in the backup.
     Saved,
     /// Records of a journal.
     Journal(Rc<[Slot]>),
@@ -36,18 +41,19 @@ pub(super) enum Source {
     Lost,
 }
 
+/// Consecutive records of one source.
 #[derive(Clone)]
 pub(super) struct Piece {
     pub(super) source: Source,
-    /// The ref with which the source is read.
+    /// The ref to all records of the source, of which this piece may be a part.
     pub(super) chunk: Ref,
     /// Number of the records of `chunk` that come before this piece.
     pub(super) skipped: u64,
-    /// The numbers and times of the records. Its id identifies the piece.
+    /// The sequence numbers and times of this piece's records. Its id names no object, and is the key in [`Digests`].
     pub(super) span: Ref,
-    /// Whether nothing has stored the sequence numbers.
+    /// Whether the sequence numbers are guessed, because no index page, journal or backup has stored them, or these disagree.
     pub(super) is_guess: bool,
-    /// Other pieces with stored numbers, which have records that a damaged backup lacks.
+    /// Pieces for the same positions, which supply the records that are damaged in the backup.
     pub(super) fallbacks: Vec<Self>,
 }
 
@@ -83,18 +89,20 @@ impl Piece {
         Some(Self::new(Source::Journal(slots.into()), all))
     }
 
+    /// Whether this piece has all records of its source.
     pub(super) fn is_whole(&self) -> bool {
         self.span.count == self.chunk.count
     }
 
     /// Whether both pieces come from chunks with the same bytes.
-    pub(super) fn has_chunk_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_chunk(&self, other: &Self) -> bool {
         let content = self.chunk.content();
         self.chunk.id == other.chunk.id || content.is_some() && content == other.chunk.content()
     }
 
-    /// The sequence number that the first record in the object would have.
-    pub(super) fn origin(&self) -> u64 {
+    /// The sequence number that this piece implies for the first record in its chunk, even if that record is trimmed or
+    /// skipped. Two pieces of one chunk agree about all positions if they agree about this one.
+    pub(super) fn chunk_start(&self) -> u64 {
         let first = match self.chunk.target {
             Target::Chunk { first, .. } => first,
             Target::Page { .. } => 0,
@@ -102,10 +110,12 @@ impl Piece {
         self.span.base_seq.wrapping_sub(first + self.skipped)
     }
 
-    /// Reads the records. Those beyond the last slot are lost.
+    /// Reads the records of this piece. A damaged record is `None`, and the result ends early if the last ones are lost.
     pub(super) async fn read(&self, writer: &Writer<'_, '_>) -> Result<Vec<Slot>> {
         let all = match &self.source {
-            Source::Named | Source::Loose | Source::Damaged => writer.remains(&self.chunk).await?,
+            Source::Indexed | Source::Unreferenced | Source::Damaged => {
+                writer.remains(&self.chunk).await?
+            }
             Source::Unerased | Source::Saved => Box::pin(self.read_saved(writer)).await?,
             Source::Journal(slots) => slots.to_vec(),
             Source::Lost => Vec::new(),
@@ -117,45 +127,57 @@ impl Piece {
             .collect())
     }
 
-    /// Reads all records of a saved chunk or inline tail, from the backup or the store.
+    /// Reads all records of a saved chunk or inline tail, without erased content. What the backup lacks comes from the
+    /// same chunk in the store, and then from the fallbacks.
     async fn read_saved(&self, writer: &Writer<'_, '_>) -> Result<Vec<Slot>> {
         let chunk = &self.chunk;
         let mut slots = Vec::new();
         if let (Source::Saved, Some(saved)) = (&self.source, &writer.work.saved) {
             slots = saved.read(chunk.seq_nums()).await?;
         }
+        let is_inline_tail = chunk.is_page();
         if !is_whole(&slots, chunk)
-            && !chunk.is_page()
+            && !is_inline_tail
             && let Some(version) = writer.work.saved_version()
         {
             let remains = writer.remains(chunk).await?;
             fill_gaps(&mut slots, version.erase(chunk.base_seq, remains));
         }
         for fallback in &self.fallbacks {
-            let first = fallback.span.base_seq;
-            let mut found = Box::pin(fallback.read(writer)).await?;
-            if let Some(version) = writer.work.saved_version() {
-                found = version.erase(first, found);
-            }
-            let mut found: HashMap<_, _> = (first..).zip(found).collect();
-            let mut own = slots.into_iter();
-            let best = |seq_num: u64| {
-                let slot: Slot = own.next().flatten();
-                let is_lost = slot.as_ref().is_none_or(|(_, record)| {
-                    is_placeholder(writer.stream, record) && !is_erased(writer.stream, record)
-                });
-                found
-                    .remove(&seq_num)
-                    .flatten()
-                    .filter(|_| is_lost)
-                    .or(slot)
-            };
-            slots = chunk.seq_nums().map(best).collect();
+            slots = Box::pin(fallback.fill_lost(writer, chunk.seq_nums(), slots)).await?;
         }
         Ok(slots)
     }
 
-    /// The records with these sequence numbers, given the digests of all. It is [`Source::Lost`] if none is known.
+    /// Puts the records of this piece in the place of the damaged records and placeholders among `slots`, which have the
+    /// positions `seq_nums`.
+    async fn fill_lost(
+        &self,
+        writer: &Writer<'_, '_>,
+        seq_nums: Range<u64>,
+        slots: Vec<Slot>,
+    ) -> Result<Vec<Slot>> {
+        let first = self.span.base_seq;
+        let mut own = Box::pin(self.read(writer)).await?;
+        if let Some(version) = writer.work.saved_version() {
+            own = version.erase(first, own);
+        }
+        let mut own: HashMap<_, _> = (first..).zip(own).collect();
+        let mut slots = slots.into_iter();
+        let mut filled = Vec::new();
+        for seq_num in seq_nums {
+            let slot: Slot = slots.next().flatten();
+            let is_lost = slot.as_ref().is_none_or(|(_, record)| {
+                is_placeholder(writer.stream, record) && !is_erased(writer.stream, record)
+            });
+            let replacement = own.remove(&seq_num).flatten().filter(|_| is_lost);
+            filled.push(replacement.or(slot));
+        }
+        Ok(filled)
+    }
+
+    /// The part of this piece with these sequence numbers. Its times come from the `digests` of the whole piece. If none of
+    /// its records is readable, its source is [`Source::Lost`].
     fn part(&self, seq_nums: Range<u64>, digests: &[Option<Digest>]) -> Self {
         let skipped = seq_nums.start - self.span.base_seq;
         let own = seq_nums.clone().zip(skip(digests, skipped));
@@ -186,7 +208,7 @@ impl Piece {
     }
 }
 
-/// Reads the digests of pieces, and remembers the recent ones.
+/// A cache of the digests of pieces, so that a chunk is read once although it is compared with several others.
 #[derive(Default)]
 pub(super) struct Digests {
     by_piece: HashMap<ObjectId, Rc<[Option<Digest>]>>,
@@ -194,6 +216,7 @@ pub(super) struct Digests {
 }
 
 impl Digests {
+    /// The digest of each record of a piece, or `None` for a record that is damaged or a placeholder.
     pub(super) async fn load(
         &mut self,
         writer: &Writer<'_, '_>,

@@ -4,17 +4,20 @@
 //! Without it, clients would go on using saved states and positions that describe other events. Each stream is renewed
 //! by a commit of its own, so an interrupted renewal must be run again.
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, future::ready, stream};
+use tokio::sync::Semaphore;
 
 use crate::engine::{self, EarlierMarks, Engine, States, Updated};
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names};
 use crate::storage::format::{feed_position::after_loss, manifest::Manifest};
 use crate::storage::stream_notes::note_history;
-use crate::tools::inspect::Result;
+use crate::tools::inspect::{Error, Result};
 use crate::types::name::{ContainerName, StreamName};
 
-/// Streams that are changed at the same time.
-const STREAMS_AT_ONCE: usize = 32;
+/// Streams that are changed at the same time, in all basins and buckets together.
+const STREAMS_AT_ONCE: usize = 64;
+/// Basins and buckets that are walked at the same time.
+const CONTAINERS_AT_ONCE: usize = 32;
 
 /// What a stream begins anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,27 +40,33 @@ pub(super) async fn renew_all(
         Some(name) => vec![name.clone()],
         None => Container::names(store).await?,
     };
-    let names = stream.cloned().map_or(Names::All, Names::Only);
-    let mut renewed = 0;
-    for name in containers {
+    let names = &stream.cloned().map_or(Names::All, Names::Only);
+    let permits = &Semaphore::new(STREAMS_AT_ONCE);
+    let renew_container = |name: ContainerName| async move {
         let container = Container::load(store, &name).await?;
         let Some(container) = container.filter(Container::is_open) else {
-            continue;
+            return Ok(0);
         };
-        let names = &names;
-        let mut outcomes = walk::streams(engine, &container, names.clone())
-            .map(|found| async move {
-                match found? {
-                    CatalogItem::Stream(found) => renew(engine, found, names, renewal).await,
-                    CatalogItem::DamagedEntry(_) => Ok(0),
-                }
-            })
-            .buffer_unordered(STREAMS_AT_ONCE);
-        while let Some(count) = outcomes.try_next().await? {
-            renewed += count;
-        }
-    }
-    Ok(renewed)
+        let renew_stream = |item| async move {
+            let CatalogItem::Stream(mut found) = item else {
+                return Ok(0);
+            };
+            let _permit = permits.acquire().await;
+            found.version = Box::pin(walk::load_stream(engine, &found.identity)).await;
+            Box::pin(renew(engine, found, names, renewal)).await
+        };
+        let catalog = walk::catalog(engine.store().clone(), &container, names.clone());
+        let outcomes = catalog.err_into::<Error>().map_ok(renew_stream);
+        sum(outcomes.try_buffer_unordered(STREAMS_AT_ONCE)).await
+    };
+    let outcomes = stream::iter(containers).map(renew_container);
+    sum(outcomes.buffer_unordered(CONTAINERS_AT_ONCE)).await
+}
+
+async fn sum(counts: impl Stream<Item = Result<u64>>) -> Result<u64> {
+    counts
+        .try_fold(0, |sum, count| ready(Ok(sum + count)))
+        .await
 }
 
 /// Renews a stream that a walk over `names` has found. Returns 1, or 0 if it has nothing to renew.

@@ -14,11 +14,17 @@ use crate::tools::repair::chunk::{has_same_records, has_times_of, size_of_record
 use crate::tools::repair::numbering::unbounded;
 use crate::tools::repair::piece::{Digests, Piece, Source};
 use crate::tools::repair::work::{Result, Work};
-use crate::tools::repair::{loose::LooseChunks, overlap::intersection, writer::Writer};
+use crate::tools::repair::{
+    overlap::intersection, unreferenced::UnreferencedChunks, writer::Uploaded, writer::Writer,
+};
 use crate::types::display::records;
 
 /// The records within `bounds` whose numbers the backup has. A chunk that the store still has is not downloaded.
-pub(super) fn pieces(work: &Work<'_>, loose: &LooseChunks, bounds: &Ref) -> Vec<Piece> {
+pub(super) fn pieces(
+    work: &Work<'_>,
+    unreferenced: &UnreferencedChunks,
+    bounds: &Ref,
+) -> Vec<Piece> {
     let Some(version) = work.saved_version() else {
         return Vec::new();
     };
@@ -27,9 +33,12 @@ pub(super) fn pieces(work: &Work<'_>, loose: &LooseChunks, bounds: &Ref) -> Vec<
     let mut pieces = Vec::new();
     for chunk in saved.refs().filter(|chunk| is_wanted(chunk)) {
         pieces.push(
-            match loose.find(chunk).filter(|found| loose.is_complete(found)) {
+            match unreferenced
+                .find(chunk)
+                .filter(|found| unreferenced.is_complete(found))
+            {
                 Some(found) if version.has_erasures() => Piece::new(Source::Unerased, found.chunk),
-                Some(found) => Piece::new(Source::Loose, found.chunk),
+                Some(found) => Piece::new(Source::Unreferenced, found.chunk),
                 None => Piece::new(Source::Saved, *chunk),
             },
         );
@@ -56,6 +65,23 @@ pub(super) async fn complete_from_copy(
     Ok(slots)
 }
 
+/// Like [`complete_by_numbers`], but `None` unless the result is complete and raises no doubt. It declares nothing, so it
+/// can run for many chunks at once.
+pub(super) async fn complete_without_loss(
+    writer: &Writer<'_, '_>,
+    lost: &Ref,
+    mut remains: Vec<Slot>,
+) -> Result<Option<Vec<Slot>>> {
+    let Some(found) = read_fitting(writer.work, writer.stream, lost, &remains).await? else {
+        return Ok(None);
+    };
+    fill_gaps(&mut remains, found);
+    let saved = writer.work.saved_version();
+    let is_certain = is_whole(&remains, lost)
+        && !saved.is_some_and(|version| lacks_erasure(version, &remains, lost));
+    Ok(is_certain.then_some(remains))
+}
+
 /// Completes the `remains` of a chunk with the saved records that have its numbers.
 pub(super) async fn complete_by_numbers(
     writer: &mut Writer<'_, '_>,
@@ -65,7 +91,7 @@ pub(super) async fn complete_by_numbers(
     let stream = writer.stream;
     let work = &mut *writer.work;
     let Some(found) = read_fitting(work, stream, lost, &remains).await? else {
-        work.does(format!(
+        work.does_with_records(format!(
             "ignore what the backup has as {}, because the store contradicts it",
             records(&lost.seq_nums())
         ));
@@ -83,9 +109,9 @@ pub(super) async fn complete_by_numbers(
         .saved_version()
         .is_some_and(|version| version.has_unfinished_erasure)
     {
-        work.loses(format!(
-            "perhaps an erasure in {}: their saved size differs, which an unfinished erasure can explain; \
-             if the record of another one is lost, erase them again",
+        work.loses_records(format!(
+            "erased content may return in {}: their saved size differs, which an unfinished erasure can explain; \
+             if the record of another erasure is lost, erase them again",
             records(&lost.seq_nums())
         ));
         return Ok(slots);
@@ -96,11 +122,14 @@ pub(super) async fn complete_by_numbers(
             "{SET_ASIDE}{}unknown",
             key::erasures(container, Some(&identity.name))
         );
-        work.loses(format!(
-            "what the backup has as {}: its size differs, so the record of an erasure may be lost, \
-             unless the chunk had placeholders; this stream, its feed and parked events then get only unchanged chunks; \
-             to use it anyway, delete `{note}`, repair again, and repeat your erasures",
+        work.loses_records(format!(
+            "the saved version of {}: it has another size than the lost chunk had",
             records(&lost.seq_nums())
+        ));
+        work.loses(format!(
+            "another size means that the record of an erasure may be lost, unless the chunk had placeholders: \
+             this stream, its feed and parked events now get only unchanged chunks from the backup; \
+             to use all of it, delete `{note}`, repair again, and repeat your erasures"
         ));
         if work.may_commit()? {
             work.put(&note, Bytes::new()).await?;
@@ -137,37 +166,42 @@ async fn read_fitting(
     Ok((has_times_of(&found, chunk) && has_same_records(stream, &found, known)).then_some(found))
 }
 
+/// What the backup has for the placeholders in a chunk.
+pub(super) enum Replacement {
+    /// A copy of the chunk has got at least one saved record.
+    Uploaded(Uploaded),
+    /// The saved records are others than those of the chunk.
+    Contradicted,
+    None,
+}
+
 /// Puts saved records in the place of the placeholders that an earlier repair has left in an intact chunk.
-pub(super) async fn replace_placeholders(writer: &mut Writer<'_, '_>, chunk: Ref) -> Result<Ref> {
+pub(super) async fn replace_placeholders(
+    writer: &Writer<'_, '_>,
+    chunk: Ref,
+) -> Result<Replacement> {
     let stream = writer.stream;
     let mut slots = writer.remains(&chunk).await?;
-    let found = read_fitting(writer.work, stream, &chunk, &slots).await?;
-    if found.is_none() {
-        writer.work.effect.refusal = Some("the store contradicts the saved records".to_owned());
-    }
+    let Some(found) = read_fitting(writer.work, stream, &chunk, &slots).await? else {
+        return Ok(Replacement::Contradicted);
+    };
     let is_lost = |slot: &Slot| {
         slot.as_ref()
             .is_none_or(|(_, record)| is_placeholder(stream, record))
     };
     let mut is_changed = false;
-    for ((seq_num, slot), saved) in chunk
-        .seq_nums()
-        .zip(&mut slots)
-        .zip(found.unwrap_or_default())
-    {
+    for ((seq_num, slot), saved) in chunk.seq_nums().zip(&mut slots).zip(found) {
         if seq_num >= writer.needed_from && is_lost(slot) && !is_lost(&saved) {
             *slot = saved;
             is_changed = true;
         }
     }
     if !is_changed {
-        return Ok(chunk);
+        return Ok(Replacement::None);
     }
-    writer.work.does(format!(
-        "replace placeholders in {} by the saved records; readers and feeds that have passed them do not get them",
-        records(&chunk.seq_nums())
-    ));
-    writer.chunk(chunk, slots).await
+    Ok(Replacement::Uploaded(
+        writer.upload_chunk(chunk, slots).await?,
+    ))
 }
 
 /// Appends the saved records that are newer than a version, whose successors were in a journal or the express store.
@@ -179,8 +213,10 @@ pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifes
     else {
         return Ok(());
     };
+    let saved_bytes = writer.work.saved_bytes();
+    writer.work.reserve(saved_bytes).await;
     let start = next.log.next_seq_num;
-    for piece in pieces(writer.work, &LooseChunks::default(), &unbounded()) {
+    for piece in pieces(writer.work, &UnreferencedChunks::default(), &unbounded()) {
         let newer = intersection(&piece.span.seq_nums(), &(start..u64::MAX));
         if newer.is_empty() {
             continue;
@@ -192,7 +228,7 @@ pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifes
             || span.first_arrival_ms < next.log.last_arrival_ms
             || span.last_timestamp < next.log.last_timestamp
         {
-            writer.work.does(format!(
+            writer.work.does_with_records(format!(
                 "ignore the backup from record {} on, because it is damaged or does not fit",
                 span.base_seq
             ));
@@ -201,7 +237,8 @@ pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifes
         span.timestamp_floor = span.timestamp_floor.max(next.log.last_timestamp);
         let arrival_ms = next.log.last_arrival_ms;
         writer.append_lost(next, span.base_seq, arrival_ms).await?;
-        let chunks = writer.chunks(span, slots).await?;
+        let uploaded = writer.upload(span, slots).await?;
+        let chunks = writer.accept(uploaded);
         writer.append_chunks(next, chunks).await?;
     }
     if next.log.next_seq_num > start && next.log.next_seq_num == log.next_seq_num {

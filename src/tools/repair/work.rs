@@ -5,21 +5,28 @@
 //! before it writes in any other way. Otherwise a dry run would change the store, or a repair would lose more than the
 //! operator has accepted.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
+use futures::StreamExt;
 
 use crate::backup::{self, Rescue, SavedStream, SavedVersion};
 use crate::engine::{self, Engine, Stream, Updated};
-use crate::storage::format::manifest::Manifest;
+use crate::runtime::concurrent::each;
+use crate::service::walk::Container;
+use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::{self, damaged, placement::Placement, stream_notes::note_history};
 use crate::store::{self, Object, Store};
+use crate::tools::repair::effect::{Effect, Kind, NextStep};
+use crate::tools::repair::memory::{Memory, Share};
 use crate::types::{event::History, name::ContainerName};
 
 /// The action of each step after which a position may name another record.
-pub(super) const NEW_HISTORY: &str =
+const NEW_HISTORY: &str =
     "begin another history; subscriptions of the stream fail until you set their `position`";
 
 const NOT_SAVED: &str =
-    "do without the backup, which has no readable copy of this incarnation of the stream";
+    "do without the backup, which has not saved this stream, or only an earlier one of its name";
 
 /// Why a step cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]
@@ -40,16 +47,6 @@ pub(super) enum Error {
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
 
-/// What a step does, in words for the operator.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Effect {
-    pub(super) actions: Vec<String>,
-    /// What is lost or uncertain afterwards.
-    pub(super) losses: Vec<String>,
-    /// Why placeholders stay. It is shown as a note if the step has no action.
-    pub(super) refusal: Option<String>,
-}
-
 /// The store and the effect of one step.
 pub(super) struct Work<'a> {
     pub(super) engine: &'a Engine,
@@ -62,6 +59,9 @@ pub(super) struct Work<'a> {
     pub(super) container: Option<ContainerName>,
     /// What the backup has of the step's stream, once [`Work::load_saved`] has run.
     pub(super) saved: Option<SavedStream>,
+    pub(super) memory: &'a Memory,
+    /// What [`Work::reserve`] has taken.
+    pub(super) share: Option<Share<'a>>,
 }
 
 impl<'a> Work<'a> {
@@ -71,6 +71,40 @@ impl<'a> Work<'a> {
 
     pub(super) fn now_ms(&self) -> u64 {
         self.engine.clock().now_ms()
+    }
+
+    /// Waits until the step may work on this many bytes of its stream, instead of what it has reserved before.
+    pub(super) async fn reserve(&mut self, bytes: u64) {
+        // Steps that kept their shares while they wait could block each other.
+        self.share = None;
+        self.share = Some(self.memory.for_step(bytes).await);
+    }
+
+    /// Size of the records in the newest saved version of the step's stream.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.saved_version()
+            .map_or(0, |saved| saved.manifest.metered_bytes())
+    }
+
+    /// Loads the record of the basin or bucket of a stream; `None` if that is damaged or lost. All records are searched
+    /// unless the step knows the name.
+    pub(super) async fn container_of(&self, stream: &Identity) -> Result<Option<Container>> {
+        let store = self.store();
+        let names = match &self.container {
+            Some(name) => vec![name.clone()],
+            None => Container::names(store).await?,
+        };
+        let mut loads = each(&names, |name| Container::load(store, name));
+        while let Some(loaded) = loads.next().await {
+            match loaded {
+                Ok(Some(found)) if found.header().incarnation == stream.container => {
+                    return Ok(Some(found));
+                }
+                Err(error) if !error.is_damaged() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(None)
     }
 
     /// Looks for a stream in the backup, and tells the operator what is found. `history` is `None` if it is unknown.
@@ -84,10 +118,7 @@ impl<'a> Work<'a> {
         };
         self.saved = Box::pin(backup.stream(container, stream, history)).await?;
         let action = match (self.saved_version(), self.backup_obstacle()) {
-            (Some(saved), None) => format!(
-                "use the backup of {}, which ends before record {}",
-                saved.generation, saved.manifest.log.next_seq_num
-            ),
+            (Some(saved), None) => format!("use the backup of {}", saved.generation),
             (_, Some(why)) => format!("take only unchanged chunks from the backup, because {why}"),
             (None, None) => NOT_SAVED.to_owned(),
         };
@@ -117,19 +148,42 @@ impl<'a> Work<'a> {
 
     /// Describes an action of the step for the operator.
     pub(super) fn does(&mut self, action: impl Into<String>) {
-        self.effect.actions.push(action.into());
+        self.effect.add(Kind::Action, action.into());
+    }
+
+    /// Describes an action that names or counts records, and is therefore always printed with its stream.
+    pub(super) fn does_with_records(&mut self, action: String) {
+        self.effect.add(Kind::ActionOnRecords, action);
     }
 
     /// Describes a loss for the operator.
     pub(super) fn loses(&mut self, loss: impl Into<String>) {
-        self.effect.losses.push(loss.into());
+        self.effect.add(Kind::Loss, loss.into());
+    }
+
+    /// Describes a loss that names positions, and is therefore always printed with its stream.
+    pub(super) fn loses_records(&mut self, loss: String) {
+        self.effect.add(Kind::LossOfRecords, loss);
+    }
+
+    /// Notes something that the operator must do because of this step.
+    pub(super) fn advises(&mut self, step: NextStep) {
+        self.effect.next_steps.insert(step);
+    }
+
+    /// Declares that a position may name another record after this step.
+    pub(super) fn begins_history(&mut self) {
+        self.does(NEW_HISTORY);
+        self.advises(NextStep::ResetReaders);
     }
 
     /// Declares that any records from `seq_num` on are lost, and that their numbers will be used again.
     pub(super) fn loses_from(&mut self, seq_num: u64) {
-        self.loses(format!(
-            "records from {seq_num} on, if there were any: new records get these sequence numbers, so stop the servers first"
+        self.loses_records(format!(
+            "records from {seq_num} on, if there were any: new records get these sequence numbers"
         ));
+        self.advises(NextStep::StopServers);
+        self.advises(NextStep::ResetReaders);
     }
 
     /// Whether the step may take effect: not while it is planned. It is an error if it would lose more than was accepted.
@@ -137,8 +191,8 @@ impl<'a> Work<'a> {
         let Some(accepted) = self.accepted else {
             return Ok(false);
         };
-        let mut losses = self.effect.losses.iter();
-        if losses.any(|loss| !accepted.losses.contains(loss)) {
+        let accepted: HashSet<_> = accepted.losses().collect();
+        if self.effect.losses().any(|loss| !accepted.contains(loss)) {
             return Err(Error::Changed);
         }
         Ok(true)
@@ -200,9 +254,9 @@ impl<'a> Work<'a> {
         };
         if self
             .effect
-            .actions
+            .lines
             .iter()
-            .any(|action| action == NEW_HISTORY)
+            .any(|line| line.text == NEW_HISTORY)
         {
             note_history(self.store(), &committed).await;
         }

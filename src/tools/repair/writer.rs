@@ -2,7 +2,8 @@
 //!
 //! Each lost record becomes a placeholder, which keeps later sequence numbers intact. [`Writer::finish`] declares these
 //! losses and all guesses, and must be called before the step commits. All objects get new keys, so they are mere orphans
-//! if the commit never happens.
+//! if the commit never happens. Uploads can run concurrently: each returns its losses as [`Uploaded`], and the caller passes
+//! those to [`Writer::accept`] in the order of their records.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -16,6 +17,7 @@ use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{manifest::Manifest, tail::InlineCommit};
 use crate::storage::ranges::LOST_RECORDS_MAX;
 use crate::storage::{self, damaged, key};
+use crate::tools::repair::effect::NextStep;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{erasures::warn_of_guess, overlap::intersection};
 use crate::types::{display::records, id::ObjectId};
@@ -42,6 +44,36 @@ pub(super) struct Writer<'a, 'w> {
     delays_ms: Vec<Range<u64>>,
     /// The first record that a reader or a feed can still get. Nothing before it counts as lost or guessed.
     pub(super) needed_from: u64,
+}
+
+/// Chunks that are in the store, but whose losses the [`Writer`] does not know yet.
+#[derive(Default)]
+pub(super) struct Uploaded {
+    pub(super) chunks: Vec<Ref>,
+    /// Records that have got placeholders, in order.
+    lost: Vec<Range<u64>>,
+    /// The gap that has got chunks with placeholders only.
+    gap: Option<Range<u64>>,
+}
+
+impl Uploaded {
+    /// A chunk whose records are unchanged.
+    pub(super) fn unchanged(chunk: Ref) -> Self {
+        Self {
+            chunks: vec![chunk],
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_placeholders(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
+    fn append(&mut self, later: Self) {
+        self.chunks.extend(later.chunks);
+        self.lost.extend(later.lost);
+        self.gap = later.gap.or(self.gap.take());
+    }
 }
 
 /// What a [`Writer`] has declared.
@@ -148,7 +180,7 @@ impl<'a, 'w> Writer<'a, 'w> {
     }
 
     /// Reports the lost and the guessed records, apart from trimmed ones.
-    pub(super) async fn finish(self) -> Result<Declared> {
+    pub(super) async fn finish(&mut self) -> Result<Declared> {
         let readable = self.needed_from..u64::MAX;
         let needed = |ranges: &[Range<u64>]| -> Vec<_> {
             let ranges = ranges.iter().map(|range| intersection(range, &readable));
@@ -156,27 +188,28 @@ impl<'a, 'w> Writer<'a, 'w> {
         };
         let mut lost = 0;
         for range in needed(&self.lost) {
-            self.work.loses(format!(
+            self.work.loses_records(format!(
                 "{}: each lost record becomes a placeholder",
                 records(&range)
             ));
             lost += range.end - range.start;
+            self.work.effect.placeholders.push(range);
+            self.work.advises(NextStep::AcceptPlaceholders);
         }
         let guessed = needed(&self.guessed);
         for range in &guessed {
-            let after = range
-                .start
-                .checked_sub(1)
-                .map(|at| format!(" --after {at}"));
-            self.work.loses(format!(
-                "the sequence numbers of {}: they are a guess, so these positions can hold other records than before, \
-                 and appends that were refused; review them with `leat export BASIN STREAM{}`, and erase what does not belong there",
-                records(range),
-                after.unwrap_or_default()
+            self.work.loses_records(format!(
+                "the sequence numbers of {}: they are a guess",
+                records(range)
             ));
         }
         let has_guess = !guessed.is_empty();
         if has_guess {
+            self.work.effect.guessed.extend(guessed);
+            self.work.loses(
+                "guessed positions can hold other records than before, and appends that were refused",
+            );
+            self.work.advises(NextStep::ReviewGuesses);
             Box::pin(warn_of_guess(self.work, self.stream, &self.delays_ms)).await?;
         }
         Ok(Declared { lost, has_guess })
@@ -187,8 +220,8 @@ impl<'a, 'w> Writer<'a, 'w> {
         let RebuiltChunk { chunk, bytes, .. } = rebuild(self.stream, span, slots);
         let id = ObjectId::from_bytes(u128::from(span.base_seq).to_be_bytes());
         let key = self.key(&Ref { id, ..chunk });
-        self.work.loses(format!(
-            "what a journal has as {}: another source contradicts it, so it is set aside as `{}{key}.*`",
+        self.work.loses_records(format!(
+            "the journal's version of {}: the store or the backup has other records there, so it is only kept in `{}{key}.*`",
             records(&span.seq_nums()),
             damaged::SET_ASIDE
         ));
@@ -198,24 +231,35 @@ impl<'a, 'w> Writer<'a, 'w> {
         Ok(())
     }
 
-    /// Writes a chunk with the numbers and times of `span`. Records beyond the slots are lost.
-    pub(super) async fn chunk(&mut self, span: Ref, slots: Vec<Slot>) -> Result<Ref> {
-        let RebuiltChunk { chunk, bytes, lost } = rebuild(self.stream, span, slots);
-        for range in lost {
+    /// Counts the losses of an upload, and returns its chunks.
+    pub(super) fn accept(&mut self, uploaded: Uploaded) -> Vec<Ref> {
+        for range in uploaded.lost {
             add_range(&mut self.lost, range);
         }
-        self.work.put(&self.key(&chunk), bytes).await?;
-        Ok(chunk)
+        if let Some(gap) = uploaded.gap {
+            add_range(&mut self.tentative, gap);
+        }
+        uploaded.chunks
     }
 
-    /// Like [`Self::chunk`], but a long run of placeholders at the end gets chunks of its own.
-    pub(super) async fn chunks(&mut self, all: Ref, mut slots: Vec<Slot>) -> Result<Vec<Ref>> {
+    /// Writes one chunk with the numbers and times of `span`. Records beyond the slots are lost.
+    pub(super) async fn upload_chunk(&self, span: Ref, slots: Vec<Slot>) -> Result<Uploaded> {
+        let RebuiltChunk { chunk, bytes, lost } = rebuild(self.stream, span, slots);
+        self.work.put(&self.key(&chunk), bytes).await?;
+        Ok(Uploaded {
+            lost,
+            ..Uploaded::unchanged(chunk)
+        })
+    }
+
+    /// Like [`Self::upload_chunk`], but a long run of placeholders at the end gets chunks of its own.
+    pub(super) async fn upload(&self, all: Ref, mut slots: Vec<Slot>) -> Result<Uploaded> {
         while slots.pop_if(|slot| slot.is_none()).is_some() {}
         let count = slots.len() as u64;
         if all.count < count + PLACEHOLDERS_MAX {
-            return Ok(vec![self.chunk(all, slots).await?]);
+            return self.upload_chunk(all, slots).await;
         }
-        let mut chunks = Vec::new();
+        let mut uploaded = Uploaded::default();
         let mut rest = all;
         if let Some(Some((at_ms, last))) = slots.last() {
             let timestamp = last
@@ -234,31 +278,32 @@ impl<'a, 'w> Writer<'a, 'w> {
                 last_arrival_ms: at_ms,
                 ..all
             };
-            chunks.push(self.chunk(known, slots).await?);
+            uploaded = self.upload_chunk(known, slots).await?;
         }
-        chunks.extend(self.lost_chunks(rest).await?);
-        Ok(chunks)
+        uploaded.append(self.upload_gap(rest).await?);
+        Ok(uploaded)
     }
 
     /// Writes chunks with placeholders only. Each is shorter than the one before, because a later repair would take
     /// equal chunks for copies, and renumber the records behind them.
-    pub(super) async fn lost_chunks(&mut self, mut rest: Ref) -> Result<Vec<Ref>> {
+    pub(super) async fn upload_gap(&self, mut rest: Ref) -> Result<Uploaded> {
         check_gap(&rest.seq_nums(), GAP_RECORDS_MAX)?;
-        add_range(&mut self.tentative, rest.seq_nums());
-        let mut chunks = Vec::new();
+        let mut uploaded = Uploaded {
+            gap: Some(rest.seq_nums()),
+            ..Uploaded::default()
+        };
         let mut count = PLACEHOLDERS_MAX;
         while rest.count > 0 {
             // The sum of all these counts exceeds the longest gap.
             count = rest.count.min(count - 1);
-            let chunk = self.chunk(Ref { count, ..rest }, Vec::new()).await?;
+            uploaded.append(self.upload_chunk(Ref { count, ..rest }, Vec::new()).await?);
             rest = span(
-                chunk.end_seq()..rest.end_seq(),
+                rest.base_seq + count..rest.end_seq(),
                 rest.last_timestamp..=rest.last_timestamp,
                 rest.last_arrival_ms..=rest.last_arrival_ms,
             );
-            chunks.push(chunk);
         }
-        Ok(chunks)
+        Ok(uploaded)
     }
 
     /// Appends placeholders to a manifest, up to the sequence number `end`.
@@ -281,7 +326,8 @@ impl<'a, 'w> Writer<'a, 'w> {
                 last_timestamp..=last_timestamp,
                 arrival_ms..=arrival_ms,
             );
-            let chunks = self.lost_chunks(gap).await?;
+            let uploaded = self.upload_gap(gap).await?;
+            let chunks = self.accept(uploaded);
             return self.append_chunks(next, chunks).await;
         }
         add_range(&mut self.lost, lost.clone());

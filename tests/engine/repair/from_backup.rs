@@ -635,7 +635,7 @@ async fn the_records_after_a_gap_behind_the_backup_keep_their_stored_numbers() {
     lose_manifest(&cluster, "s").await;
     assert_loss(
         &heal(&cluster).await,
-        Some("perhaps a trim or the expiry of records 1 to"),
+        Some("the gap of records 1 to"),
     );
     assert_stream(&cluster.process(), "s", 24, 1..8).await;
 }
@@ -653,4 +653,39 @@ async fn the_plan_says_why_placeholders_stay() {
         .expect("planned");
     let note = "they stay, because the saved stream has another history";
     assert!(plan.is_empty() && plan.to_string().contains(note), "{plan}");
+}
+
+#[apply(simulated_test!)]
+async fn a_stream_that_was_saved_alive_after_its_deletion_note_is_left_to_the_operator() {
+    for is_name_taken in [false, true] {
+        let cluster = small();
+        let process = cluster.process();
+        process.create("s", &new("a")).await.expect("created");
+        let appended = process.post("s", post(body(1).as_bytes())).await;
+        appended.expect("appended");
+        let stream = manifest_of(&cluster, "s").await;
+        // This note remains if an earlier copy of the manifest undoes a deletion.
+        let note = key::pages(&stream.hash, stream.header.incarnation) + "deleted";
+        cluster.store.put(&note, "".into()).await.expect("written");
+        process.save().await;
+        harm(&cluster, &key::manifest(&stream.hash), Harm::Removed).await;
+        if is_name_taken {
+            cluster.clock.advance_ms(10);
+            let created = cluster.process().create("s", &new("b")).await;
+            created.expect("created");
+        }
+        let chunks = keys(&cluster, "data/").await;
+
+        let repairer = healer(&cluster, cluster.store.clone());
+        let plan = repairer.plan(None, None).await.expect("planned");
+        let shown = plan.to_string();
+        assert!(shown.contains("has it alive") && shown.contains(&note), "{shown}");
+        assert!(!shown.contains("repair: "), "{shown}");
+        repairer.apply(&plan).await;
+        assert_eq!(keys(&cluster, "data/").await, chunks);
+
+        harm(&cluster, &note, Harm::Removed).await;
+        let shown = heal(&cluster).await;
+        assert!(shown.contains("manifest with records 0 to 1"), "{shown}");
+    }
 }

@@ -142,7 +142,7 @@ async fn the_chunk_of_a_failed_append_displaces_no_record_of_a_journal() {
         records.iter().map(|record| &record.body).eq([&body(2)]),
         "{shown}"
     );
-    assert!(shown.contains("without a certain place aside"), "{shown}");
+    assert!(shown.contains("of unknown position in"), "{shown}");
 }
 
 #[apply(simulated_test!)]
@@ -184,7 +184,7 @@ async fn the_numbers_on_which_two_pages_disagree_are_a_guess() {
         Some("the sequence numbers of record 0: they are a guess"),
     );
     assert!(
-        shown.contains("set 1 record without a certain place aside"),
+        shown.contains("keep 1 record of unknown position in"),
         "{shown}"
     );
 }
@@ -208,7 +208,7 @@ async fn a_guess_prefers_the_erased_copy_and_names_the_erasure_by_position() {
     lose_manifest(&cluster, "s").await;
     assert_loss(
         &repair(&cluster).await,
-        Some("perhaps the erasure of the positions [1]"),
+        Some("the erasure of the positions [1]"),
     );
     assert_eq!(cluster.process().bodies("s").await, [""]);
 }
@@ -232,7 +232,7 @@ async fn the_positions_of_a_feed_are_never_guessed() {
     let shown = repair(&cluster).await;
     assert_loss(&shown, Some("records 0 to"));
     assert!(
-        !shown.contains("guess") && shown.contains("place aside"),
+        !shown.contains("guess") && shown.contains("of unknown position"),
         "{shown}"
     );
 }

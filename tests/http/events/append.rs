@@ -50,6 +50,7 @@ async fn a_repeat_gets_the_earlier_positions() {
         post(&one, body("three"))
             .await
             .refused(409, "id_in_use", "other ids")
+            .refused(409, "id_in_use", "If this request is a retry")
             .json()["position"],
         0
     );

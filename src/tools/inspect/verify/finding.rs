@@ -64,6 +64,8 @@ pub(crate) enum Damage {
     Member(Identity, FeedRef),
     /// The record of an erasure under this key cannot be read, or it has no due marker.
     Erasure(String),
+    /// A subscription or an access token cannot be read. Only the operator can create it again, and no stream needs it.
+    SubscriptionOrToken,
     /// Objects with valid checksums contradict each other.
     Inconsistent,
     /// A request has failed, so the state is unknown.
@@ -98,20 +100,29 @@ pub struct Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.basin, &self.bucket) {
-            (Some(basin), _) => write!(f, "basin {basin}")?,
-            (None, Some(bucket)) => write!(f, "bucket {bucket}")?,
-            (None, None) => f.write_str("store")?,
-        }
-        if let Some(stream) = &self.stream {
-            write!(f, ", stream {}", quoted(stream))?;
-        }
-        write!(f, ": {}", self.message)
+        write!(f, "{}: {}", self.subject(), self.message)
     }
 }
 
 impl Problem {
-    fn new(container: Option<&ContainerName>, stream: Option<String>, message: String) -> Self {
+    /// Names what the problem affects, for example `basin shop, stream orders`.
+    pub(crate) fn subject(&self) -> String {
+        let container = match (&self.basin, &self.bucket) {
+            (Some(basin), _) => format!("basin {basin}"),
+            (None, Some(bucket)) => format!("bucket {bucket}"),
+            (None, None) => "store".to_owned(),
+        };
+        match &self.stream {
+            Some(stream) => format!("{container}, stream {}", quoted(stream)),
+            None => container,
+        }
+    }
+
+    pub(crate) fn new(
+        container: Option<&ContainerName>,
+        stream: Option<String>,
+        message: String,
+    ) -> Self {
         let (basin, bucket) = match container {
             Some(ContainerName::Basin(name)) => (Some(name.to_string()), None),
             Some(ContainerName::Bucket(name)) => (None, Some(name.to_string())),
@@ -156,11 +167,13 @@ impl fmt::Display for Verification {
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
         }
-        if self
-            .findings
-            .iter()
-            .any(|finding| !matches!(finding.damage, Damage::Unchecked | Damage::Inconsistent))
-        {
+        let is_repairable = |finding: &Finding| {
+            !matches!(
+                finding.damage,
+                Damage::Unchecked | Damage::Inconsistent | Damage::SubscriptionOrToken
+            )
+        };
+        if self.findings.iter().any(is_repairable) {
             writeln!(
                 f,
                 "Run `leat repair --from BACKUP` to put back what is lost, or `leat repair` if you have no backup."

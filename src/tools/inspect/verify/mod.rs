@@ -7,7 +7,8 @@
 //! | `finding` | results |
 //! | `stream`, `objects` | one stream, and its chunks, index pages and event index |
 //! | `feed` | the feed of a basin or bucket |
-//! | `subscriptions` | positions of subscriptions |
+//! | `subscriptions` | documents and positions of subscriptions |
+//! | `tokens` | access tokens |
 //! | `journals` | journals |
 //! | `erasures` | records of erasures, and their due markers |
 //! | `unlisted` | manifests to which no catalog entry leads |
@@ -19,6 +20,7 @@ mod journals;
 mod objects;
 mod stream;
 mod subscriptions;
+mod tokens;
 mod unlisted;
 
 use std::collections::BTreeSet;
@@ -151,11 +153,13 @@ impl Run {
         self.check_containers().await?;
         // Unlisted manifests can be told apart only if all catalogs were read.
         let has_read_catalogs = self.done.findings.iter().all(|finding| {
-            matches!(finding.damage, Damage::UnlistedBasin(..))
-                || finding
-                    .problems
-                    .iter()
-                    .all(|problem| problem.stream.is_some())
+            matches!(
+                finding.damage,
+                Damage::UnlistedBasin(..) | Damage::SubscriptionOrToken
+            ) || finding
+                .problems
+                .iter()
+                .all(|problem| problem.stream.is_some())
         });
         for stream in UsageStream::ALL {
             let identity = stream.identity();
@@ -184,6 +188,7 @@ impl Run {
                 .await?,
         );
         self.done.add(erasures::check_all(shared.store()).await?);
+        self.done.add(tokens::check_all(shared.store()).await?);
         Ok(())
     }
 
@@ -256,10 +261,7 @@ impl Run {
         let damaged: BTreeSet<_> = problems
             .filter_map(|problem| problem.stream.clone())
             .collect();
-        let is_checked = |name: &StreamName| {
-            stream.is_none_or(|only| only == name) && !damaged.contains(name.as_str())
-        };
-        match subscriptions::check_all(&self.shared, &container, is_checked).await {
+        match subscriptions::check_all(&self.shared, &container, stream, &damaged).await {
             Ok(checked) => self.done.add(checked),
             Err(error) => {
                 self.done

@@ -23,7 +23,7 @@ pub(super) const READ_BYTES_MAX: u32 = 48 * 1024 * 1024;
 /// The least memory that an object reserves, which limits the number of concurrent requests.
 const READ_BYTES_MIN: u32 = READ_BYTES_MAX / 128;
 /// Chunks of one stream that are read at the same time.
-const CHUNKS_AT_ONCE: usize = 16;
+const CHUNKS_AT_ONCE: usize = 64;
 
 pub(super) struct ObjectCheck<'a> {
     shared: &'a CheckContext,

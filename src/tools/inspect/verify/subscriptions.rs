@@ -1,30 +1,62 @@
-//! Finds feeds and streams that end before the position of one of their subscriptions.
+//! Finds damaged subscriptions, and feeds and streams that end before the position of one of their subscriptions.
 //!
-//! That happens if an older copy has replaced a manifest. The stream then looks intact, but the subscription would skip
-//! the new records that reuse those positions.
+//! The latter happens if an older copy has replaced a manifest. The stream then looks intact, but the subscription would
+//! skip the new records that reuse those positions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 
 use crate::runtime::concurrent::each;
 use crate::service::walk::{self, Container};
-use crate::storage::Error;
-use crate::storage::format::subscription::Subscription;
+use crate::storage::format::subscription::{Entry, Subscription};
+use crate::storage::subscriptions::load_all;
+use crate::storage::{Error, damaged::salvage, format::salvage::SalvageOutcome};
 use crate::store::Store;
 use crate::tools::inspect::verify::CheckContext;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
-use crate::types::name::StreamName;
+use crate::types::{error::describe, name::StreamName};
 
-/// Checks the subscriptions of a container that follow the streams which `is_checked` selects.
+/// Checks the subscriptions of a container, or `only` those that follow one stream or feed. Their positions are not
+/// compared with the `damaged` streams.
 pub(super) async fn check_all(
     shared: &CheckContext,
     container: &Container,
-    is_checked: impl Fn(&StreamName) -> bool + Send + Sync,
+    only: Option<&StreamName>,
+    damaged: &BTreeSet<String>,
 ) -> Result<Verification, Error> {
     let mut done = Verification::default();
-    let mut followed = by_followed_name(&shared.bounded, container).await?;
-    followed.retain(|name, _| is_checked(name));
+    let link = container.header().feed_link();
+    let feed_name = link.map(|link| &link.config.name);
+    let feed = link.map(|link| link.feed.id);
+    let mut followed = BTreeMap::<_, Vec<_>>::new();
+    let mut unreadable = Vec::new();
+    for (entry, loaded) in load_all(&shared.bounded, &container.name(), feed).await? {
+        let is_selected = only.is_none_or(|only| match entry.stream {
+            Some(hash) => hash == container.identity(only).hash(),
+            None => Some(only) == feed_name,
+        });
+        match loaded {
+            Ok(Some(doc)) if is_selected => {
+                let name = match &doc.settings.stream {
+                    Some(name) => StreamName::try_from(name.as_str()).ok(),
+                    None => feed_name.cloned(),
+                };
+                if let Some(name) = name.filter(|name| !damaged.contains(name.as_str())) {
+                    followed.entry(name).or_default().push(doc);
+                }
+            }
+            Err(_) if is_selected => unreadable.push(entry),
+            _ => {}
+        }
+    }
+    // All entries of a name lead to the same document.
+    unreadable.dedup_by(|entry, previous| entry.name == previous.name);
+    let messages = each(unreadable, |entry| describe_damage(&shared.bounded, entry));
+    for message in messages.collect::<Vec<_>>().await {
+        let subject = (Some(&container.name()), None);
+        done.report(subject, Damage::SubscriptionOrToken, message?);
+    }
     // A stream is loaded after the subscriptions, so an intact one has all records that they have passed.
     let mut loads = each(followed, |(name, subscriptions)| async move {
         let _permit = shared.streams.acquire().await;
@@ -65,21 +97,20 @@ pub(super) async fn check_all(
     Ok(done)
 }
 
-/// The intact subscriptions of a container, by the name of the feed or stream that they follow.
-async fn by_followed_name(
-    store: &dyn Store,
-    container: &Container,
-) -> Result<BTreeMap<StreamName, Vec<Subscription>>, Error> {
-    let link = container.header().feed_link();
-    let mut found = BTreeMap::<_, Vec<_>>::new();
-    for doc in container.subscriptions(store).await? {
-        let name = match &doc.settings.stream {
-            Some(name) => StreamName::try_from(name.as_str()).ok(),
-            None => link.map(|link| link.config.name.clone()),
-        };
-        if let Some(name) = name {
-            found.entry(name).or_default().push(doc);
-        }
+/// Says why the document of a subscription cannot be read, and what helps. `None` if it was replaced meanwhile.
+async fn describe_damage(store: &dyn Store, entry: Entry) -> Result<Option<String>, Error> {
+    let name = &entry.name;
+    match salvage::<Subscription>(store, &entry.document()).await {
+        Ok(None | Some((SalvageOutcome::Intact(_), _))) => Ok(None),
+        Ok(Some(_)) => Ok(Some(format!(
+            "subscription `{name}` is damaged, so it delivers nothing, and sweeps fail: \
+             delete it, and create it again at the position that its receiver has reached"
+        ))),
+        // A newer release has written the document, so it must not be deleted.
+        Err(error) if error.is_damaged() => Ok(Some(format!(
+            "subscription `{name}` was not checked: {}",
+            describe(&error)
+        ))),
+        Err(error) => Err(error),
     }
-    Ok(found)
 }

@@ -1,0 +1,179 @@
+//! Tells the operator what a repaired store still lacks of its backup, and which commands bring that back.
+//!
+//! `backup/comparison.rs` finds it. Streams with the same remedy are printed together, so that each explanation appears once.
+
+use std::fmt;
+
+use crate::backup::{Comparison, Lack, LackingStream};
+use crate::tools::inspect::Problem;
+use crate::types::display::printable;
+use crate::types::name::{ContainerName, StreamName};
+
+/// The result of a comparison with a backup. `Display` writes it for an operator.
+#[derive(Debug)]
+pub(crate) struct Missing {
+    pub(crate) comparison: Comparison,
+    /// Where the backup is, in the form of `--from`.
+    pub(crate) url: String,
+}
+
+/// What brings the saved records of a stream back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Remedy {
+    Restore,
+    DeleteAndRestore,
+    RestoreFeed,
+}
+
+impl Remedy {
+    const ALL: [Self; 3] = [Self::RestoreFeed, Self::Restore, Self::DeleteAndRestore];
+
+    fn of(lack: Lack) -> Self {
+        match lack {
+            Lack::ContainerGone | Lack::Gone => Self::Restore,
+            Lack::NameTaken | Lack::From(_) => Self::DeleteAndRestore,
+            Lack::FeedRebuilt => Self::RestoreFeed,
+        }
+    }
+
+    fn heading(self) -> &'static str {
+        match self {
+            Self::Restore => {
+                "The backup has these, and nothing shows that they were deleted. Restore them:"
+            }
+            Self::DeleteAndRestore => {
+                "These streams lack saved records, which a repair cannot put back, because newer records may have their positions.\n\
+                 Stop the writers of each, keep its newer records with `leat export`, delete it (or remove it, if it is a feed), and restore it:"
+            }
+            Self::RestoreFeed => {
+                "note: these feeds were built again from their streams. If you need the saved events instead, remove each feed, and restore it:"
+            }
+        }
+    }
+}
+
+impl Missing {
+    /// Whether a stream lacks saved records. A rebuilt feed does not count, because its plan has said so.
+    pub(crate) fn has_losses(&self) -> bool {
+        let mut streams = self.comparison.streams.values();
+        streams.any(|stream| stream.lack != Lack::FeedRebuilt)
+    }
+
+    fn command(&self, stream: &LackingStream) -> String {
+        let mut words = vec!["leat", "restore", "--from", &self.url];
+        words.extend(["--at", &stream.generation]);
+        if let ContainerName::Bucket(_) = stream.container {
+            words.push("--bucket");
+        }
+        let mut names = vec![stream.container.as_str()];
+        if stream.lack != Lack::ContainerGone {
+            names.extend(stream.name.as_ref().map(StreamName::as_str));
+        }
+        if names.iter().any(|name| name.starts_with('-')) {
+            words.push("--");
+        }
+        let words: Vec<_> = words.into_iter().chain(names).map(for_shell).collect();
+        words.join(" ")
+    }
+
+    fn write_streams(&self, f: &mut fmt::Formatter<'_>, remedy: Remedy) -> fmt::Result {
+        let streams = self.comparison.streams.values();
+        let mut streams = streams
+            .filter(|stream| Remedy::of(stream.lack) == remedy)
+            .peekable();
+        if streams.peek().is_some() {
+            writeln!(f, "{}", remedy.heading())?;
+        }
+        while let Some(stream) = streams.next() {
+            let message = match stream.lack {
+                Lack::ContainerGone | Lack::Gone => "it is gone".to_owned(),
+                Lack::NameTaken => "it was lost, and a new stream has its name".to_owned(),
+                Lack::From(first) => format!("saved record {first} is the first that it lacks"),
+                Lack::FeedRebuilt => "it lacks saved events".to_owned(),
+            };
+            let name = stream.name.as_ref().map(ToString::to_string);
+            let problem = Problem::new(Some(&stream.container), name, message);
+            writeln!(f, "  {problem}")?;
+            // One command restores all streams of a basin or bucket that is gone.
+            let command = self.command(stream);
+            if streams
+                .peek()
+                .is_none_or(|next| self.command(next) != command)
+            {
+                writeln!(f, "    {command}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A word as a POSIX shell needs it. Control characters are escaped, because they must not reach the terminal.
+fn for_shell(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:".contains(letter);
+    if word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", printable(word).replace('\'', r"'\''"))
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let found = &self.comparison;
+        if found.is_partial {
+            writeln!(
+                f,
+                "note: a part of the backup is damaged, so some streams may not have been compared with it: \
+                 run `leat generations --verify`"
+            )?;
+        }
+        if !found.tokens.is_empty() {
+            writeln!(
+                f,
+                "note: the store lacks these saved access tokens; issue them again, unless they were revoked:"
+            )?;
+        }
+        for id in &found.tokens {
+            writeln!(f, "  token `{}`", printable(id))?;
+        }
+        if !found.subscriptions.is_empty() {
+            writeln!(
+                f,
+                "note: the store has lost these saved subscriptions; delete what is left of them, and create them again:"
+            )?;
+        }
+        for ((container, name), position) in &found.subscriptions {
+            writeln!(
+                f,
+                "  {container}, subscription `{name}`: it was saved at position {position}"
+            )?;
+        }
+        for remedy in Remedy::ALL {
+            self.write_streams(f, remedy)?;
+        }
+        if !found.streams.is_empty() {
+            writeln!(
+                f,
+                "Add the options with which you have named the store. To give up these records instead, run `leat backup --to {} --accept-losses`.",
+                for_shell(&self.url)
+            )?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_in_a_command_are_quoted_for_the_shell() {
+        for (word, quoted) in [
+            ("orders/42", "orders/42"),
+            ("$all", "'$all'"),
+            ("it's; rm", r"'it'\''s; rm'"),
+            ("a\nb", r"'a\nb'"),
+        ] {
+            assert_eq!(for_shell(word), quoted);
+        }
+    }
+}

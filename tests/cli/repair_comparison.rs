@@ -1,0 +1,305 @@
+//! `leat repair --from` ends with a comparison of the store with its backup.
+
+use std::path::PathBuf;
+
+use leat::storage::format::manifest::Manifest;
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::support::client::Client;
+use crate::support::server::{Server, ServerOptions};
+use crate::sweep_and_inspect::{files, leat, text};
+
+const ROOT: &str = "the-root-token-of-this-test";
+const LACKS: &str = "the store lacks records that the backup has";
+
+/// A store in a folder, and the place of its backup.
+struct Site {
+    store: TempDir,
+    backup: TempDir,
+}
+
+impl Site {
+    /// A store in whose basin each of these streams has the records `0` and `1`.
+    async fn with(streams: &[&str]) -> Self {
+        let [store, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let site = Self { store, backup };
+        let (_server, client) = site.serve();
+        client.create_basin(json!({"create_stream_on_append": true})).await;
+        for stream in streams {
+            client.append_bodies(stream, &["0", "1"]).await;
+        }
+        site
+    }
+
+    fn serve(&self) -> (Server, Client) {
+        let root = crate::variables([("LEAT_ROOT_TOKEN", ROOT)]);
+        let server = ServerOptions::on_folder(self.store.path()).variables(&root).start();
+        let client = Client::on(&server, "demo-basin").with_token(ROOT);
+        (server, client)
+    }
+
+    async fn append(&self, stream: &str, body: &str) {
+        let (_server, client) = self.serve();
+        client.append_bodies(stream, &[body]).await;
+    }
+
+    async fn read(&self, stream: &str) -> Vec<String> {
+        let (_server, client) = self.serve();
+        client.read_all(stream).await
+    }
+
+    async fn delete(&self, path: &str) {
+        let (_server, client) = self.serve();
+        client.delete(path).send().await.is(202);
+    }
+
+    /// Runs a command, which must end with this exit code, and returns what it has printed.
+    #[track_caller]
+    fn run(&self, args: &[&str], code: i32) -> String {
+        let output = leat(self.store.path(), args);
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {}", text(&output));
+        text(&output)
+    }
+
+    #[track_caller]
+    fn save(&self, code: i32) {
+        self.run(&["backup", "--to", self.backup.path().to_str().unwrap()], code);
+    }
+
+    #[track_caller]
+    fn repair(&self, args: &[&str], code: i32) -> String {
+        let from = self.backup.path().to_str().unwrap();
+        self.run(&[&["repair", "--yes", "--from", from], args].concat(), code)
+    }
+
+    /// Runs each restore that a repair has advised.
+    #[track_caller]
+    fn follow_advice(&self, said: &str) {
+        let commands = said.lines().filter_map(|line| line.strip_prefix("    leat "));
+        let commands: Vec<_> = commands.collect();
+        assert!(!commands.is_empty(), "{said}");
+        for command in commands {
+            let words = command.split(' ').map(|word| word.trim_matches('\''));
+            self.run(&words.chain(["--yes"]).collect::<Vec<_>>(), 0);
+        }
+    }
+
+    fn manifest_of(&self, stream: &str) -> PathBuf {
+        let is_its = |path: &PathBuf| {
+            let manifest = Manifest::decode_any(&std::fs::read(path).unwrap().into());
+            let identity = manifest.ok().and_then(|manifest| manifest.identity);
+            identity.is_some_and(|identity| identity.name.as_str() == stream)
+        };
+        let mut manifests = files(self.store.path(), "manifest").into_iter();
+        manifests.find(is_its).expect("a manifest")
+    }
+
+    fn lose_manifest(&self, stream: &str) {
+        std::fs::remove_file(self.manifest_of(stream)).unwrap();
+    }
+
+    fn lose(&self, folder: &str) {
+        std::fs::remove_dir_all(self.store.path().join(folder)).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_lost_stream_whose_name_is_taken_is_named_with_a_command_that_brings_it_back() {
+    // A backup after the loss has the new stream, and keeps the generation with the lost one.
+    for is_saved_after_loss in [false, true] {
+        let site = Site::with(&["active", "other"]).await;
+        site.save(0);
+        site.lose_manifest("active");
+        site.append("active", "later").await;
+        if is_saved_after_loss {
+            site.save(1);
+        }
+        let said = site.repair(&[], 1);
+        assert!(said.contains("stream active: it was lost"), "{said}");
+        assert!(said.contains(LACKS) && !said.contains("no problems"), "{said}");
+        assert!(site.repair(&["--dry-run"], 1).contains(LACKS));
+        assert!(site.repair(&["demo-basin"], 1).contains(LACKS));
+        site.repair(&["demo-basin", "other"], 0);
+        assert_eq!(site.read("active").await, ["later"]);
+
+        site.delete("/streams/active").await;
+        site.follow_advice(&said);
+        assert_eq!(site.read("active").await, ["0", "1"]);
+        assert!(site.repair(&[], 0).contains("found no problems"));
+    }
+}
+
+#[tokio::test]
+async fn a_stream_that_has_lost_its_end_without_a_trace_is_named_after_its_states_are_dropped() {
+    for is_continued in [false, true] {
+        let site = Site::with(&["log"]).await;
+        {
+            let (_server, client) = site.serve();
+            client.put("/streams/log/index").send().await.is(200);
+        }
+        let manifest = site.manifest_of("log");
+        let earlier = std::fs::read(&manifest).unwrap();
+        site.append("log", "2").await;
+        site.save(0);
+        std::fs::write(&manifest, earlier).unwrap();
+        if is_continued {
+            site.append("log", "another").await;
+        }
+        let said = site.repair(&[], 1);
+        assert!(said.contains("stream log: saved record 2 is the first"), "{said}");
+        assert!(said.contains("Dropped the saved states of 1 stream"), "{said}");
+        assert!(!site.repair(&["--new-history"], 0).contains("saved record"));
+
+        site.delete("/streams/log").await;
+        site.follow_advice(&said);
+        assert_eq!(site.read("log").await, ["0", "1", "2"]);
+        site.repair(&[], 0);
+    }
+}
+
+#[tokio::test]
+async fn streams_and_basins_that_are_gone_without_a_trace_are_named_with_their_restore() {
+    let of_streams = ["manifest", "catalog"];
+    for (folders, scope) in [
+        (&of_streams[..], &[][..]),
+        (&of_streams, &["demo-basin", "orders"]),
+        (&["manifest", "catalog", "basins"], &[]),
+        (&["manifest", "catalog", "basins"], &["demo-basin"]),
+    ] {
+        let site = Site::with(&["orders"]).await;
+        site.save(0);
+        folders.iter().for_each(|folder| site.lose(folder));
+        let said = site.repair(scope, 1);
+        assert!(said.contains("stream orders: it is gone"), "{said}");
+        site.follow_advice(&said);
+        assert_eq!(site.read("orders").await, ["0", "1"]);
+        site.repair(&[], 0);
+    }
+}
+
+#[tokio::test]
+async fn deletions_trims_and_erasures_since_the_backup_are_no_loss() {
+    let site = Site::with(&["deleted", "again", "trimmed", "erased"]).await;
+    site.save(0);
+    site.delete("/streams/deleted").await;
+    site.delete("/streams/again").await;
+    {
+        let (_server, client) = site.serve();
+        client.append_bodies("again", &["new"]).await;
+        let trim = json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{2}"});
+        client.append("trimmed", json!({"records": [trim]})).await.is(200);
+        let erasure = client.post("/streams/erased/erase");
+        erasure.json(&json!({"positions": [1]})).send().await.is(200);
+    }
+    assert!(site.repair(&[], 0).contains("found no problems"));
+    site.run(&["sweep"], 0);
+    site.repair(&[], 0);
+    site.delete("/basins/demo-basin").await;
+    site.repair(&[], 0);
+    site.run(&["sweep"], 0);
+    site.repair(&[], 0);
+}
+
+#[tokio::test]
+async fn placeholders_guesses_and_renamed_streams_do_not_change_the_exit_code() {
+    let large = "x".repeat(40_000);
+    let site = Site::with(&["guessed", "renamed"]).await;
+    site.append("renamed", &large).await;
+    site.save(0);
+    site.append("guessed", &large).await;
+    site.lose_manifest("guessed");
+    site.lose_manifest("renamed");
+    site.append("renamed", "later").await;
+    let said = site.repair(&[], 0);
+    assert!(said.contains("a guess") && said.contains("the stream lost-"), "{said}");
+    site.repair(&[], 0);
+
+    let site = Site::with(&[]).await;
+    site.append("hole", &large).await;
+    site.save(0);
+    site.lose("data");
+    for object in files(site.backup.path(), "objects") {
+        if std::fs::metadata(&object).unwrap().len() >= 40_000 {
+            std::fs::remove_file(object).unwrap();
+        }
+    }
+    assert!(site.repair(&[], 0).contains("Known to be lost: 1 record."));
+}
+
+/// Adds the tokens `web` and `revoked`, and the subscriptions `mailer` and `deleted`.
+async fn add_tokens_and_subscriptions(site: &Site) {
+    let (server, client) = site.serve();
+    client.put("/streams/orders/index").send().await.is(200);
+    for id in ["web", "revoked"] {
+        let token = json!({"id": id, "scope": {"ops": ["check-tail"]}});
+        client.post("/access-tokens").json(&token).send().await.is(201);
+    }
+    let settings = json!({"url": server.url, "stream": "orders", "query": [{"types": ["none"]}]});
+    for name in ["mailer", "deleted"] {
+        let path = format!("/basins/demo-basin/subscriptions/{name}");
+        client.put(&path).json(&settings).send().await.is(201);
+    }
+}
+
+#[tokio::test]
+async fn missing_tokens_and_subscriptions_get_a_note() {
+    let site = Site::with(&["orders"]).await;
+    add_tokens_and_subscriptions(&site).await;
+    site.save(0);
+    assert!(!site.repair(&[], 0).contains("note:"));
+    let mailer = {
+        let (_server, client) = site.serve();
+        let deletion = client.delete("/basins/demo-basin/subscriptions/deleted");
+        deletion.send().await.is(204);
+        let is_mailer = |path: &PathBuf| {
+            String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains("mailer")
+        };
+        let documents = files(site.store.path(), "subscriptions/documents");
+        documents.into_iter().find(is_mailer).unwrap()
+    };
+    std::fs::remove_file(mailer).unwrap();
+    site.lose("tokens");
+    let said = site.repair(&[], 0);
+    for part in [
+        "issue them again, unless they were revoked",
+        "token `web`",
+        "token `revoked`",
+        "subscription `mailer`",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
+    assert!(!said.contains("`deleted`"), "{said}");
+}
+
+#[tokio::test]
+async fn a_damaged_subscription_fails_the_command_but_not_the_dropping_of_states() {
+    let site = Site::with(&["orders"]).await;
+    add_tokens_and_subscriptions(&site).await;
+    site.save(0);
+    for document in files(site.store.path(), "subscriptions/documents") {
+        std::fs::write(document, "something else").unwrap();
+    }
+    assert!(site.run(&["inspect", "--verify"], 1).contains("`mailer` is damaged"));
+    let said = site.repair(&[], 1);
+    assert!(said.contains("`mailer` is damaged"), "{said}");
+    assert!(said.contains("Dropped the saved states of 1 stream"), "{said}");
+    assert!(site.repair(&["--new-history"], 1).contains("Began another history"));
+}
+
+#[tokio::test]
+async fn a_plan_warns_of_the_backup_of_a_copy() {
+    let original = Site::with(&["orders"]).await;
+    original.save(0);
+    original.lose("catalog");
+    let copy = Site {
+        store: tempfile::tempdir().unwrap(),
+        backup: original.backup,
+    };
+    for file in files(original.store.path(), "") {
+        let path = copy.store.path().join(file.strip_prefix(original.store.path()).unwrap());
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::copy(file, path).unwrap();
+    }
+    assert!(copy.repair(&[], 0).contains("which has the same id"));
+}
