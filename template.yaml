@@ -505,6 +505,7 @@ Resources:
             Endpoint: !Ref AlarmEmail
         - !Ref AWS::NoValue
 
+  # One failure is enough, because a quiet application makes few requests. The alarm ends after an hour without one.
   FailuresAlarm:
     Type: AWS::CloudWatch::Alarm
     Properties:
@@ -520,8 +521,8 @@ Resources:
           - { Name: FunctionName, Value: !Ref Api }
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
-      DatapointsToAlarm: 2
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching
@@ -570,8 +571,8 @@ Resources:
           Value: !Ref Api
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
-      DatapointsToAlarm: 2
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching
@@ -989,6 +990,34 @@ Resources:
       Statistic: Maximum
       # Two sweeps.
       Period: 1200
+      EvaluationPeriods: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopic]
+      OKActions: [!Ref AlarmTopic]
+
+  LostEvents:
+    Type: AWS::Logs::MetricFilter
+    Condition: HasSubscriptions
+    Properties:
+      LogGroupName: !Ref Logs
+      FilterPattern: '{ $.lost_events > 0 }'
+      MetricTransformations:
+        - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
+          MetricName: LostEvents
+          MetricValue: $.lost_events
+          Unit: Count
+
+  LostEventsAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasSubscriptions
+    Properties:
+      AlarmDescription: A subscription has lost events before their delivery. See docs/monitor.md#leateventslost
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: LostEvents
+      Statistic: Maximum
+      Period: 3600
       EvaluationPeriods: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold

@@ -221,6 +221,7 @@ IDLE = {
 }
 IDLE_SUBSCRIPTIONS = (
     2 * (CUSTOM_METRIC + ALARM)
+    + ALARM  # for lost events, whose metric exists only during a loss
     + QUEUE_POLLS_MONTH / MILLION * QUEUE_REQUESTS
     + SWEEPS_MONTH / MILLION * (quiet(SWEEP_WITH_SUBSCRIPTION) - IDLE_SWEEP)
 )

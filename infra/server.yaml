@@ -312,6 +312,7 @@ Resources:
       AlarmActions: [!Ref AlarmTopicArn]
       OKActions: [!Ref AlarmTopicArn]
 
+  # One failure is enough, because a quiet application makes few requests. The alarm ends after an hour without one.
   UnavailableAlarm:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
@@ -323,8 +324,8 @@ Resources:
         - { Name: Cause, Value: unavailable }
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
-      DatapointsToAlarm: 2
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching
@@ -363,6 +364,34 @@ Resources:
       Period: 60
       EvaluationPeriods: 5
       DatapointsToAlarm: 1
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopicArn]
+      OKActions: [!Ref AlarmTopicArn]
+
+  LostEvents:
+    Type: AWS::Logs::MetricFilter
+    Condition: HasAlarms
+    Properties:
+      LogGroupName: !Ref Logs
+      FilterPattern: '{ $.lost_events > 0 }'
+      MetricTransformations:
+        - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
+          MetricName: LostEvents
+          MetricValue: $.lost_events
+          Unit: Count
+
+  LostEventsAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Condition: HasAlarms
+    Properties:
+      AlarmDescription: A subscription has lost events before their delivery. See docs/monitor.md#leateventslost
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: LostEvents
+      Statistic: Maximum
+      Period: 3600
+      EvaluationPeriods: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching

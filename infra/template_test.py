@@ -12,7 +12,14 @@ from transform import transform
 
 # An update of this release's stack with the defaults changes no resource, apart from those that are named here.
 RELEASE = ROOT / "tests/compatibility/templates/a63531e8.yaml"
-CHANGED_SINCE_RELEASE = {"LoggedFailures", "LoggedFailuresAlarm"}
+CHANGED_SINCE_RELEASE = {
+    "FailuresAlarm",
+    "LoggedFailures",
+    "LoggedFailuresAlarm",
+    "LostEvents",
+    "LostEventsAlarm",
+    "ThrottlesAlarm",
+}
 # The templates that create roles, and the number of their roles.
 ROLES = {
     "template.yaml": 6,
@@ -22,6 +29,12 @@ ROLES = {
     "examples/shop/template.yaml": 3,
     "examples/shop-python/template.yaml": 3,
     "examples/shop-rust/template.yaml": 3,
+}
+# A quiet application makes too few requests for an alarm that needs several failures.
+REQUEST_ALARMS = {
+    "template.yaml": ["FailuresAlarm", "ThrottlesAlarm"],
+    "infra/web-function.yaml": ["FailuresAlarm", "ThrottlesAlarm"],
+    "infra/server.yaml": ["InternalErrorsAlarm", "UnavailableAlarm", "MemoryFullAlarm", "ExpiredTokenInUseAlarm"],
 }
 BOUNDARY = {"Ref": "PermissionsBoundary"}
 BOUNDARY_IF_SET = {"Fn::If": ["HasPermissionsBoundary", BOUNDARY, {"Ref": "AWS::NoValue"}]}
@@ -67,6 +80,13 @@ class Templates(unittest.TestCase):
         self.assertEqual(changed, CHANGED_SINCE_RELEASE)
         for name, condition in released["Conditions"].items():
             self.assertEqual(current["Conditions"][name], condition, name)
+
+    def test_one_failed_request_raises_its_alarm(self) -> None:
+        for path, names in REQUEST_ALARMS.items():
+            alarms = properties_of("AWS::CloudWatch::Alarm", transformed(ROOT / path))
+            for name in names:
+                with self.subTest(f"{name} of {path}"):
+                    self.assertEqual((alarms[name]["DatapointsToAlarm"], alarms[name]["Threshold"]), (1, 0))
 
     def test_the_template_fits_into_the_request_of_the_terraform_module(self) -> None:
         # The longest name of a bucket, and twice the usual length of a version id.

@@ -184,6 +184,7 @@ Resources:
       LogGroupName: !Sub '${Logs}.local'
       RetentionInDays: 1
 
+  # One failure is enough, because a quiet application makes few requests. The alarm ends after an hour without one.
   FailuresAlarm:
     Type: AWS::CloudWatch::Alarm
     Properties:
@@ -197,8 +198,8 @@ Resources:
         - { Name: EndpointName, Value: prod }
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
-      DatapointsToAlarm: 2
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching
@@ -294,8 +295,8 @@ Resources:
                 - { Name: ExecutionRegion, Value: !Ref AWS::Region }
             Period: 60
             Stat: Sum
-      EvaluationPeriods: 5
-      DatapointsToAlarm: 2
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching

@@ -13,6 +13,40 @@ groups:
           summary: Prometheus cannot scrape {{ or $labels.instance $labels.job }}
           runbook_url: docs/monitor.md#leatdown
 
+      # A restart can be too fast for LeatDown. The second line finds servers that get a new address at each start.
+      - alert: LeatRestarts
+        expr: |
+          changes(leat_start_timestamp_seconds[1h]) > 2
+          or count by (job) (last_over_time(leat_start_timestamp_seconds[1h]) > time() - 3600) > 3 * count by (job) (leat_start_timestamp_seconds)
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ or $labels.instance $labels.job }} keeps restarting"
+          runbook_url: docs/monitor.md#leatrestarts
+
+      - alert: LeatConnectionsFull
+        expr: sum by (job, instance) (increase(leat_connections_full_seconds_total[5m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Server {{ $labels.instance }} lets new clients wait, because all its connections are in use
+          runbook_url: docs/monitor.md#leatconnectionsfull
+
+      # The last 14 days, or the last sixth of a short-lived certificate. Automatic renewals come earlier.
+      - alert: LeatCertificateExpires
+        expr: |
+          leat_certificate_expiry_timestamp_seconds - time() > 0
+          < clamp_max((leat_certificate_expiry_timestamp_seconds - leat_certificate_start_timestamp_seconds) / 6, 14 * 86400)
+        labels: { severity: warning }
+        annotations:
+          summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+          runbook_url: docs/monitor.md#leatcertificateexpires
+
+      - alert: LeatCertificateInvalid
+        expr: leat_certificate_expiry_timestamp_seconds <= time() or leat_certificate_start_timestamp_seconds > time()
+        labels: { severity: critical }
+        annotations:
+          summary: The TLS certificate of {{ $labels.instance }} has expired, or is not valid yet
+          runbook_url: docs/monitor.md#leatcertificateinvalid
+
       - alert: LeatInternalErrors
         expr: sum by (job) (increase(leat_request_failures_total{cause="internal"}[5m])) > 0
         labels: { severity: critical }
@@ -62,6 +96,17 @@ groups:
           summary: Most requests of {{ $labels.instance }} to the store fail or get no response
           runbook_url: docs/monitor.md#leatstorefails
 
+      # Writes and reads of ranges are left out, because their time depends on their size.
+      - alert: LeatStoreSlow
+        expr: |
+          sum by (job, instance, operation) (rate(leat_store_request_duration_seconds_bucket{operation=~"get|list", le="0.5"}[5m]))
+          / sum by (job, instance, operation) (rate(leat_store_request_duration_seconds_count[5m])) < 0.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Most {{ $labels.operation }} requests of {{ $labels.instance }} to the store take more than half a second
+          runbook_url: docs/monitor.md#leatstoreslow
+
       - alert: LeatStoreThrottles
         expr: sum by (job) (increase(leat_store_throttled_total{outcome=~"unsent|over_budget"}[5m])) > 0
         for: 6m
@@ -92,6 +137,18 @@ groups:
           summary: Subscription {{ $labels.subscription }} of {{ or $labels.basin $labels.bucket }} lags by {{ $value | humanizeDuration }}
           runbook_url: docs/monitor.md#leatsubscriptionlags
 
+      # The second line finds a loss whose notice was delivered between two sweeps.
+      - alert: LeatEventsLost
+        expr: |
+          max by (job, basin, bucket, subscription) (leat_subscription_worst_lost_events) > 0
+          or sum by (job) (increase(leat_subscription_expired_events_total[30m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            {{ if $labels.subscription }}Subscription {{ $labels.subscription }}{{ else }}A subscription{{ end }}
+            of {{ or $labels.basin $labels.bucket $labels.job }} has lost events before their delivery
+          runbook_url: docs/monitor.md#leateventslost
+
       - alert: LeatEventsParked
         expr: max by (job, basin, bucket, subscription) (leat_subscription_worst_parked_events) > 0
         labels: { severity: warning }
@@ -99,7 +156,7 @@ groups:
           summary: Subscription {{ $labels.subscription }} of {{ or $labels.basin $labels.bucket }} has parked events
           runbook_url: docs/monitor.md#leateventsparked
 
-      # Only sweeps measure the lag and the parked events. This alert replaces the two above where no server sweeps.
+      # Only sweeps measure the lag and the parked events. This alert replaces LeatSubscriptionLags and LeatEventsParked where no server sweeps.
       - alert: LeatDeliveriesFail
         expr: |
           sum by (job, outcome) (
@@ -113,13 +170,26 @@ groups:
           summary: Subscriptions of {{ $labels.job }} keep failing, or have parked an event
           runbook_url: docs/monitor.md#leatdeliveriesfail
 
+      # If a target has its own label `container`, as under the Prometheus Operator, ours is renamed to `exported_container`.
       - alert: LeatFeedObstacle
-        expr: max by (job, container, stream, remedy) (leat_feed_obstacles) > 0
+        expr: |
+          max by (job, container, stream, remedy) (
+            label_replace(leat_feed_obstacles, "container", "$1", "exported_container", "(.+)")
+          ) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The feed of {{ $labels.container }} cannot read the stream {{ $labels.stream }}
+          summary: The feed of {{ $labels.container }} cannot read {{ with $labels.stream }}the stream {{ . }}{{ else }}some of its data{{ end }}
           runbook_url: docs/monitor.md#leatfeedobstacle
+
+      # A backlog causes such timeouts, too, so only lasting ones count.
+      - alert: LeatFeedBehind
+        expr: sum by (job) (increase(leat_feed_timeouts_total[5m])) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: Reads of a feed of {{ $labels.job }} keep failing, because it collects too slowly
+          runbook_url: docs/monitor.md#leatfeedbehind
 
       - alert: LeatLogLinesDropped
         expr: sum by (job, instance, kind) (increase(leat_log_lines_dropped_total[5m])) > 0

@@ -18,6 +18,7 @@ use crate::config::{ServeConfig, Stores, root_token};
 use crate::library::{Leat, Process};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
+use crate::service::feed::recheck_obstacles;
 use crate::types::display::count;
 use crate::types::time::{Clock, Deadline};
 
@@ -92,6 +93,7 @@ pub(super) async fn run(
         .clone()
         .map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
     let hints_task = tokio::spawn(hints.run(service.clone()));
+    let obstacles_task = tokio::spawn(recheck_obstacles(service.feeds().clone()));
     let scheme = if tls.is_some() { "https" } else { "http" };
     let options = ApiOptions {
         metrics: Some(metrics.clone()),
@@ -128,6 +130,7 @@ pub(super) async fn run(
         tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
     others.iter().for_each(JoinHandle::abort);
     hints_task.abort();
+    obstacles_task.abort();
     let finish = async {
         leat.stop(config.drain_timeout).await;
         leat.hand_over(drain_end.remaining()).await;

@@ -17,11 +17,12 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 
 use crate::api::Window;
 use crate::runtime::memory::{Budget, Share};
+use crate::runtime::telemetry::{CONNECTIONS_FULL, repeats::RecentWarnings};
 use crate::serve::activity::{Activity, Connections};
 use crate::serve::limits::Limits;
 use crate::serve::observed::{ObservedBody, ObservedSocket};
@@ -153,11 +154,30 @@ impl Server {
         let _ = self.permits.acquire_many(all).await;
     }
 
+    /// Waits until a further connection may be opened, and reports each second of that wait. A shorter wait is usual
+    /// while idle connections are being closed.
+    async fn wait_for_permit(&self) -> Result<OwnedSemaphorePermit, AcquireError> {
+        static WARNINGS: RecentWarnings = RecentWarnings::new();
+        loop {
+            let permit = Arc::clone(&self.permits).acquire_owned();
+            if let Ok(permit) = tokio::time::timeout(Duration::from_secs(1), permit).await {
+                return permit;
+            }
+            metrics::counter!(CONNECTIONS_FULL).increment(1);
+            WARNINGS.limit("", || {
+                tracing::warn!(
+                    connections_max = self.limits.connections_max,
+                    "all connections are in use, so new clients and health checks wait: add a server, or raise the limit of open files if it allows fewer than 10,000 connections"
+                );
+            });
+        }
+    }
+
     /// Accepts connections forever, with pauses while the operating system refuses them.
     pub(crate) async fn accept(&self, listener: &TcpListener) {
         let mut pause = ACCEPT_PAUSES.0;
         loop {
-            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else {
+            let Ok(permit) = self.wait_for_permit().await else {
                 return;
             };
             match listener.accept().await {

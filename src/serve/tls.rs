@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_rustls::TlsAcceptor;
 
 use crate::runtime::crypto::{install_tls_provider, tls_provider};
+use crate::runtime::telemetry::{CERTIFICATE_EXPIRY, CERTIFICATE_START};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::text::without_bom;
 use crate::types::time::{Clock, rfc3339};
@@ -71,6 +72,7 @@ impl Certificate {
             hangup,
             clock,
         };
+        loaded.set_gauges();
         loaded.warn_if_it_expires();
         Ok(loaded)
     }
@@ -130,7 +132,15 @@ impl Certificate {
         *self.current.0.write() = Arc::new(key);
         self.expires_at_ms = expires_at_ms;
         self.warned_at_ms = 0;
+        self.set_gauges();
         Ok(true)
+    }
+
+    /// Publishes when the chain is valid. A scraper keeps its connection, so it would not notice the expiry itself.
+    fn set_gauges(&self) {
+        let valid_from_ms = self.current.0.read().cert.iter().map(valid_from_ms).max();
+        metrics::gauge!(CERTIFICATE_START).set((valid_from_ms.unwrap_or(0) / 1_000) as f64);
+        metrics::gauge!(CERTIFICATE_EXPIRY).set((self.expires_at_ms / 1_000) as f64);
     }
 
     /// Logs a warning, at most once a day, if the certificate expires soon.
@@ -190,27 +200,33 @@ fn parse(
 }
 
 /// When a certificate expires; `u64::MAX` if that is unknown.
-///
-/// The library has no function for this, but names the time when it checks a certificate that has expired. At the end of
-/// time, every certificate has.
 fn expires_at_ms(cert: &CertificateDer<'_>) -> u64 {
-    let end_of_time = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
-    let checked = ParsedCertificate::try_from(cert).and_then(|cert| {
-        verify_server_cert_signed_by_trust_anchor(
-            &cert,
-            &RootCertStore::empty(),
-            &[],
-            end_of_time,
-            &[],
-        )
-    });
-    match checked {
+    match verify_at(cert, u64::MAX) {
         Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
             not_after,
             ..
         })) => not_after.as_secs().saturating_mul(1_000),
         _ => u64::MAX,
     }
+}
+
+/// From when on a certificate is valid; 0 if that is unknown.
+fn valid_from_ms(cert: &CertificateDer<'_>) -> u64 {
+    match verify_at(cert, 0) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext {
+            not_before,
+            ..
+        })) => not_before.as_secs().saturating_mul(1_000),
+        _ => 0,
+    }
+}
+
+/// Verifies a certificate at a Unix time. The library has no function that returns the period of validity, but its
+/// error names the limit that this time exceeds.
+fn verify_at(cert: &CertificateDer<'_>, unix_secs: u64) -> Result<(), rustls::Error> {
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(unix_secs));
+    let cert = ParsedCertificate::try_from(cert)?;
+    verify_server_cert_signed_by_trust_anchor(&cert, &RootCertStore::empty(), &[], time, &[])
 }
 
 /// Selects `ring` for all TLS clients of this process. Repeated calls have no effect.

@@ -5,6 +5,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs::File, io::pipe};
 
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::support::client::{Client, eventually};
 use crate::support::process::{Process, request};
 use crate::support::s3;
 use crate::support::s3_server::{self, Ignored};
@@ -315,6 +320,90 @@ async fn sighup_replaces_the_tls_certificate() {
         accepts(&second).await,
         "the server keeps a certificate that works"
     );
+}
+
+/// The value of a metric without labels.
+async fn metric(server: &Server, name: &str) -> f64 {
+    let response = client(false).get(format!("{}/metrics", server.url)).send();
+    let text = response.await.expect("a response").text().await;
+    let text = text.expect("a body");
+    let value = text.lines().find_map(|line| line.strip_prefix(name));
+    value.expect(name).trim().parse().expect("a number")
+}
+
+#[tokio::test]
+async fn the_metrics_show_when_the_current_certificate_is_valid() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let write_until = |year| {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let certificate = params.self_signed(&key).expect("a certificate");
+        std::fs::write(folder.path().join("cert.pem"), certificate.pem()).expect("written");
+        std::fs::write(folder.path().join("key.pem"), key.serialize_pem()).expect("written");
+    };
+    write_until(2100);
+    let server = start_with_tls(folder.path());
+    let shown = async |name| metric(&server, name).await.to_string();
+    let expiry = "leat_certificate_expiry_timestamp_seconds";
+    assert_eq!(
+        shown("leat_certificate_start_timestamp_seconds").await,
+        "1577836800"
+    );
+    assert_eq!(shown(expiry).await, "4102444800");
+    write_until(2101);
+    server.signal("HUP");
+    eventually("the renewal is shown", async || {
+        shown(expiry).await == "4133980800"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn each_start_of_a_server_has_a_later_time_in_its_metrics() {
+    let start = async || {
+        let server = ServerOptions::on("memory:").start();
+        metric(&server, "leat_start_timestamp_seconds").await
+    };
+    assert!(start().await < start().await);
+}
+
+#[tokio::test]
+async fn a_server_whose_connections_are_all_in_use_says_so() {
+    let plain = ServerOptions::on("memory:").command();
+    let mut limited = Command::new("sh");
+    limited
+        .args(["-c", "ulimit -n 128 && exec \"$0\" \"$@\""])
+        .arg(plain.get_program())
+        .args(plain.get_args());
+    let mut server = Process::start("leat", &mut limited);
+    let banner = server.line(WITHIN);
+    let url = banner.split_whitespace().last().expect("an address");
+    let client = Client::at(url, "test-basin");
+    client.create_basin(json!({})).await;
+    client.stream("a").await;
+
+    let follow = "GET /v1/streams/a/records?seq_num=0 HTTP/1.1\r\nhost: 127.0.0.1\r\n\
+                  s2-basin: test-basin\r\naccept: text/event-stream\r\n\r\n";
+    let mut followers = Vec::new();
+    // Clients get three quarters of the files. Each follower waits for its response, so that it is not closed as idle.
+    for _ in 0..96 {
+        let address = url.trim_start_matches("http://");
+        let mut follower = TcpStream::connect(address).await.expect("it accepts");
+        follower
+            .write_all(follow.as_bytes())
+            .await
+            .expect("it reads");
+        follower.read_u8().await.expect("a response");
+        followers.push(follower);
+    }
+    let warning = "all connections are in use";
+    eventually(warning, async || server.stderr.text().contains(warning)).await;
+    drop(followers);
+    let metrics = client.root("GET", "/metrics").send().await.is(200).text();
+    assert!(metrics.contains("\nleat_connections_full_seconds_total "));
+    assert!(!metrics.contains("\nleat_connections_full_seconds_total 0\n"));
 }
 
 #[tokio::test]

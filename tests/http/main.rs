@@ -14,6 +14,8 @@ extern crate macro_rules_attribute;
 #[macro_use]
 #[path = "../support/simulated_time.rs"]
 mod simulated_time;
+#[path = "../engine/helpers/captured_log.rs"]
+mod captured_log;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
 #[path = "../engine/helpers/faulty_store.rs"]
 mod faulty;

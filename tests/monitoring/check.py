@@ -25,6 +25,13 @@ class Trial:
     stack: Stack
     # The names and summaries of the alerts so far.
     fired: set[tuple[str, str]] = field(default_factory=set)
+    # The names of the alerts that fire or are pending now, and of those that have ended.
+    active: set[str] = field(default_factory=set)
+    ended: set[str] = field(default_factory=set)
+
+    def note_active(self, active: set[str]) -> None:
+        self.ended = (self.ended | self.active) - active
+        self.active = active
 
     @property
     def name(self) -> str:
@@ -36,13 +43,14 @@ class Trial:
             for alert, text in self.incident.alerts.items():
                 if not any(name == alert and text in summary for name, summary in self.fired):
                     problems.append(f"{alert} has not fired with the text '{text}'")
+            problems += [f"{alert} has not begun and ended" for alert in self.incident.passing - self.ended]
         texts = self.incident.logged
         if texts and not any(all(text in line for text in texts) for line in self.stack.warnings()):
             problems.append(f"no line of the log has {texts}")
         return problems
 
     def unexpected(self) -> list[str]:
-        allowed = self.incident.alerts.keys() | self.incident.consequences
+        allowed = self.incident.alerts.keys() | self.incident.consequences | self.incident.passing
         problems = [f"{name} has fired: {summary}" for name, summary in self.fired if name not in allowed]
         if not self.incident.logged:
             problems += self.stack.warnings()
@@ -53,7 +61,7 @@ class Trial:
 async def deploy(cleanup: ExitStack, leat: Path, folder: Path, incidents: list[Incident]) -> list[Trial]:
     trials = []
     for incident in incidents:
-        servers = Servers(cleanup, folder / f"leat-{incident.name}.log")
+        servers = Servers(cleanup, folder / f"leat-{incident.name}.log", incident.host)
         await servers.deploy(leat, incident.servers)
         trials.append(Trial(incident, servers))
         if incident.function is not None:
@@ -78,6 +86,8 @@ async def observe(prometheus: Prometheus, trials: list[Trial]) -> None:
             firing = await prometheus.firing()
             for trial in trials:
                 trial.fired |= firing[trial.name]
+                if trial.incident.passing:
+                    trial.note_active(await prometheus.active(trial.name))
             if seconds > LONGEST_RULE_SECONDS and not any(trial.missing() for trial in trials):
                 break
         for task in tasks:
@@ -95,6 +105,8 @@ async def check_metrics(servers: Servers) -> list[str]:
 async def check_zeros(prometheus: Prometheus) -> list[str]:
     """Each counter of an alert must exist before the first incident."""
     counters = [counter for rules in RULES for counter in re.findall(r"(?:increase|rate)\((.+?)\[", rules.read_text())]
+    # A ratio of latencies does not depend on the first request.
+    counters = [counter for counter in counters if "duration_seconds" not in counter]
     return [f"{counter} does not begin at 0" for counter in counters if not await prometheus.query(f"{counter} == 0")]
 
 

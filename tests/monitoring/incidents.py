@@ -2,12 +2,17 @@
 
 import asyncio
 import os
+import signal
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
-from tests.monitoring.stacks import RECORDS, SUBSCRIPTION, Stack
+from benches.harness.cloud import TOKEN
+from benches.harness.s3 import encode_head
+from benches.harness.servers import HEADERS
+from tests.monitoring.certificates import write_certificate
+from tests.monitoring.stacks import FEED, FEED_TAIL, RECORDS, SUBSCRIPTION, Host, Servers, Stack
 
 
 @dataclass(frozen=True)
@@ -23,6 +28,9 @@ class Incident:
     servers: list[dict[str, str]] = field(default_factory=lambda: [{}])
     # The settings of the function for the API, or None if the incident is only for servers.
     function: dict[str, str] | None = field(default_factory=dict)
+    host: Host = field(default_factory=Host)
+    # Alerts that must become pending or fire, and then end.
+    passing: set[str] = field(default_factory=set)
 
     @property
     def name(self) -> str:
@@ -37,6 +45,12 @@ async def keep_appending(stack: Stack) -> None:
 
 async def append_chunk(stack: Stack) -> None:
     await stack.expect("POST", RECORDS, {"records": [{"body": os.urandom(50_000).hex()}]})
+
+
+def damage_chunks(stack: Stack) -> None:
+    for key, chunk in stack.buckets["bench"].objects.items():
+        if key.startswith("data/"):
+            chunk.content = bytes(len(chunk.content))
 
 
 async def healthy(stack: Stack) -> None:
@@ -111,9 +125,7 @@ async def full_memory(stack: Stack) -> None:
 
 async def damaged_chunk(stack: Stack) -> None:
     await append_chunk(stack)
-    for key, chunk in stack.buckets["bench"].objects.items():
-        if key.startswith("data/"):
-            chunk.content = bytes(len(chunk.content))
+    damage_chunks(stack)
     await stack.send("GET", f"{RECORDS}?seq_num=0&count=1", accept="text/event-stream")
 
 
@@ -127,15 +139,101 @@ async def expired_token(stack: Stack) -> None:
         status, _ = await stack.send("GET", "/v1/basins", authorization=f"Bearer {token}")
 
 
+async def trimmed_backlog(stack: Stack) -> None:
+    """One of two waiting events is lost, and the other one still lags."""
+    await lagging_subscription(stack)
+    await stack.append()
+    await stack.trim(1)
+
+
+async def expired_events(stack: Stack) -> None:
+    await stack.expect("PATCH", "/v1/streams/orders", {"retention_policy": {"age": 5}})
+    await stack.subscribe()
+    await stack.expect("PATCH", SUBSCRIPTION, {"paused": True})
+    await stack.append()
+
+
+async def trimmed_excluded_events(stack: Stack) -> None:
+    await stack.subscribe(query=[{"types": ["paid"]}])
+    # Each round adds a record and a trim command.
+    for tail in range(1, 60, 2):
+        await stack.append()
+        await stack.trim(tail)
+        await asyncio.sleep(2)
+
+
+async def deleted_streams(stack: Stack) -> None:
+    """Sooner or later, a deletion falls between two requests of a sweep."""
+    while True:
+        await stack.subscribe()
+        await stack.expect("DELETE", "/v1/streams/orders")
+        await stack.expect("PUT", "/v1/streams/orders", {})
+
+
+async def expired_certificate(stack: Stack) -> None:
+    assert isinstance(stack, Servers)
+    await asyncio.to_thread(write_certificate, stack.tls_folder, seconds_left=40)
+    stack.process.send_signal(signal.SIGHUP)
+
+
+async def crash_loop(stack: Stack) -> None:
+    assert isinstance(stack, Servers)
+    for _ in range(5):
+        stack.process.kill()
+        await asyncio.to_thread(stack.process.wait)
+        await stack.start_last()
+        await asyncio.sleep(9)
+
+
+async def full_connections(stack: Stack) -> None:
+    assert isinstance(stack, Servers)
+    host, port = stack.addresses[-1].split(":")
+    headers = HEADERS | {"host": host, "authorization": f"Bearer {TOKEN}", "accept": "text/event-stream"}
+    with ExitStack() as followers:
+        for _ in range(OPEN_FILES):
+            _, writer = await asyncio.open_connection(host, int(port))
+            followers.enter_context(closing(writer))
+            writer.write(encode_head(f"GET {RECORDS}?seq_num=0 HTTP/1.1", headers))
+            await asyncio.sleep(0.05)
+        await asyncio.sleep(10)
+
+
+async def slow_store(stack: Stack) -> None:
+    await stack.expect("PUT", FEED, {})
+    stack.delay_seconds = 1
+    while True:
+        await stack.append()
+        await stack.send("GET", FEED_TAIL)
+
+
+async def damaged_stream_of_feed(stack: Stack) -> None:
+    """Nobody reads the feed."""
+    await stack.expect("PUT", FEED, {})
+    await append_chunk(stack)
+    damage_chunks(stack)
+
+
+async def short_outage_of_feed(stack: Stack) -> None:
+    """The only reader leaves during the outage, and its server does not sweep."""
+    await stack.expect("PUT", FEED, {})
+    stack.denied_operation = "LIST"
+    await stack.send("GET", FEED_TAIL)
+    await asyncio.sleep(12)
+    stack.denied_operation = None
+
+
 def failed_request(cause: str, *texts: str) -> list[str]:
     """The texts in the line of a failed request. The alarms of `infra/server.yaml` count its field `cause`."""
     return [f'"cause":"{cause}"', '"request_id":', *texts]
 
 
 UPLOADS = 20
+OPEN_FILES = 128
 NO_SWEEPS = {"LEAT_SWEEP_INTERVAL_MS": "0"}
 LITTLE_MEMORY = {"LEAT_MEMORY_MIB": "32"}
 FAILED_SWEEPS = {"LeatSweepsFail", "LeatNoSweep"}
+# The templates for AWS derive a metric from this field.
+LOST_EVENT = ["mails", '"lost_events":1']
 
 INCIDENTS = [
     Incident(healthy, {}, []),
@@ -153,7 +251,7 @@ INCIDENTS = [
         hanging_store,
         {"LeatStoreFails": "", "LeatUnavailable": ""},
         failed_request("unavailable", "does not answer", "orders"),
-        FAILED_SWEEPS,
+        FAILED_SWEEPS | {"LeatStoreSlow"},
     ),
     Incident(wrong_clock, {"LeatSweepsFail": ""}, ["clocks", "differ"], FAILED_SWEEPS),
     Incident(lagging_subscription, {"LeatSubscriptionLags": "mails of bench-basin"}, ["mails", "503"]),
@@ -162,9 +260,58 @@ INCIDENTS = [
         full_memory,
         {"LeatMemoryFull": ""},
         failed_request("memory", "--memory-mib"),
+        {"LeatStoreSlow"},
         servers=[LITTLE_MEMORY],
         function=LITTLE_MEMORY | {"AWS_LAMBDA_MAX_CONCURRENCY": str(UPLOADS)},
     ),
     Incident(damaged_chunk, {"LeatInternalErrors": ""}, failed_request("internal", "damaged", "data/", "orders")),
     Incident(expired_token, {"LeatExpiredTokenInUse": ""}, failed_request("token_expired", "expired", "billing")),
+    Incident(
+        trimmed_backlog,
+        {"LeatSubscriptionLags": "mails of bench-basin", "LeatEventsLost": "mails of bench-basin"},
+        LOST_EVENT,
+    ),
+    Incident(expired_events, {"LeatEventsLost": "mails of bench-basin"}, LOST_EVENT),
+    Incident(trimmed_excluded_events, {}, []),
+    Incident(deleted_streams, {}, []),
+    Incident(
+        expired_certificate,
+        {"LeatCertificateExpires": "", "LeatCertificateInvalid": ""},
+        ["TLS certificate", "renew it"],
+        function=None,
+        host=Host(has_certificate=True),
+    ),
+    # A killed process logs nothing.
+    Incident(crash_loop, {"LeatRestarts": "127.0.0.1"}, [], function=None),
+    Incident(
+        full_connections,
+        {"LeatConnectionsFull": ""},
+        ["all connections are in use", "open files"],
+        {"LeatDown"},
+        function=None,
+        host=Host(open_files_max=OPEN_FILES),
+    ),
+    # On functions, the status 503 raises the alarm.
+    Incident(
+        slow_store,
+        {"LeatStoreSlow": "get", "LeatFeedBehind": ""},
+        failed_request("busy", "still collecting"),
+        FAILED_SWEEPS | {"LeatUnavailable"},
+        function=None,
+    ),
+    Incident(
+        damaged_stream_of_feed,
+        {"LeatFeedObstacle": "feed of bench-basin cannot read the stream orders"},
+        ["without damaged streams", "orders"],
+        FAILED_SWEEPS,
+    ),
+    Incident(
+        short_outage_of_feed,
+        {},
+        failed_request("unavailable", "AccessDenied"),
+        FAILED_SWEEPS | {"LeatStoreRefuses"},
+        servers=[{}, NO_SWEEPS],
+        function=None,
+        passing={"LeatFeedObstacle"},
+    ),
 ]

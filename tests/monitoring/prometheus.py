@@ -43,7 +43,10 @@ class Prometheus:
                 {
                     "job_name": job,
                     "authorization": {"credentials": servers.scraper_token},
-                    "static_configs": [{"targets": servers.addresses}],
+                    "scheme": servers.scheme,
+                    "tls_config": {"insecure_skip_verify": True},
+                    # The Prometheus Operator adds this label, which displaces that of Leat.
+                    "static_configs": [{"targets": servers.addresses, "labels": {"container": "server"}}],
                 }
                 for job, servers in jobs.items()
             ],
@@ -73,3 +76,7 @@ class Prometheus:
             if alert["state"] == "firing":
                 by_job[alert["labels"]["job"]].add((alert["labels"]["alertname"], alert["annotations"]["summary"]))
         return by_job
+
+    async def active(self, job: str) -> set[str]:
+        """The names of a job's alerts that fire or are pending."""
+        return {series["metric"]["alertname"] for series in await self.query(f'ALERTS{{job="{job}"}}')}

@@ -95,3 +95,91 @@ tests:
           - { labels: '{alertname="LeatLogLinesDropped"}', value: 1 }
           - { labels: '{alertname="LeatFeedObstacle"}', value: 1 }
           - { labels: '{alertname="LeatSweepsLate"}', value: 1 }
+
+  - name: Two restarts in an hour raise no alert, but a third one does
+    interval: 1m
+    input_series:
+      - series: leat_start_timestamp_seconds{job="leat", instance="a"}
+        values: 0+0x9 600+0x9 1200+0x9 1800+0x90
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="LeatRestarts"}', value: 1 }
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 100m
+        exp_samples: []
+
+  - name: A server keeps restarting with new addresses
+    interval: 1m
+    input_series:
+      - series: leat_start_timestamp_seconds{job="leat", instance="a"}
+        values: 0+0x4 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="b"}
+        values: _x5 300+0x4 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="c"}
+        values: _x10 600+0x4 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="d"}
+        values: _x15 900+0x4 stale
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="LeatRestarts"}', value: 1 }
+
+  - name: A certificate for two hours raises its alerts only near its end
+    interval: 1m
+    input_series:
+      - series: leat_certificate_start_timestamp_seconds{job="leat"}
+        values: 0+0x130
+      - series: leat_certificate_expiry_timestamp_seconds{job="leat"}
+        values: 7200+0x130
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 105m
+        exp_samples:
+          - { labels: '{alertname="LeatCertificateExpires"}', value: 1 }
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 125m
+        exp_samples:
+          - { labels: '{alertname="LeatCertificateInvalid"}', value: 1 }
+
+  - name: A loss between two sweeps raises its alert for half an hour
+    interval: 1m
+    input_series:
+      - series: leat_subscription_expired_events_total{job="leat"}
+        values: 0 0 31+0x40
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="LeatEventsLost"}', value: 1 }
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples: []
+
+  - name: A feed may need some minutes for a backlog
+    interval: 1m
+    input_series:
+      - series: leat_feed_timeouts_total{job="leat"}
+        values: 0+1x8 8+0x20 9+1x20
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 48m
+        exp_samples:
+          - { labels: '{alertname="LeatFeedBehind"}', value: 1 }

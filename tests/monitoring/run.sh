@@ -3,8 +3,8 @@
 #
 # Usage: run.sh LEAT_BINARY [INCIDENT...]
 #
-# It needs Python 3.11. Without `prometheus` and `promtool` on the PATH, it unpacks them from the packages of Debian or
-# Ubuntu, because an installation would start a service. The logs stay in target/monitoring.
+# It needs Python 3.11 and `openssl`. Without `prometheus` and `promtool` on the PATH, it unpacks them from the packages
+# of Debian or Ubuntu, because an installation would start a service. The logs stay in target/monitoring.
 # Run it on an idle machine, because a simulated store that stalls for 4 s raises alerts in the healthy stacks, too.
 set -euo pipefail
 leat=$(realpath "$1")

@@ -2,9 +2,11 @@
 
 import asyncio
 import json
+import ssl
 import subprocess
 import time
 from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
 from email.utils import formatdate, parsedate_to_datetime
 from pathlib import Path
 from typing import Any
@@ -13,6 +15,7 @@ from benches.harness.cloud import FUNCTION_VARIABLES, TOKEN, Cloud
 from benches.harness.gateway import Gateway
 from benches.harness.s3 import Request, Response, encode_head, error, read_message
 from benches.harness.servers import BASIN, HEADERS, free_port
+from tests.monitoring.certificates import write_certificate
 
 SETTINGS = {
     "LEAT_STORE": "s3://bench",
@@ -22,14 +25,20 @@ SETTINGS = {
 }
 RECORDS = "/v1/streams/orders/records"
 SUBSCRIPTION = f"/v1/basins/{BASIN}/subscriptions/mails"
+FEED = f"/v1/basins/{BASIN}/feed"
+FEED_TAIL = "/v1/streams/$all/records/tail"
 RECORD = "content-of-a-record"
+# The drill reaches only its own servers, also after their certificates have expired.
+ANY_CERTIFICATE = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+ANY_CERTIFICATE.check_hostname = False
+ANY_CERTIFICATE.verify_mode = ssl.CERT_NONE
 
 
 async def fetch(url: str, method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[int, str]:
-    address = url.removeprefix("http://")
+    scheme, address = url.split("://")
     host, port = address.split(":")
     content = (body or "").encode()
-    reader, writer = await asyncio.open_connection(host, int(port))
+    reader, writer = await asyncio.open_connection(host, int(port), ssl=ANY_CERTIFICATE if scheme == "https" else None)
     with closing(writer):
         # With HTTP/1.0, a streamed response has no chunks, and ends with its connection.
         headers = headers | {"host": address, "content-length": str(len(content))}
@@ -88,9 +97,12 @@ class Stack(Gateway):
             response.headers["last-modified"] = formatdate(shifted, usegmt=True)
         return response
 
+    def command(self, leat: Path) -> list[str]:
+        return [str(leat)]
+
     def spawn(self, leat: Path, variables: dict[str, str]) -> subprocess.Popen[bytes]:
         with self.log.open("ab") as log:
-            process = subprocess.Popen([leat], env=variables, stdout=subprocess.DEVNULL, stderr=log)
+            process = subprocess.Popen(self.command(leat), env=variables, stdout=subprocess.DEVNULL, stderr=log)
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
         return process
@@ -113,8 +125,12 @@ class Stack(Gateway):
         await self.expect("POST", "/v1/basins", {"basin": BASIN})
         await self.expect("PUT", "/v1/streams/orders", {})
 
-    async def subscribe(self) -> None:
-        await self.expect("PUT", SUBSCRIPTION, {"queue": self.receiver, "stream": "orders"})
+    async def subscribe(self, **settings: object) -> None:
+        await self.expect("PUT", SUBSCRIPTION, {"queue": self.receiver, "stream": "orders", **settings})
+
+    async def trim(self, first_kept: int) -> None:
+        body = first_kept.to_bytes(8).decode("ascii")
+        await self.expect("POST", RECORDS, {"records": [{"headers": [["", "trim"]], "body": body}]})
 
     async def append(self) -> None:
         await self.send("POST", RECORDS, {"records": [{"body": RECORD}]})
@@ -125,17 +141,47 @@ class Stack(Gateway):
         return [line for line in lines if json.loads(line)["level"] in ("WARN", "ERROR")]
 
 
+@dataclass(frozen=True)
+class Host:
+    """What servers get from their machine."""
+
+    has_certificate: bool = False
+    open_files_max: int | None = None
+
+
 class Servers(Stack):
+    """Servers on one store. Requests go to the last one."""
+
+    def __init__(self, cleanup: ExitStack, log: Path, host: Host) -> None:
+        super().__init__(cleanup, log)
+        self.host = host
+        self.scheme = "https" if host.has_certificate else "http"
+        self.tls_folder = log.with_suffix(".tls")
+
+    def command(self, leat: Path) -> list[str]:
+        if self.host.open_files_max is None:
+            return [str(leat)]
+        return ["/bin/sh", "-c", f'ulimit -n {self.host.open_files_max} && exec "$0"', str(leat)]
+
+    async def start_last(self) -> None:
+        self.process = self.spawn(self.leat, self.last_variables)
+        await wait_until_ready(self.url, "/health")
+
     async def deploy(self, leat: Path, servers: list[dict[str, str]]) -> None:
         await self.open()
+        self.leat = leat
+        if self.host.has_certificate:
+            write_certificate(self.tls_folder, seconds_left=90 * 24 * 3600)
+            self.variables["LEAT_TLS_CERT"] = str(self.tls_folder / "cert.pem")
+            self.variables["LEAT_TLS_KEY"] = str(self.tls_folder / "key.pem")
         self.addresses = []
         for settings in servers:
             address = f"127.0.0.1:{free_port()}"
             own = {"LEAT_LISTEN": address, "LEAT_SWEEP_INTERVAL_MS": "3000"}
-            self.spawn(leat, self.variables | own | settings)
+            self.last_variables = self.variables | own | settings
             self.addresses.append(address)
-            self.url = f"http://{address}"
-            await wait_until_ready(self.url, "/health")
+            self.url = f"{self.scheme}://{address}"
+            await self.start_last()
         await self.create_stream()
         self.scraper_token = await self.issue("prometheus", "account-metrics")
 

@@ -8,12 +8,13 @@ use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gau
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 use crate::runtime::telemetry::{
-    CACHE_REQUESTS, COMMIT_BATCHES, COMMIT_RECORDS, COMMITS, EVENT_APPENDS, FEED_DELAY,
-    FEED_EVENTS, FEED_OBSTACLES, FORWARDED_REQUESTS, HTTP_REQUEST_DURATION, HTTP_REQUESTS,
-    INDEX_SEGMENTS, LOG_LINES_DROPPED, MEMORY_HELD, REQUEST_FAILURES, STATES,
-    STORE_REQUEST_DURATION, STORE_REQUESTS, STORE_THROTTLED, SUBSCRIPTION_DELIVERIES,
-    SUBSCRIPTION_LAG, SUBSCRIPTION_PARKED, SWEEP_FAILURES, SWEEP_LAG, SWEEP_LAST_SUCCESS,
-    SWEEP_OBJECTS_REMOVED, SWEEPS, WORST_LAG, WORST_PARKED,
+    CACHE_REQUESTS, CERTIFICATE_EXPIRY, CERTIFICATE_START, COMMIT_BATCHES, COMMIT_RECORDS, COMMITS,
+    CONNECTIONS_FULL, EVENT_APPENDS, FEED_DELAY, FEED_EVENTS, FEED_OBSTACLES, FEED_TIMEOUTS,
+    FORWARDED_REQUESTS, HTTP_REQUEST_DURATION, HTTP_REQUESTS, INDEX_SEGMENTS, LOG_LINES_DROPPED,
+    MEMORY_HELD, REQUEST_FAILURES, START_TIME, STATES, STORE_REQUEST_DURATION, STORE_REQUESTS,
+    STORE_THROTTLED, SUBSCRIPTION_DELIVERIES, SUBSCRIPTION_EXPIRED, SUBSCRIPTION_LAG,
+    SUBSCRIPTION_PARKED, SWEEP_FAILURES, SWEEP_LAG, SWEEP_LAST_SUCCESS, SWEEP_OBJECTS_REMOVED,
+    SWEEPS, WORST_LAG, WORST_LOST, WORST_PARKED,
 };
 
 /// Upper bounds of histogram buckets for durations, in seconds.
@@ -46,6 +47,12 @@ pub(super) fn builder() -> Result<PrometheusBuilder, BuildError> {
 
 /// Gives each metric its help text.
 pub(super) fn describe() {
+    describe_counters();
+    describe_gauges();
+    describe_histograms();
+}
+
+fn describe_counters() {
     describe_counter!(HTTP_REQUESTS, "Responses to clients.");
     describe_counter!(
         REQUEST_FAILURES,
@@ -86,7 +93,21 @@ pub(super) fn describe() {
         LOG_LINES_DROPPED,
         "Lines that a slow or failed log has lost."
     );
+    describe_counter!(
+        FEED_TIMEOUTS,
+        "Reads of feeds that have failed because a collection took too long."
+    );
+    describe_counter!(
+        SUBSCRIPTION_EXPIRED,
+        "Trimmed or expired events that subscriptions have passed without a delivery."
+    );
+    describe_counter!(
+        CONNECTIONS_FULL,
+        "Time in which this server could accept no further connection."
+    );
+}
 
+fn describe_gauges() {
     describe_gauge!(
         FEED_OBSTACLES,
         "1 while this process cannot add the changes of a stream to its feed."
@@ -119,7 +140,22 @@ pub(super) fn describe() {
         MEMORY_HELD,
         "Memory held for clients: request bodies, queued appends and responses."
     );
+    describe_gauge!(
+        WORST_LOST,
+        "Undelivered events that were gone at the last sweep, for the subscriptions with the most."
+    );
+    describe_gauge!(START_TIME, "Unix time at which this server has started.");
+    describe_gauge!(
+        CERTIFICATE_START,
+        "Unix time from which on the TLS certificate is valid."
+    );
+    describe_gauge!(
+        CERTIFICATE_EXPIRY,
+        "Unix time at which the TLS certificate expires."
+    );
+}
 
+fn describe_histograms() {
     describe_histogram!(
         HTTP_REQUEST_DURATION,
         "Time until the headers of a response."
@@ -164,7 +200,14 @@ pub(super) fn start_at_zero() {
     for kind in ["audit", "other"] {
         counter!(LOG_LINES_DROPPED, "kind" => kind).increment(0);
     }
-    counter!(SWEEP_FAILURES).increment(0);
+    for name in [
+        SWEEP_FAILURES,
+        SUBSCRIPTION_EXPIRED,
+        FEED_TIMEOUTS,
+        CONNECTIONS_FULL,
+    ] {
+        counter!(name).increment(0);
+    }
     gauge!(SWEEP_LAST_SUCCESS).set(0.0);
 }
 

@@ -22,6 +22,7 @@ use tracing_subscriber::{
 };
 
 use crate::runtime::telemetry::traces::Traces;
+use crate::types::time::wall_ms;
 
 pub(crate) const HTTP_REQUESTS: &str = "leat_http_requests_total";
 pub(crate) const HTTP_REQUEST_DURATION: &str = "leat_http_request_duration_seconds";
@@ -39,11 +40,14 @@ pub(crate) const STATES: &str = "leat_states_total";
 pub(crate) const FEED_EVENTS: &str = "leat_feed_events_total";
 pub(crate) const FEED_DELAY: &str = "leat_feed_delay_seconds";
 pub(crate) const FEED_OBSTACLES: &str = "leat_feed_obstacles";
+pub(crate) const FEED_TIMEOUTS: &str = "leat_feed_timeouts_total";
 pub(crate) const SUBSCRIPTION_LAG: &str = "leat_subscription_lag_seconds";
 pub(crate) const SUBSCRIPTION_PARKED: &str = "leat_subscription_parked_events";
 pub(crate) const SUBSCRIPTION_DELIVERIES: &str = "leat_subscription_deliveries_total";
+pub(crate) const SUBSCRIPTION_EXPIRED: &str = "leat_subscription_expired_events_total";
 pub(crate) const WORST_LAG: &str = "leat_subscription_worst_lag_seconds";
 pub(crate) const WORST_PARKED: &str = "leat_subscription_worst_parked_events";
+pub(crate) const WORST_LOST: &str = "leat_subscription_worst_lost_events";
 pub(crate) const SWEEPS: &str = "leat_sweeps_total";
 pub(crate) const SWEEP_LAST_SUCCESS: &str = "leat_sweep_last_success_timestamp_seconds";
 pub(crate) const SWEEP_LAG: &str = "leat_sweep_lag_seconds";
@@ -51,6 +55,10 @@ pub(crate) const SWEEP_OBJECTS_REMOVED: &str = "leat_sweep_objects_removed_total
 pub(crate) const SWEEP_FAILURES: &str = "leat_sweep_failures_total";
 pub(crate) const MEMORY_HELD: &str = "leat_memory_held_bytes";
 pub(crate) const CACHE_REQUESTS: &str = "leat_cache_requests_total";
+pub(crate) const CONNECTIONS_FULL: &str = "leat_connections_full_seconds_total";
+pub(crate) const CERTIFICATE_START: &str = "leat_certificate_start_timestamp_seconds";
+pub(crate) const CERTIFICATE_EXPIRY: &str = "leat_certificate_expiry_timestamp_seconds";
+const START_TIME: &str = "leat_start_timestamp_seconds";
 const LOG_LINES_DROPPED: &str = "leat_log_lines_dropped_total";
 
 /// Target of the log of deletions and changes.
@@ -288,6 +296,7 @@ pub fn start_metrics() -> Result<PrometheusHandle, Error> {
             frequent::keep_handles();
             exporter::describe();
             exporter::start_at_zero();
+            metrics::gauge!(START_TIME).set(wall_ms() as f64 / 1_000.0);
         })
         .map_err(|source| Error {
             part: "the metrics",

@@ -148,11 +148,12 @@ async fn run_step(feeds: Feeds, feed: Arc<Feed>) -> Result<bool, StepError> {
             Collection::new(feed.engine.cutoff_ms(state.seen_ms).await)
         }
     };
-    let pending = collection
-        .step(&feed)
-        .await
-        .map_err(|error| error.noted(&feed))?;
-    feed.obstacles.unblock();
+    let stepped = collection.step(&feed).await;
+    let stepped = stepped
+        .inspect(|_| feed.obstacles.unblock())
+        .map_err(|error| error.noted(&feed));
+    feeds.obstructed.update(&feed);
+    let pending = stepped?;
     state.cleanups.retain(SharedPriority::is_in_use);
     let permit = Priority::lend(&state.cleanups, collector.cleanups.clone().acquire_owned()).await;
     let priority = SharedPriority::new(Priority::of_task());

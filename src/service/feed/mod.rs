@@ -24,6 +24,7 @@
 //! | `evidence`, `journals` | the markers and entries that lead a collection to streams |
 //! | `step`, `changes`, `merge` | the streams of one append, the events of each, and their order |
 //! | `obstacles` | streams that cannot be read, and what the operator can do |
+//! | `rechecks` | finds out when an obstacle has ended, also without a reader |
 //! | `ledger` | what is collected already: checkpoint and later events |
 //! | `cleanup` | saves positions and removes markers |
 //! | `reading`, `tail` | what a reader must do before it reports the end, and after a wait |
@@ -53,6 +54,7 @@ mod obstacles;
 mod owner;
 mod reading;
 mod rebuild;
+mod rechecks;
 mod refill;
 mod repeats;
 mod step;
@@ -70,6 +72,7 @@ pub(crate) use filter::{FilteredBatch, Notice, Selection};
 pub(crate) use owner::Owner;
 pub(crate) use reading::FeedReading;
 pub(crate) use rebuild::Predecessor;
+pub(crate) use rechecks::recheck_obstacles;
 pub(crate) use refill::FormerFeed;
 pub(crate) use tail::WaitKind;
 pub(crate) use view::View;
@@ -85,6 +88,7 @@ use crate::service::feed::ledger::Ledger;
 use crate::service::feed::markers::Markers;
 use crate::service::feed::members::Members;
 use crate::service::feed::obstacles::{Obstacles, Subject};
+use crate::service::feed::rechecks::ObstructedFeeds;
 use crate::service::feed::sweep::FeedSweep;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::{NewStream, PendingStream};
@@ -256,6 +260,7 @@ pub(crate) struct Feeds {
     lifecycle: Arc<Lifecycle>,
     /// Feeds that were used recently.
     open: Arc<Cache<Incarnation, Arc<Feed>>>,
+    obstructed: Arc<ObstructedFeeds>,
     /// Memory for large collection steps. All feeds together count as one consumer of the memory budget, so that many busy
     /// feeds cannot crowd out the requests of clients.
     memory: Share,
@@ -273,6 +278,7 @@ impl Feeds {
             containers,
             lifecycle,
             open,
+            obstructed: Arc::default(),
             memory,
             view: View::All,
         }
@@ -459,7 +465,9 @@ impl Feeds {
     fn handle_of(&self, linked: LinkedFeed) -> Arc<Feed> {
         let id = linked.link.feed.id;
         let Ok(feed) = self.open.get_or_insert_with(&id, || {
-            Ok::<_, std::convert::Infallible>(Arc::new(self.new_handle(linked)))
+            let kept = self.obstructed.get(id);
+            let feed = kept.unwrap_or_else(|| Arc::new(self.new_handle(linked)));
+            Ok::<_, std::convert::Infallible>(feed)
         });
         feed
     }

@@ -350,6 +350,15 @@ impl Obstacles {
         self.0.lock().retain(|_, noted| !noted.obstacle.blocks());
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// Forgets all obstacles, after the feed has ended.
+    pub(super) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
     /// Forgets the damage that a whole collection has not met.
     pub(super) fn keep_only(&self, damaged: &BTreeSet<Subject>) {
         self.0.lock().retain(|subject, _| damaged.contains(subject));

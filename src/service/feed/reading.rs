@@ -13,6 +13,7 @@ use futures::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::engine::{ManifestVersion, Reader};
+use crate::runtime::telemetry::FEED_TIMEOUTS;
 use crate::service::error::{Error, Result};
 use crate::service::feed::collector::Collector;
 use crate::service::feed::filter::Selection;
@@ -202,6 +203,9 @@ impl FeedReading {
                 },
             };
             if stored_from(feed, from).count == 0 {
+                if error.is_unfinished() {
+                    metrics::counter!(FEED_TIMEOUTS).increment(1);
+                }
                 return Err(error);
             }
             *wait_until = Some(Deadline::after(Duration::ZERO));

@@ -4,7 +4,7 @@
 //! sweep therefore collects the feeds that have markers, and continues an interrupted enabling or removal. The feed's
 //! own events may be removed only up to a stored checkpoint, because collectors replay the later ones.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt};
 
@@ -15,7 +15,7 @@ use crate::service::feed::cleanup::Cleanup;
 use crate::service::feed::collector::Collector;
 use crate::service::feed::markers::{PAGE_KEYS, is_of_feed};
 use crate::service::feed::obstacles::Naming;
-use crate::service::feed::{Feeds, has_events_of};
+use crate::service::feed::{Feed, Feeds, has_events_of};
 use crate::storage::feed_role::FeedRole;
 use crate::storage::format::feed_marker::MarkerSubject;
 use crate::storage::format::feed_position::{completeness, kept_from};
@@ -100,17 +100,30 @@ impl FeedSweep<'_> {
         {
             self.context.store().delete(&marker.key).await?;
         }
+        let collected = self.collect(&feed, deadline).await;
+        // A client may have removed the feed meanwhile. If the feed is still active, its events are lost.
+        if let Err(durable::Error::Other(Error::StreamNotFound(_))) = &collected {
+            let active = self.feeds.open_feed(&named.container).await?;
+            if active.is_none_or(|active| active.id() != id) {
+                return Ok(());
+            }
+        }
+        collected
+    }
+
+    /// Collects a feed, and stores its checkpoint. Fails if the feed lacks the changes of a damaged stream.
+    async fn collect(self, feed: &Arc<Feed>, deadline: Deadline) -> durable::Result<()> {
         feed.obstacles.retry_all_now();
         let number = feed.collector.next_number();
         let is_needed = || !feed.collector.covers(number) && !deadline.has_passed();
         while is_needed() {
-            Collector::step(self.feeds, &feed, is_needed)
+            Collector::step(self.feeds, feed, is_needed)
                 .await
                 .map_err(|error| error.into_error(Naming::Anonymous))?;
         }
         feed.collector.wait_for_cleanups().await;
-        Cleanup::new(self.feeds, &feed).save_oldest().boxed().await;
-        feed.ledger.write_checkpoint(&feed).await?;
+        Cleanup::new(self.feeds, feed).save_oldest().boxed().await;
+        feed.ledger.write_checkpoint(feed).await?;
         match feed.obstacles.damaged(1).first() {
             Some(obstacle) => Err(obstacle.error(Naming::Anonymous).into()),
             None => Ok(()),

@@ -17,7 +17,7 @@ use futures::FutureExt;
 use crate::engine::Updated;
 use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{Subscriptions, timers};
+use crate::service::subscriptions::{Subscriptions, losses, timers};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
@@ -117,6 +117,7 @@ impl Documents<'_> {
             .next(base.doc.header.incarnation, State::Live);
         let outcome = self.commit(Some(base), next).await?;
         if let Outcome::Committed(_) = outcome {
+            losses::report_commit(&base.doc, next);
             timers::log_losses(&base.doc, next);
         }
         Ok(outcome)

@@ -52,6 +52,11 @@ impl Error {
         )
     }
 
+    /// Whether the followed feed or stream was not found.
+    pub(super) fn is_missing_source(&self) -> bool {
+        matches!(self, Self::NoFeed(_)) || self.is_missing_stream() || self.is_missing_container()
+    }
+
     pub(super) fn is_basin_being_deleted(&self) -> bool {
         matches!(
             self,

@@ -21,6 +21,7 @@
 //! | `documents` | creates, changes and ends the stored documents |
 //! | `source`, `reader` | the feed or stream that a subscription follows, and reads of its events |
 //! | `scan`, `work`, `delay`, `timers` | finds the next work of a subscription, and when it is due |
+//! | `lag`, `losses` | how long the oldest event has waited, and the events that are gone without a delivery |
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
@@ -33,7 +34,7 @@
 //! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
 //! | `sweep`, `swept_container` | finds work that is left, and subscriptions without a feed |
-//! | `worst` | names the subscriptions with the highest lag and the most parked events |
+//! | `worst` | names the subscriptions with the highest lag, and the most parked or lost events |
 //! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
 
 mod announcements;
@@ -46,8 +47,10 @@ mod error;
 mod handler_checks;
 mod history;
 mod idle_scans;
+mod lag;
 mod lease;
 mod local_handler;
+mod losses;
 mod manage;
 mod outcome;
 mod overlooked_answers;

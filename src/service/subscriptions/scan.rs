@@ -15,6 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::history::Positions;
+use crate::service::subscriptions::losses;
 use crate::service::subscriptions::reader::{SelectedEvents, SourceReader};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::Steps;
@@ -67,12 +68,12 @@ async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
         for (_, record) in &mut page.events {
             record.headers = Vec::new();
         }
+        let gap = doc.progress.position..doc.progress.position + page.expired;
         if doc.settings.delivery() != Delivery::Events {
             track(source, doc, &page).await?;
-        } else if page.expired > 0 {
-            // Expired events are at least as old as the retention.
-            let age_ms = source.retention_secs()?.unwrap_or(0).saturating_mul(1_000);
-            let since_ms = source.subscriptions.context.now_ms().saturating_sub(age_ms);
+        } else if Box::pin(losses::may_select(source, &doc.settings, gap)).await? {
+            // The notice of the gap is due at once. Its events no longer wait, so they have no lag.
+            let since_ms = source.subscriptions.context.now_ms();
             return Ok(Work::Due { since_ms });
         } else if let Some((_, record)) = page.events.first() {
             doc.progress.position = record.seq_num;

@@ -64,6 +64,12 @@ impl Source {
         Ok(live.map(|live| new(stream, live.doc.header.incarnation, None)))
     }
 
+    /// Whether the store shows that this incarnation of the feed or stream has ended since it was opened.
+    pub(super) async fn has_ended(&self) -> bool {
+        let current = Self::open(&self.subscriptions, &self.topic).await;
+        current.is_ok_and(|current| current.is_none_or(|current| current.id != self.id))
+    }
+
     /// Makes all acknowledged changes readable, by collecting the feed or loading the stream. Returns the tail.
     pub(super) async fn collect(&self) -> Result<u64> {
         self.collect_within(Duration::ZERO).await

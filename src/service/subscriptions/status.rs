@@ -7,14 +7,12 @@
 use crate::service::error::durable;
 use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::payload::Event;
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::lag::Lag;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{timers, work::Work};
-use crate::storage::format::identity::Identity;
-use crate::storage::format::subscription::{Delivery, EXPIRED_LEASE, Entry, Failure, Subscription};
-use crate::types::{error::describe, name::StreamName};
+use crate::storage::format::subscription::{EXPIRED_LEASE, Entry, Failure, Subscription};
+use crate::types::error::describe;
 
 /// A subscription as clients see it, with the tail of its feed or stream and its lag.
 #[derive(Debug)]
@@ -82,7 +80,9 @@ impl Status {
             .and(Delay::new(source, &doc.settings).check())
             .and(timers::check_health(source, &doc));
         let blocked = blocked.or(health.err().map(|error| error.to_string()));
-        let (work, problem) = match scan(source, &mut scanned).await {
+        let found = scan_with_lag(source, &mut scanned).await;
+        let lag_ms = found.as_ref().map_or(0, |(_, lag)| lag.ms);
+        let (work, problem) = match found.map(|(work, _)| work) {
             // Show a failed scan inside the status: the operator needs the position to move past the unreadable events.
             Err(error @ Error::Other(_)) if source.feed.is_none() => {
                 (Work::None, Some(error.to_string()))
@@ -103,7 +103,6 @@ impl Status {
                 message,
             });
         }
-        let lag_ms = lag_ms(source, &scanned, work.since_ms()).await;
         let (due_ms, search_ms) = match work {
             Work::Delayed { due_ms } | Work::Scheduled { due_ms } => (Some(due_ms), None),
             Work::Search { at_ms } => (None, Some(at_ms)),
@@ -124,6 +123,11 @@ impl Status {
     }
 }
 
+async fn scan_with_lag(source: &Source, doc: &mut Subscription) -> Result<(Work, Lag)> {
+    let work = scan(source, doc).await?;
+    Ok((work, Box::pin(Lag::measure(source, doc, work)).await?))
+}
+
 /// What holds up the subscription of a local handler, although it is not stored as a failure.
 fn handler_problem(doc: &Subscription, work: Work, now_ms: u64) -> Option<String> {
     let progress = &doc.progress;
@@ -142,50 +146,4 @@ fn handler_problem(doc: &Subscription, work: Work, now_ms: u64) -> Option<String
         Some(error) if progress.failures > 0 => format!("{why}; before that, {}", error.message),
         _ => why,
     })
-}
-
-/// Age of the oldest change that waits for a subscription, after a scan that has returned `since_ms`. A delay does not count.
-///
-/// `since_ms` is only the time of collection, or a timestamp that a client chose. So this prefers the arrival time,
-/// which it reads from the stream.
-pub(super) async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option<u64>) -> u64 {
-    let Some(since_ms) = since_ms else { return 0 };
-    let since_ms = match Box::pin(arrival_ms(source, doc)).await {
-        arrived_ms if doc.settings.has_timers => timers::late_since_ms(doc, since_ms, arrived_ms),
-        // In a feed, an arrival after the collection must belong to a later stream of the same name.
-        Some(arrived_ms) if source.feed.is_none() || arrived_ms < since_ms => arrived_ms,
-        _ => since_ms,
-    };
-    let now_ms = source.subscriptions.context.now_ms();
-    let age_ms = now_ms.saturating_sub(since_ms);
-    age_ms.saturating_sub(doc.settings.delay_ms.unwrap_or(0))
-}
-
-/// Arrival time of the oldest change that waits, if it can still be read.
-async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
-    let (name, from) = if doc.settings.delivery() == Delivery::Events {
-        let Event::Change(event, _) = SourceReader(source).next_event(doc).await.ok()?? else {
-            return None;
-        };
-        if event.next_seq_num == event.seq_num {
-            return Some(event.timestamp);
-        }
-        (event.stream, event.seq_num)
-    } else {
-        let (name, link) = doc
-            .progress
-            .links
-            .iter()
-            .filter(|(_, link)| link.is_pending())
-            .min_by_key(|(_, link)| link.since_ms)?;
-        (StreamName::try_from(name.as_str()).ok()?, link.acked)
-    };
-    let stream = source.subscriptions.context.engine.stream(&Identity {
-        name,
-        ..source.stream.identity
-    });
-    let version = stream.refresh_live().await.ok()?;
-    let arrival_ms = stream.arrival_ms(&version.doc, from).await.ok()??;
-    // The inherited records of a fork arrive with its creation.
-    Some(arrival_ms.max(version.doc.created_at_ms))
 }

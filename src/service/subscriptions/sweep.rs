@@ -4,10 +4,10 @@
 //! scans every subscription, and asks for a delivery wherever work is due soon. Later work is left to later sweeps, so
 //! that an idle subscription costs only reads. A sweep never sends anything itself, because the sweeper may lack the
 //! root token. It also ends the subscriptions whose feed or stream is gone, removes the entries of abandoned creations,
-//! and reports the lag.
+//! and reports the lag and the lost events.
 //!
 //! If a commit of the sweep loses to a sender, it is dropped. A subscription that fails is counted, and does not stop
-//! the visits to the others.
+//! the visits to the others. It is no failure if a client deletes the feed or stream during the sweep.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -20,10 +20,11 @@ use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::idle_scans;
+use crate::service::subscriptions::lag::Lag;
+use crate::service::subscriptions::losses;
 use crate::service::subscriptions::overlooked_answers;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
-use crate::service::subscriptions::status::lag_ms;
 use crate::service::subscriptions::swept_container::SweptContainer;
 use crate::service::subscriptions::timers;
 use crate::service::subscriptions::work::Work;
@@ -45,7 +46,7 @@ const COLLECT_TIME_MAX: Duration = Duration::from_secs(120);
 /// What a sweep has found in one or more subscriptions: their largest lag, and their totals.
 #[derive(Clone, Copy, Default)]
 struct SweepSummary {
-    lag_ms: u64,
+    lag: Lag,
     parked_events: usize,
     /// The earliest time at which a sender has work.
     next_work_ms: Option<u64>,
@@ -67,13 +68,27 @@ impl SweepSummary {
         }
     }
 
+    /// Like [`Self::failure`], but without a failure if the error only means that a client has just deleted the source.
+    /// The next sweep ends its subscriptions.
+    async fn failure_in(source: Option<&Source>, error: &Error, what: &str) -> Self {
+        match source {
+            Some(source) if error.is_missing_source() && Box::pin(source.has_ended()).await => {
+                Self::default()
+            }
+            _ => Self::failure(error, what),
+        }
+    }
+
     async fn sum(visits: Vec<impl Future<Output = Self>>) -> Self {
         let found: Vec<_> = futures::stream::iter(visits)
             .buffer_unordered(VISITS_AT_ONCE)
             .collect()
             .await;
         Self {
-            lag_ms: found.iter().map(|found| found.lag_ms).max().unwrap_or(0),
+            lag: Lag {
+                ms: found.iter().map(|found| found.lag.ms).max().unwrap_or(0),
+                lost_events: found.iter().map(|found| found.lag.lost_events).sum(),
+            },
             parked_events: found.iter().map(|found| found.parked_events).sum(),
             next_work_ms: found.iter().filter_map(|found| found.next_work_ms).min(),
             committed_ms: found
@@ -150,7 +165,7 @@ async fn visit_subscriptions(subscriptions: &Subscriptions, lookahead: Duration)
     let worst = std::mem::take(&mut *worst.lock());
     worst.log();
     *subscriptions.shared.worst.lock() = worst;
-    let subscription_lag_seconds = found.lag_ms / 1_000;
+    let subscription_lag_seconds = found.lag.ms / 1_000;
     metrics::gauge!(SUBSCRIPTION_LAG).set(subscription_lag_seconds as f64);
     metrics::gauge!(SUBSCRIPTION_PARKED).set(found.parked_events as f64);
     if !entries.is_empty() {
@@ -180,7 +195,13 @@ async fn visit_topic(
     if let Some(source) = source {
         // A failed collection is counted, but the visits go on, so that the lag is still reported.
         if let Err(error) = source.collect_within(COLLECT_TIME_MAX).await {
-            failures = SweepSummary::failure(&error, &format!("the feed of {container}")).failures;
+            let what = format!("the feed of {container}");
+            failures = SweepSummary::failure_in(Some(source), &error, &what)
+                .await
+                .failures;
+            if failures == 0 {
+                return Ok(SweepSummary::default());
+            }
             source.refresh().await?;
         }
         // Subscriptions of a lost basin get no events, so they show no lag. Only this failure alerts the operator.
@@ -207,15 +228,21 @@ async fn visit_topic(
             let found = visit(subscriptions, source, entry, *written_ms)
                 .boxed()
                 .await;
-            if let Ok(found) = &found {
-                worst.lock().add(entry, found.lag_ms, found.parked_events);
+            match found {
+                Ok(found) => {
+                    worst.lock().add(entry, found.lag, found.parked_events);
+                    found
+                }
+                Err(error) => {
+                    let failed =
+                        SweepSummary::failure_in(source, &error, &describe_entry(entry)).await;
+                    if failed.failures > 0 {
+                        let former = subscriptions.shared.worst.lock();
+                        worst.lock().carry_over(entry, &former);
+                    }
+                    failed
+                }
             }
-            found.unwrap_or_else(|error| {
-                let former = subscriptions.shared.worst.lock();
-                worst.lock().carry_over(entry, &former);
-                let what = format!("subscription `{}` of {container}", entry.name);
-                SweepSummary::failure(&error, &what)
-            })
         });
     }
     let found = SweepSummary::sum(visits).await;
@@ -274,20 +301,22 @@ async fn visit(
     next.progress
         .batches
         .forget_answer_before(source.collection_epoch());
+    let what = describe_entry(entry);
     let mut failures = 0;
-    let mut report = |error: Error| {
-        let what = format!("subscription `{}` of {}", entry.name, entry.container);
-        failures += SweepSummary::failure(&error, &what).failures;
-    };
     if let Err(error) = Box::pin(overlooked_answers::remove(subscriptions, &mut next)).await {
-        report(error);
+        failures += SweepSummary::failure_in(Some(source), &error, &what)
+            .await
+            .failures;
     }
     let parked_events = next.progress.batches.parked.len();
     if next.progress.is_paused {
         if next != base.doc {
             documents.replace(&base, &mut next).await?;
         }
+        // A pause is no lag, but events can expire during it.
+        let lost_events = Box::pin(losses::lost_events(source, &next)).await?;
         return Ok(SweepSummary {
+            lag: Lag { ms: 0, lost_events },
             parked_events,
             failures,
             ..SweepSummary::default()
@@ -321,13 +350,19 @@ async fn visit(
     };
     // A wrong clock or a finite retention delays or loses timers without causing lag, so it is reported as a failure.
     if let Err(error) = timers::check_health(source, &scanned) {
-        report(error);
+        failures += SweepSummary::failure_in(Some(source), &error, &what)
+            .await
+            .failures;
     }
     Ok(SweepSummary {
-        lag_ms: lag_ms(source, &scanned, work.since_ms()).await,
+        lag: Box::pin(Lag::measure(source, &scanned, work)).await?,
         parked_events,
         next_work_ms,
         committed_ms: committed_ms.unwrap_or(0),
         failures,
     })
+}
+
+fn describe_entry(entry: &Entry) -> String {
+    format!("subscription `{}` of {}", entry.name, entry.container)
 }

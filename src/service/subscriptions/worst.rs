@@ -1,9 +1,10 @@
-//! The subscriptions with the highest lag and the most parked events, so that an alert can name them.
+//! The subscriptions with the highest lag, and the most parked or lost events, so that an alert can name them.
 //!
-//! A store can have many thousands of subscriptions, which is too many for a series each. So every sweep makes two short
+//! A store can have many thousands of subscriptions, which is too many for a series each. So every sweep makes three short
 //! rankings, which replace those of the sweep before.
 
-use crate::runtime::telemetry::{WORST_LAG, WORST_PARKED};
+use crate::runtime::telemetry::{WORST_LAG, WORST_LOST, WORST_PARKED};
+use crate::service::subscriptions::{lag::Lag, losses};
 use crate::storage::format::subscription::Entry;
 
 /// Subscriptions in each ranking.
@@ -16,11 +17,13 @@ const LATE_MS: u64 = 15 * 60 * 1_000;
 pub(super) struct WorstSubscriptions {
     lag_ms: Ranking,
     parked_events: Ranking,
+    lost_events: Ranking,
 }
 
 impl WorstSubscriptions {
-    pub(super) fn add(&mut self, entry: &Entry, lag_ms: u64, parked_events: usize) {
-        self.lag_ms.add(entry, lag_ms);
+    pub(super) fn add(&mut self, entry: &Entry, lag: Lag, parked_events: usize) {
+        self.lag_ms.add(entry, lag.ms);
+        self.lost_events.add(entry, lag.lost_events);
         self.parked_events.add(entry, parked_events as u64);
     }
 
@@ -29,6 +32,8 @@ impl WorstSubscriptions {
         self.lag_ms.add(entry, former.lag_ms.value_of(entry));
         self.parked_events
             .add(entry, former.parked_events.value_of(entry));
+        self.lost_events
+            .add(entry, former.lost_events.value_of(entry));
     }
 
     /// Logs the subscriptions that raise an alarm. The AWS template derives metrics from all fields that are called
@@ -42,6 +47,9 @@ impl WorstSubscriptions {
         for (entry, events) in &self.parked_events.0 {
             tracing::warn!(container = %entry.container, subscription = %entry.name, events, "a subscription has parked events");
         }
+        for (entry, events) in &self.lost_events.0 {
+            losses::log(entry, *events);
+        }
     }
 
     pub(super) fn set_gauges(&self) {
@@ -50,6 +58,9 @@ impl WorstSubscriptions {
         }
         for (entry, events) in &self.parked_events.0 {
             set_gauge(WORST_PARKED, entry, *events);
+        }
+        for (entry, events) in &self.lost_events.0 {
+            set_gauge(WORST_LOST, entry, *events);
         }
     }
 }
@@ -125,12 +136,14 @@ mod tests {
     fn only_a_subscription_whose_visit_has_failed_keeps_its_values() {
         let failed = entry(1);
         let mut former = WorstSubscriptions::default();
-        former.add(&failed, 5_000, 2);
-        former.add(&entry(2), 9_000, 3);
+        let lag = |ms, lost_events| Lag { ms, lost_events };
+        former.add(&failed, lag(5_000, 7), 2);
+        former.add(&entry(2), lag(9_000, 8), 3);
         let mut next = WorstSubscriptions::default();
         next.carry_over(&failed, &former);
         next.carry_over(&entry(3), &former);
         assert_eq!(next.lag_ms.0, [(failed.clone(), 5_000)]);
+        assert_eq!(next.lost_events.0, [(failed.clone(), 7)]);
         assert_eq!(next.parked_events.0, [(failed, 2)]);
     }
 }

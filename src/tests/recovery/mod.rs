@@ -5,6 +5,7 @@
 //! `docs/design/progress-tests.md`.
 
 mod clients;
+mod feed_obstacles;
 mod fleet;
 mod hot_spots;
 mod scenario;

@@ -1,6 +1,9 @@
 //! What clients get while a feed cannot collect.
 
+use std::time::Duration;
+
 use leat::store::Operation;
+use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::json;
 
 use super::access::token;
@@ -89,5 +92,24 @@ async fn a_blocked_feed_serves_stored_events_and_names_the_stream_only_to_those_
     assert_eq!(
         (&details["tail"]["seq_num"], details.get("feed_problems")),
         (&json!(5), None)
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_read_that_fails_because_the_store_is_merely_slow_is_counted() {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let (store, [writer, reader]) = with_feeds(json!({})).await;
+    let tail = async || reader.get("/streams/$all/records/tail").send().await;
+    tail().await.is(200);
+    write(&writer, "a", &["1"]).await;
+    let slow = Fault::Delay(Duration::from_millis(1_800));
+    store.inject(Operation::Get, "", usize::MAX, slow);
+    store.inject(Operation::Replace, "", usize::MAX, slow);
+    tail().await.refused(503, "unavailable", "still collecting");
+    let metrics = recorder.handle().render();
+    assert!(
+        metrics.contains("leat_feed_timeouts_total 1\n"),
+        "{metrics}"
     );
 }

@@ -12,6 +12,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::{Limit, MatchPage, StreamEvents};
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::losses;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
@@ -67,8 +68,20 @@ impl Search<'_> {
         let read = Box::pin(events.read(&version, pattern, Direction::Forwards, positions, limit));
         let page = read.await.map_err(|error| self.source.failed(error))?;
         let position = progress.position;
-        let removed = progress.timers_mut().note_oldest(page.oldest, position);
-        self.report_loss(progress, removed);
+        // The test below can fail, and the removed events must then be tested again.
+        let mut timers = progress.timers_mut().clone();
+        let removed = timers.note_oldest(page.oldest, position);
+        let clock = timers.clock;
+        let has_waited = |record: SequencedRecord| {
+            let is_waiting = Cursor::of(&record).is_some_and(|timer| timer >= clock);
+            is_placeholder(&record) || (is_waiting && losses::is_match(&self.query, &record))
+        };
+        let end = page.oldest.min(position);
+        let gone = end - removed..end;
+        if Box::pin(losses::may_contain(self.source, gone, has_waited)).await? {
+            self.report_loss(progress, removed);
+        }
+        *progress.timers_mut() = timers;
         Ok(page)
     }
 

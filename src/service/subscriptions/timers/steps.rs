@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::engine::MatchPage;
 use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::losses;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::search::{DueTimers, Search, is_placeholder};
 use crate::service::subscriptions::work::Work;
@@ -110,7 +111,10 @@ impl<'a> Steps<'a> {
         let deadline = Deadline::after(TIME_MAX);
         for _ in 0..READS_MAX {
             let page = self.read_arrivals(tail).await?;
-            if page.oldest.min(tail) > self.progress.position {
+            let gap = self.progress.position..page.oldest.min(tail);
+            let Search { source, query } = &self.search;
+            let is_needed = |record| losses::is_match(query, &record);
+            if Box::pin(losses::may_contain(source, gap, is_needed)).await? {
                 return Ok(Work::Due { since_ms: 0 });
             }
             let timers = self.progress.timers_mut();

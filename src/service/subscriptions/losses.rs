@@ -1,0 +1,119 @@
+//! Finds and reports the events that were trimmed or have expired before a subscription delivered them.
+//!
+//! Such events form a *gap* between the subscription's position and the oldest readable event. A gap does not prove a
+//! loss, because senders do not store every scan: a trim can remove excluded events that the subscription has long
+//! passed. The sweeper stores the scans before it removes any records, so the stream still holds those events, and the
+//! filter can be tested on them. A gap is harmless only if that test excludes each of its events.
+//!
+//! Each sweep reports the gaps that remain. A gap ends when the receiver acknowledges its notice, which can happen
+//! between two sweeps, so that commit reports the loss, too.
+
+use std::ops::Range;
+
+use crate::engine::HeldRange;
+use crate::runtime::telemetry::SUBSCRIPTION_EXPIRED;
+use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::source::Source;
+use crate::storage::format::amount::Amount;
+use crate::storage::format::subscription::{Entry, Settings, Subscription};
+use crate::types::feed::FeedEvent;
+use crate::types::limits::BATCH_METERED_BYTES_MAX;
+use crate::types::query::{self, Query};
+use crate::types::record::{Header, SequencedRecord};
+
+/// Largest number of reads for the test of one gap. A longer gap counts as a loss.
+const READS_MAX: usize = 32;
+
+/// Number of the events in the gap at a subscription's position, or 0 if that gap is harmless.
+pub(super) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u64> {
+    let from = doc.progress.position;
+    if from >= source.tail()? {
+        return Ok(0);
+    }
+    let read = SourceReader(source).read_range(&doc.settings, from..from, 1);
+    let count = read.await?.expired;
+    let is_loss = may_select(source, &doc.settings, from..from + count).await?;
+    Ok(if is_loss { count } else { 0 })
+}
+
+/// Whether a subscription with these settings may have had to deliver an event of a gap.
+pub(super) async fn may_select(
+    source: &Source,
+    settings: &Settings,
+    gap: Range<u64>,
+) -> Result<bool> {
+    if source.feed.is_none() {
+        let query = settings.to_query();
+        return may_contain(source, gap, |record| is_match(&query, &record)).await;
+    }
+    let selects = settings.selector();
+    // The placeholder of a repair does not parse, and may stand for any event.
+    let is_selected = |record: SequencedRecord| {
+        FeedEvent::parse(&record).is_none_or(|event| selects(&(event, record)))
+    };
+    may_contain(source, gap, is_selected).await
+}
+
+/// Whether a record of a followed stream is an event that matches the query.
+pub(super) fn is_match(query: &Query, record: &SequencedRecord) -> bool {
+    Header::terms(&record.headers, query::Source::Stream).is_some_and(|terms| query.matches(&terms))
+}
+
+/// Whether a range of trimmed or expired records has a needed one, or can no longer be tested.
+pub(super) async fn may_contain(
+    source: &Source,
+    mut gone: Range<u64>,
+    is_needed: impl Fn(SequencedRecord) -> bool,
+) -> Result<bool> {
+    if gone.is_empty() {
+        return Ok(false);
+    }
+    let version = source.version()?;
+    if gone.start < version.doc.first_held() {
+        return Ok(true);
+    }
+    let engine = &source.subscriptions.context.engine;
+    let memory = engine.hold_batch(BATCH_METERED_BYTES_MAX).await;
+    let _memory = memory.map_err(|error| source.failed(error))?;
+    for _ in 0..READS_MAX {
+        let wanted = HeldRange {
+            from: gone.start,
+            until_ms: u64::MAX,
+            amount: Amount::BATCH,
+        };
+        let read = Box::pin(source.stream.read_held(&version.doc, wanted, None)).await;
+        let records = match read.map_err(|error| source.failed(error)) {
+            Ok(records) => records,
+            Err(error) if error.is_transient() => return Err(error),
+            // The chunk may have been removed. Data that nobody can read any more must not stop the deliveries.
+            Err(_) => return Ok(true),
+        };
+        for held in records {
+            let record = held.record.unpack();
+            if record.seq_num != gone.start || is_needed(record) {
+                return Ok(true);
+            }
+            gone.start += 1;
+            if gone.is_empty() {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Logs and counts the expired events that a commit has added to the status of a subscription.
+pub(super) fn report_commit(base: &Subscription, next: &Subscription) {
+    let known = base.progress.expired_events;
+    let events = next.progress.expired_events.saturating_sub(known);
+    if events > 0 {
+        metrics::counter!(SUBSCRIPTION_EXPIRED).increment(events);
+        log(&next.entry(), events);
+    }
+}
+
+/// Logs a loss. The templates for AWS derive a metric from the field `lost_events`.
+pub(super) fn log(entry: &Entry, lost_events: u64) {
+    tracing::warn!(container = %entry.container, subscription = %entry.name, lost_events, "a subscription has lost events");
+}

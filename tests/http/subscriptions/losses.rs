@@ -1,0 +1,164 @@
+//! What the operator learns when events are trimmed or expire before their delivery.
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use serde_json::{Value, json};
+
+use super::timers::{HOUR, Timers};
+use super::{Setup, assert_has, wait};
+use crate::captured_log::Log;
+
+const HOUR_MS: u64 = 60 * 60 * 1_000;
+
+/// A server whose stream `a` keeps its events for ever.
+async fn lasting_stream() -> Setup {
+    let leat = Setup::new().await;
+    let config = json!({"retention_policy": {"infinite": {}}});
+    leat.client.stream_with("a", config).await;
+    leat
+}
+
+async fn append(leat: &Setup, event_type: &str, count: usize) {
+    let events = json!({"events": vec![json!({"type": event_type}); count]});
+    let request = leat.client.post("/streams/a/events");
+    request.json(&events).send().await.is(200);
+}
+
+async fn trim(leat: &Setup, first_kept: u8) {
+    let body = format!("\0\0\0\0\0\0\0{}", char::from(first_kept));
+    let command = json!({"records": [{"headers": [["", "trim"]], "body": body}]});
+    leat.client.append("a", command).await.is(200);
+}
+
+/// Settings that select the events of the type `paid` in the stream `a`.
+fn of_payments(url: &str) -> Value {
+    json!({"url": url, "stream": "a", "query": [{"types": ["paid"]}]})
+}
+
+/// Sweeps, and returns the warnings of that sweep about lost events.
+async fn swept_losses(leat: &Setup) -> Vec<String> {
+    let log = Log::capture();
+    assert_eq!(leat.sweep().await, 0);
+    let text = log.text();
+    let losses = text
+        .lines()
+        .filter_map(|line| line.split_once("has lost events container=basin `test-basin` "));
+    losses.map(|(_, fields)| fields.to_owned()).collect()
+}
+
+#[apply(simulated_test!)]
+async fn after_a_trim_the_lag_is_that_of_the_oldest_event_that_still_waits() {
+    for retention in [json!({"infinite": {}}), json!({"age": 7 * 24 * 3_600})] {
+        let leat = Setup::new().await;
+        let config = json!({"retention_policy": retention});
+        leat.client.stream_with("a", config).await;
+        leat.of_basin("PUT", "s", of_payments("fails"))
+            .await
+            .is(201);
+        for event_type in ["paid", "viewed", "paid"] {
+            append(&leat, event_type, 1).await;
+            wait(3_600).await;
+        }
+        trim(&leat, 1).await;
+        let lag_ms = leat.show("s").await["lag_ms"].as_u64().unwrap();
+        assert!((HOUR_MS..HOUR_MS + 5_000).contains(&lag_ms), "{lag_ms}");
+        assert_eq!(swept_losses(&leat).await, ["subscription=s lost_events=1"]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn each_sweep_reports_lost_events_until_the_receiver_has_their_notice() {
+    for (stream, url, is_paused) in [
+        (json!("a"), "fails", false),
+        (json!("a"), "ok", true),
+        (Value::Null, "fails", false),
+        (Value::Null, "ok", true),
+    ] {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let _recording = metrics::set_default_local_recorder(&recorder);
+        let leat = Setup::new().await;
+        let config = json!({"retention_policy": {"age": 60}});
+        leat.send("PUT", "/v1/basins/test-basin/feed", config.clone())
+            .await
+            .is(200);
+        leat.client.stream_with("a", config).await;
+        let settings = json!({"url": url, "stream": stream});
+        leat.of_basin("PUT", "s", settings).await.is(201);
+        leat.change(json!({"paused": is_paused})).await;
+        append(&leat, "paid", 3).await;
+        assert!(swept_losses(&leat).await.is_empty());
+
+        // Before the last of these sweeps, another one has removed the records.
+        for _ in 0..3 {
+            wait(1_200).await;
+            assert_eq!(swept_losses(&leat).await, ["subscription=s lost_events=3"]);
+        }
+
+        let log = Log::capture();
+        leat.change(json!({"paused": false, "url": "ok"})).await;
+        wait(120).await;
+        assert!(log.text().contains("subscription=s lost_events=3"));
+        let metrics = recorder.handle().render();
+        assert!(metrics.contains("leat_subscription_expired_events_total 3\n"));
+        assert!(swept_losses(&leat).await.is_empty());
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_trim_of_excluded_events_is_no_loss_although_no_scan_has_stored_them() {
+    for extra in [
+        json!({}),
+        json!({"delay_ms": 1_000}),
+        json!({"when": "due"}),
+    ] {
+        let leat = lasting_stream().await;
+        let mut settings = of_payments("ok");
+        let fields = settings.as_object_mut().unwrap();
+        fields.extend(extra.as_object().unwrap().clone());
+        leat.of_basin("PUT", "s", settings).await.is(201);
+        leat.stop.send_replace(true);
+        wait(5).await;
+        append(&leat, "viewed", 50).await;
+        trim(&leat, 50).await;
+        assert!(swept_losses(&leat).await.is_empty());
+        wait(2 * 24 * 3_600).await;
+        assert!(swept_losses(&leat).await.is_empty());
+
+        let restarted = Setup::on(leat.faults.clone());
+        assert!(restarted.calls("ok").await.is_empty());
+        assert_has(
+            &restarted.show("s").await,
+            json!({"expired_events": 0, "lag_ms": 0, "position": 51}),
+        );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_trim_of_one_selected_event_is_a_loss_although_the_receiver_works() {
+    let leat = lasting_stream().await;
+    leat.of_basin("PUT", "s", of_payments("ok")).await.is(201);
+    leat.stop.send_replace(true);
+    wait(5).await;
+    append(&leat, "viewed", 50).await;
+    append(&leat, "paid", 1).await;
+    trim(&leat, 51).await;
+
+    let log = Log::capture();
+    let restarted = Setup::on(leat.faults.clone());
+    assert_eq!(
+        restarted.calls("ok").await[0]["events"],
+        json!([{"position": 50, "type": "expired", "count": 51}])
+    );
+    assert!(log.text().contains("subscription=s lost_events=51"));
+}
+
+#[apply(simulated_test!)]
+async fn a_trim_of_timers_that_were_sent_is_no_loss_while_others_wait() {
+    let timers = Timers::subscribed("ok").await;
+    timers.append("t", &[10, 20, HOUR]).await;
+    assert_eq!(timers.until(20, "ok").await, json!([[0], [1]]));
+    let log = Log::capture();
+    trim(&timers.leat, 2).await;
+    assert_eq!(timers.until(HOUR, "ok").await, json!([[2]]));
+    assert_eq!(timers.leat.show("s").await["expired_events"], 0);
+    assert_eq!(log.text(), "");
+}
