@@ -223,12 +223,10 @@ Resources:
       AlarmDescription: >-
         Requests or followers fail, perhaps without a 5xx: data is damaged, the bucket fails, or the memory is full. Search
         the log for the field "cause"
-      Metrics:
-        # AWS bills a query for the metrics that it finds. Without failures there is none, so an idle stack pays nothing.
-        - Id: failures
-          Label: Logged failures
-          Expression: !Sub 'SELECT SUM(LoggedFailures) FROM "Leat/${AWS::StackName}"'
-          Period: 60
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: LoggedFailures
+      Statistic: Sum
+      Period: 60
       EvaluationPeriods: 5
       DatapointsToAlarm: 2
       Threshold: 0

@@ -59,9 +59,10 @@ def objects_with(key: str, node: Any) -> Iterator[dict[str, Any]]:
 
 
 def remove_query_alarms(template: Template, _: dict[str, str]) -> None:
-    del template["Resources"]["CostAlarm"]
-    # The templates of earlier releases lack this one.
-    template["Resources"].pop("LoggedFailuresAlarm", None)
+    # The template of an earlier release may have other such alarms than CostAlarm.
+    for name, resource in list(template["Resources"].items()):
+        if "Metrics" in resource.get("Properties", {}):
+            del template["Resources"][name]
 
 
 def name_secret_by_arn(template: Template, _: dict[str, str]) -> None:
@@ -88,7 +89,7 @@ def name_batch_action(template: Template, _: dict[str, str]) -> None:
 
 # All differences between the template and what is deployed, with their reasons.
 EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
-    "There is no CostAlarm or LoggedFailuresAlarm, because MiniStack has no metric math.": remove_query_alarms,
+    "There is no CostAlarm, because MiniStack has no metric math.": remove_query_alarms,
     "Policies get the ARN of RootToken with GetAtt, because Ref yields its name.": name_secret_by_arn,
     "RootToken lists the characters that it excludes, because MiniStack ignores ExcludePunctuation.": (
         write_out_punctuation
