@@ -75,6 +75,10 @@ spec:
             - configMapRef: { name: leat }
             - secretRef: { name: leat-credentials, optional: true }
           env:
+            # If `env` lacks this variable, EKS adds the region of the cluster here, which overrides `envFrom`.
+            - name: AWS_REGION
+              valueFrom:
+                configMapKeyRef: { name: leat, key: AWS_REGION, optional: true }
             - name: POD_IP
               valueFrom:
                 fieldRef: { fieldPath: status.podIP }
@@ -152,6 +156,10 @@ spec:
               envFrom:
                 - configMapRef: { name: leat }
                 - secretRef: { name: leat-credentials, optional: true }
+              env:
+                - name: AWS_REGION
+                  valueFrom:
+                    configMapKeyRef: { name: leat, key: AWS_REGION, optional: true }
               resources:
                 requests: { cpu: 250m, memory: 1Gi }
                 limits: { memory: 1Gi }

@@ -99,6 +99,16 @@ EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
 }
 
 
+def with_endpoint(template: Template, url: str) -> Template:
+    """Makes the output Endpoint the address of `Stack.serve`, because the emulator gives it a host name of AWS.
+
+    The original output becomes GatewayEndpoint.
+    """
+    outputs = template["Outputs"]
+    replaced = {"Endpoint": {"Value": f"{url}/"}, "GatewayEndpoint": outputs["Endpoint"]}
+    return template | {"Outputs": outputs | replaced}
+
+
 def wait_for(what: str, is_done: Callable[[], object]) -> None:
     deadline = time.monotonic() + WAIT_SECONDS
     while not is_done():
@@ -251,8 +261,8 @@ class Stack:
         return [line for message in events for line in message.splitlines()]
 
     def path(self) -> str:
-        """The path at which the emulator serves the output Endpoint, whose host name does not resolve."""
-        gateway, kind, *_ = urlsplit(self.outputs["Endpoint"]).netloc.split(".")
+        """The path at which the emulator serves the gateway, whose host name does not resolve."""
+        gateway, kind, *_ = urlsplit(self.outputs.get("GatewayEndpoint", self.outputs["Endpoint"])).netloc.split(".")
         return f"/_aws/{kind}/{gateway}" + ("/$default" if kind == "execute-api" else "")
 
     @contextmanager
@@ -323,8 +333,9 @@ def main() -> None:
         with emulator(arguments.binary) as aws:
             stack = Stack(aws, "leat")
             with stack.serve(arguments.port) as url:
-                stack.deploy(load(), EVERYTHING | dict(arguments.parameters))
+                stack.deploy(with_endpoint(load(), url), EVERYTHING | dict(arguments.parameters))
                 print("The stack differs from template.yaml:", *EDITS, sep="\n- ", file=sys.stderr)
+                print("- The output Endpoint is a local proxy for the gateway.", file=sys.stderr)
                 print(
                     f"The APIs of AWS are at http://127.0.0.1:{aws.port}. Ctrl-C deletes the stack and its data.\n",
                     file=sys.stderr,

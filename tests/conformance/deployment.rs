@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::support::{server, tools};
 
 /// Number of steps in the script, so that a missing step is noticed.
-const STEPS: usize = 19;
+const STEPS: usize = 21;
 /// Number of steps in `python/shop.py`, without and with `LEAT_TEST_REPEATS`.
 const SHOP_STEPS: usize = 7;
 const SHOP_STEPS_WITH_REPEATS: usize = 10;

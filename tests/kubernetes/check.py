@@ -17,6 +17,7 @@ MANIFEST = Path("infra/kubernetes.yaml").read_text()
 ADDRESSES = ["127.0.0.2", "127.0.0.3", "::1"]
 STREAMS = [f"order-{number}" for number in range(48)]
 TOKEN = secrets.token_hex(24)
+STORE_REGION = "us-east-1"
 # These are in docs/operate.md and docs/run-servers.md.
 MEMORY_MARGIN_MIB = 80
 SHUTDOWN_SECONDS_MAX = 40
@@ -42,8 +43,11 @@ def apply_manifest(cluster, s3_port):
         cluster.kubectl("create", *arguments, *(f"--from-literal={key}={value}" for key, value in values.items()))
 
     create("secret", "generic", "leat-root-token", values={"root-token": TOKEN})
-    create("secret", "generic", "leat-credentials", values=aws_variables(f"http://127.0.0.1:{s3_port}"))
-    create("configmap", "leat", values={"LEAT_STORE": "s3://my-bucket/leat", "LEAT_BACKUP": "s3://my-backup/leat"})
+    credentials = aws_variables(f"http://127.0.0.1:{s3_port}")
+    del credentials["AWS_REGION"]
+    create("secret", "generic", "leat-credentials", values=credentials)
+    stores = {"LEAT_STORE": "s3://my-bucket/leat", "LEAT_BACKUP": "s3://my-backup/leat"}
+    create("configmap", "leat", values=stores | {"AWS_REGION": STORE_REGION})
     deployment = cluster.kubectl("get", "deployment", "leat")["spec"]
     assert deployment["replicas"] == len(ADDRESSES)
     job = cluster.kubectl("get", "cronjob", "leat-backup")["spec"]["jobTemplate"]["spec"]
@@ -85,6 +89,7 @@ def start_server(cluster, leat, template, number):
         # The edit that the manifest describes for IPv6.
         text = text.replace("0.0.0.0:", "[::]:").replace("$(POD_IP)", "[$(POD_IP)]")
     server = Pod(cluster, leat, admit(cluster, json.loads(text)), address)
+    assert server.variables["AWS_REGION"] == STORE_REGION
     wait_until(f"the start of {server.name}", lambda: server.passes("startupProbe"))
     assert server.passes("readinessProbe") and server.passes("livenessProbe")
     assert server.request("http", "/v1/basins").status == 401
@@ -138,6 +143,7 @@ def check_stop(leaving, staying):
 def check_backup(cluster, leat, template, records):
     job = Pod(cluster, leat, admit(cluster, pod_from(template, "backup")), "127.0.0.4")
     assert job.process.wait(120) == 0, job.log()
+    assert job.variables["AWS_REGION"] == STORE_REGION
 
     def run(*arguments):
         environment = cluster.environment | job.variables

@@ -13,6 +13,8 @@ from contextlib import ExitStack, closing, suppress
 
 from benches.harness.servers import free_port
 
+CLUSTER_REGION = "eu-west-1"
+
 Response = namedtuple("Response", "status request_id text")
 
 
@@ -133,11 +135,15 @@ class Pod:
                 variables |= self.cluster.kubectl("get", "configmap", source["configMapRef"]["name"])["data"]
             else:
                 variables |= self.cluster.secret(source["secretRef"]["name"])
-        fields = {"status.podIP": self.address}
-        for variable in self.container.get("env", []):
-            value = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-            variables[variable["name"]] = value
-        return variables
+        own = {variable["name"]: self.value_of(variable) for variable in self.container.get("env", [])}
+        # EKS adds the region of the cluster to the `env` of a container that has none there.
+        return variables | {"AWS_REGION": CLUSTER_REGION} | own
+
+    def value_of(self, variable):
+        source = variable.get("valueFrom", {})
+        if reference := source.get("configMapKeyRef"):
+            return self.cluster.kubectl("get", "configmap", reference["name"])["data"][reference["key"]]
+        return variable.get("value") or {"status.podIP": self.address}[source["fieldRef"]["fieldPath"]]
 
     def localize(self, argument):
         """Expands variables as the kubelet does. The pods share one network and one file system here, so a wildcard

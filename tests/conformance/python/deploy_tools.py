@@ -24,7 +24,7 @@ import yaml
 from calls import failure_of, send
 from sam_project import ARCHITECTURE, ROOT, write_script
 from shop_copy import translate
-from stack import EDITS, REGION, Failure, Stack, Template, emulator, load, objects_with
+from stack import EDITS, REGION, Failure, Stack, Template, emulator, load, objects_with, with_endpoint
 from steps import STEPS, finish, reported, step
 
 OPENTOFU = Path(sys.argv[1]).resolve()
@@ -62,6 +62,7 @@ class Project(Stack):
             "CDK_DISABLE_CLI_TELEMETRY": "true",
             "CDK_DISABLE_VERSION_CHECK": "true",
             "CHECKPOINT_DISABLE": "true",
+            "npm_config_update_notifier": "false",
         }
 
     def run(self, command: str, **variables: str) -> str:
@@ -86,16 +87,12 @@ class Project(Stack):
     def adapted_to_emulator(self, template: Template) -> Template:
         for edit in EDITS.values():
             edit(template, {})
-        # The host name of a Function URL does not resolve, so the application gets that of a forwarder.
-        template["Outputs"]["FunctionUrl"] = template["Outputs"]["Endpoint"]
-        template["Outputs"]["Endpoint"] = {"Value": f"{self.url}/"}
-        return template
+        return with_endpoint(template, self.url)
 
     def find_stack(self) -> None:
         stacks = self._cloudformation.describe_stacks()["Stacks"]
         [self.name] = [stack["StackName"] for stack in stacks if "leat" in stack["StackName"].lower()]
         self.load_outputs()
-        self.outputs["Endpoint"] = self.outputs["FunctionUrl"]
 
     def place_order(self) -> int:
         """Invokes the function of the application, and returns the position of its event."""
@@ -112,7 +109,7 @@ class Project(Stack):
         outputs = self.deploy_package(1)
         self.find_stack()
         assert "Backup" in self.resources(), "the parameter has not reached the stack"
-        self.run(shlex.join([sys.executable, "leat-aws/infra/smoke", self.url]), LEAT_ROOT_TOKEN=self.token())
+        self.run(shlex.join([sys.executable, "leat-aws/infra/smoke", "--stack", self.name]))
         self.run(example("sh"), ENDPOINT=outputs["Endpoint"], ROOT_TOKEN_ARN=outputs["RootTokenArn"])
         assert self.place_order() == 0
         token = self.aws.client("secretsmanager").get_secret_value(SecretId="orders-token")["SecretString"]
@@ -123,13 +120,17 @@ class Cdk(Project):
     def __init__(self) -> None:
         super().__init__()
         (self.folder / "node_modules").symlink_to(ROOT / "tests/conformance/cdk/node_modules")
-        (self.folder / "app.ts").write_text(example("ts"))
-        (self.folder / "cdk.json").write_text(json.dumps({"app": "node app.js", "notices": False}))
+        (self.folder / ".cdk.json").write_text(json.dumps({"notices": False}))
+        # `cdk init` needs an empty folder, and names the app after it.
+        self.run(
+            "mkdir app && (cd app && cdk init app --language typescript --generate-only) && mv app/* . && rm -r app"
+        )
+        (self.folder / "bin/app.ts").write_text(example("ts"))
 
     def synthesize(self, version: int) -> Path:
         """Returns the nested template."""
         self.assemble_package(version)
-        self.run("rm -rf cdk.out && tsc --strict --skipLibCheck --module nodenext --types node app.ts")
+        self.run("rm -rf cdk.out && tsc")
         self.run("cdk synth --quiet --no-version-reporting --no-path-metadata --no-asset-metadata")
         [nested] = self.folder.glob("cdk.out/*.nested.template.json")
         return nested

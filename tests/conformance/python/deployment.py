@@ -12,9 +12,12 @@ import re
 import secrets
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -24,12 +27,14 @@ from stack import (
     TEMPLATE,
     Failure,
     Stack,
+    Template,
     emulator,
     free_port,
     load,
     objects_with,
     wait_for,
     wait_until_listening,
+    with_endpoint,
 )
 from steps import STEPS, finish, reported, step
 
@@ -51,6 +56,9 @@ class Leat(Stack):
     def __init__(self, name: str, region: str = "us-east-1") -> None:
         super().__init__(aws, name, region)
         self.url = running.enter_context(self.serve())
+
+    def deploy(self, template: Template, parameters: dict[str, str]) -> None:
+        super().deploy(with_endpoint(template, self.url), parameters)
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         return send(
@@ -76,8 +84,32 @@ class Leat(Stack):
         ran = self.smoke(self.token())
         assert ran.returncode == 0, ran
         assert len(re.findall(r"^\| [a-z, ]+(\| +[0-9.]+ ){5}\|$", ran.stdout, re.MULTILINE)) == 8, ran.stdout
+        self.assert_has_no_smoke_basin()
+
+    def assert_has_no_smoke_basin(self) -> None:
         basins = self.call("GET", "/basins?prefix=smoke-")["basins"]
         assert all(basin["deleted_at"] for basin in basins), basins
+
+
+def smoke_stack(name: str, *flags: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Runs `infra/smoke --stack` with the AWS command line of this environment, which can reach only the emulator."""
+    emulated = {
+        "PATH": str(Path(sys.executable).parent),
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{aws.port}",
+        "AWS_ACCESS_KEY_ID": "test",
+        "AWS_SECRET_ACCESS_KEY": "test",
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+    command = [sys.executable, ROOT / "infra/smoke", "--stack", name, "--samples", "1", "--idle-seconds", "0.5", *flags]
+    return subprocess.run(command, env=emulated | variables, capture_output=True, text=True, check=False)
+
+
+def findings(ran: subprocess.CompletedProcess[str]) -> dict[str, str]:
+    """The findings of the steps that have a time, by their names."""
+    return dict(re.findall(r"^\| ([^|]+?) +\| +[0-9]+ \| ([^|]+) \|$", ran.stdout, re.MULTILINE))
 
 
 @step("the template is deployed with subscriptions and backups")
@@ -292,6 +324,67 @@ def backup() -> None:
     assert leat.keys("BackupBucketName", "leat-backup/meta/pruned")
 
 
+@step("the smoke test finds a stack, invokes its functions, and lists its alarms")
+def smoke_of_stack() -> None:
+    resources = leat.resources()
+    cloudwatch, token = aws.client("cloudwatch"), leat.token()
+    cloudwatch.set_alarm_state(AlarmName=resources["LoggedFailuresAlarm"], StateValue="ALARM", StateReason="test")
+    set_secret = partial(aws.client("secretsmanager").put_secret_value, SecretId=resources["RootToken"])
+    set_secret(SecretString=f"# During a rotation\n{token}\n{secrets.token_hex(24)}\n")
+    ran = smoke_stack("leat", "--sweep-and-backup", LEAT_ROOT_TOKEN="token-of-another-stack")
+    set_secret(SecretString=token)
+    assert ran.returncode == 0 and token not in ran.stdout and "Concurrent executions" not in ran.stdout, ran
+    found = findings(ran)
+    assert len(found) == 8, found
+    assert [name for name in found if "skipped" in found[name]] == ["append to an express stream"], found
+    assert leat.invoke("Backup")["started_at"] in found["invoke the backup"], found
+    states = dict(re.findall(r"^\| (\w+) +\| ([A-Z_]+) +\|$", ran.stdout, re.MULTILINE))
+    alarms = {name for name, it in load()["Resources"].items() if it["Type"] == "AWS::CloudWatch::Alarm"}
+    assert states.keys() == alarms & resources.keys() and states["LoggedFailuresAlarm"] == "ALARM", states
+    assert "Warning: LoggedFailuresAlarm is raised: Requests or followers fail" in ran.stdout, ran
+    leat.assert_has_no_smoke_basin()
+
+
+class NewAccount(BaseHTTPRequestHandler):
+    """Responds to GetAccountSettings of Lambda. The emulator's own limit would also throttle the other steps."""
+
+    def do_GET(self) -> None:
+        self.send_response_only(200)
+        self.end_headers()
+        self.wfile.write(json.dumps({"AccountLimit": {"ConcurrentExecutions": 10}}).encode())
+
+
+@step("the smoke test warns a new account, names a missing permission or stack, and still deletes its basin")
+def smoke_of_stack_fails() -> None:
+    iam = aws.client("iam")
+    actions = ["cloudformation:DescribeStacks", "cloudformation:ListStackResources", "secretsmanager:GetSecretValue"]
+    policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": actions, "Resource": "*"}]}
+    iam.create_user(UserName="newcomer")
+    iam.put_user_policy(UserName="newcomer", PolicyName="smoke", PolicyDocument=json.dumps(policy))
+    key = iam.create_access_key(UserName="newcomer")["AccessKey"]
+    with HTTPServer(("127.0.0.1", 0), NewAccount) as account:
+        threading.Thread(target=account.handle_request, daemon=True).start()
+        ran = smoke_stack(
+            "leat",
+            AWS_ACCESS_KEY_ID=key["AccessKeyId"],
+            AWS_SECRET_ACCESS_KEY=key["SecretAccessKey"],
+            AWS_ENDPOINT_URL_LAMBDA=f"http://127.0.0.1:{account.server_port}",
+        )
+    assert ran.returncode == 1 and "these steps have failed: list the alarms. " in ran.stderr, ran
+    assert "cloudwatch:DescribeAlarms" in findings(ran)["list the alarms"], ran
+    assert "Warning: this account allows only 10 concurrent invocations" in ran.stdout, ran
+    assert not [name for name in findings(ran) if name.startswith("invoke")], ran
+    leat.assert_has_no_smoke_basin()
+
+    ran = smoke_stack("unknown")
+    assert ran.returncode == 1 and "does not exist. Check the name" in ran.stderr, ran
+    # Its endpoint must not get the token.
+    application = {"Resources": {"Jobs": {"Type": "AWS::SQS::Queue"}}, "Outputs": {"Endpoint": {"Value": leat.url}}}
+    Stack(aws, "application").create_or_update(application, {})
+    ran = smoke_stack("application")
+    assert ran.returncode == 1 and "Name the stack of Leat's template.yaml" in ran.stderr and not ran.stdout, ran
+
+
 @step("no function has logged a problem")
 def log() -> None:
     lines = leat.log()
@@ -349,12 +442,23 @@ def regions() -> None:
     assert "neither" in failure_of(Stack(aws, "refused", "mx-central-1").deploy, template, {"Gateway": "http-api"})
 
 
-@step("there, the stack works behind an HTTP API")
+@step("there, the stack works behind an HTTP API, also with an express store")
 def http_api() -> None:
     zurich = Leat("zurich", "eu-central-2")
-    zurich.deploy(load(), {"Gateway": "http-api"})
+    # An ordinary bucket stands in for the directory bucket, so it needs other permissions.
+    s3 = aws.client("s3", zurich.region)
+    s3.create_bucket(Bucket="fast", CreateBucketConfiguration={"LocationConstraint": zurich.region})
+    # The versions still show the express stream after its deletion.
+    s3.put_bucket_versioning(Bucket="fast", VersioningConfiguration={"Status": "Enabled"})
+    template = load()
+    statements = template["Resources"]["StorePolicy"]["Properties"]["PolicyDocument"]["Statement"]
+    statements.append({"Effect": "Allow", "Action": "s3:*", "Resource": ["arn:aws:s3:::fast", "arn:aws:s3:::fast/*"]})
+    zurich.deploy(template, {"Gateway": "http-api", "ExistingExpressBucket": "fast"})
     assert "HttpApi" in zurich.resources() and "ApiUrl" not in zurich.resources()
-    zurich.assert_passes_smoke_test()
+    ran = smoke_stack("zurich", "--region", zurich.region)
+    assert ran.returncode == 0 and "10 records are stored" in findings(ran)["append to an express stream"], ran
+    assert len(s3.list_object_versions(Bucket="fast", Prefix="leat/express/manifest/").get("Versions", [])) > 10
+    zurich.assert_has_no_smoke_basin()
 
 
 @step("the stack of a release keeps its address, token, resources and records in an update")
