@@ -30,6 +30,10 @@ info:
     Each response to a token with `auto_prefix_streams` has the header `leat-namespace`, a hash of the prefix. A client can tell by it
     that one name means different streams for two tokens.
 
+    A server that runs with `--read-only` refuses each change with 403 `permission_denied`, and adds the header `leat-read-only: true` to its
+    responses. It cannot collect a feed. So a response that rests on a feed has `leat-uncollected: true` while that feed may lack changes, and a
+    page of events then also has a `warning`.
+
     A Lambda function with streamed responses sends no empty body. An empty read gets a compressed body or the status 204, and other
     empty responses get a line break.
 
@@ -51,7 +55,7 @@ info:
     | 400 | `bad_frame` | a frame of a session is malformed |
     | 400 | `decryption_failed` | the encryption key is not the one of a record |
     | 401 | `authn` | the token is missing or wrong |
-    | 403 | `permission_denied` | the token does not permit the request, the basin is protected, the stream is a feed, or a web page of another origin sent it |
+    | 403 | `permission_denied` | the token does not permit the request, the basin is protected, the stream is a feed, the server is read-only, or a web page of another origin sent it |
     | 404 | `basin_not_found` | the basin does not exist |
     | 404 | `stream_not_found` | the stream does not exist |
     | 404 | `access_token_not_found` | the access token does not exist |
@@ -88,7 +92,7 @@ info:
     | 400 | `webhook_url_rejected` | the address of the receiver is not allowed |
     | 401 | `token_invalid` | the bearer token is not that of a wake of this subscription |
     | 403 | `stale_epoch` | a newer epoch of this producer exists |
-    | 403 | `permission_denied` | the token does not permit the request, the bucket is protected, or the stream is a feed |
+    | 403 | `permission_denied` | the token does not permit the request, the bucket is protected, the stream is a feed, or the server is read-only |
     | 404 | `not_found` | no such bucket, stream or snapshot |
     | 408 | `request_timeout` | the body arrived too slowly |
     | 409 | `already_exists`, `bucket_exists`, `taken` | the name is in use, or the stream has other properties |
@@ -3334,7 +3338,7 @@ components:
             too wide, and are not limited to the query or to `after`. A server-sent event has those since the event before it
           items: { type: array, description: The first and the last position, minItems: 2, maxItems: 2, items: { type: integer, format: int64 } }
         state: { $ref: '#/components/schemas/SavedState' }
-        warning: { type: string, description: Present if the stream deletes events by age }
+        warning: { type: string, description: 'Present if the stream deletes events by age, or if a feed may lack events, as on a read-only server' }
     QueriedEvents:
       type: object
       description: For a `query`, it has the fields of an `EventPage`. For `reads`, it has only `pages`

@@ -8,6 +8,7 @@
 //! | `console`, `index` | pages for people |
 //! | `v1` | errors, headers and bodies of all routes with JSON errors |
 //! | `outage`, `event_source` | server-sent events during a passing failure |
+//! | `read_only` | the headers of a read-only server |
 //! | `middleware` | the steps before and after every handler |
 //! | `http` | authorization and whatever else all routes share |
 //!
@@ -28,6 +29,7 @@ mod links;
 mod middleware;
 mod outage;
 mod protection;
+mod read_only;
 mod s2;
 mod state;
 mod subscriptions;
@@ -113,8 +115,8 @@ pub fn router(service: Service, options: ApiOptions) -> Router {
     with_middleware(routes, api)
 }
 
-fn with_middleware(routes: Router<Api>, api: Api) -> Router {
-    let exposed_headers = [
+fn with_middleware(mut routes: Router<Api>, api: Api) -> Router {
+    let mut exposed_headers = [
         &[REQUEST_ID, RETRY_AFTER_MS][..],
         &s2::EXPOSED_HEADERS,
         &[events::REPEAT],
@@ -122,6 +124,10 @@ fn with_middleware(routes: Router<Api>, api: Api) -> Router {
         &[events::HISTORY, NAMESPACE],
     ]
     .concat();
+    if api.service.is_read_only() {
+        routes = routes.layer(axum::middleware::from_fn(read_only::add_headers));
+        exposed_headers.extend(read_only::HEADERS);
+    }
     let rules = RouteRules {
         exposed_headers,
         is_public,

@@ -62,6 +62,7 @@ impl RemoteReader {
                 Err(declined) => return Ok(Err(declined)),
             },
         };
+        self.stream.warn_of_uncollected(&page);
         // A read without `after` begins at the oldest event, so the server does not notice this gap.
         if self.was_empty && page.oldest > 0 {
             return Ok(Err(Declined::EventsGone {

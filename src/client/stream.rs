@@ -21,6 +21,7 @@ use crate::client::wire::{Page, Receipt, append_json, reads_json, state_json};
 use crate::storage::cas::backoff::Backoff;
 use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::event::{Appended, Condition, EventPage, EventRead, IndexStatus, NewEvent};
+use crate::types::feed::UNCOLLECTED_CHANGES;
 use crate::types::id::random_hex;
 use crate::types::limits::READS_MAX;
 use crate::types::name::{BasinName, StreamName};
@@ -47,6 +48,8 @@ pub(crate) struct RemoteStream {
     has_warned: AtomicBool,
     /// Becomes `false` when the token turns out to lack that permission.
     may_save_states: AtomicBool,
+    /// Whether the log says that the feed may lack changes.
+    has_warned_of_uncollected: AtomicBool,
 }
 
 impl RemoteStream {
@@ -58,6 +61,7 @@ impl RemoteStream {
             wait_limit: Mutex::default(),
             has_warned: AtomicBool::new(false),
             may_save_states: AtomicBool::new(true),
+            has_warned_of_uncollected: AtomicBool::new(false),
         })
     }
 
@@ -136,10 +140,18 @@ impl RemoteStream {
             Ok(Body { pages }) if pages.len() == reads.len() => Ok(pages
                 .into_iter()
                 .map(|page| page.map(|Page(page)| page))
+                .inspect(|page| page.iter().for_each(|page| self.warn_of_uncollected(page)))
                 .collect()),
             Err(failure) if is_throttled(&failure) => Err(failure),
             // The token may forbid one of the reads, or a gateway may fail only this route.
             Ok(_) | Err(_) => Ok(vec![None; reads.len()]),
+        }
+    }
+
+    /// Logs once that a read-only server has sent a page of a feed that may lack changes.
+    pub(super) fn warn_of_uncollected(&self, page: &EventPage) {
+        if page.may_lack_changes && !self.has_warned_of_uncollected.swap(true, Ordering::Relaxed) {
+            tracing::warn!(basin = %self.basin, stream = %self.name, "{UNCOLLECTED_CHANGES}");
         }
     }
 

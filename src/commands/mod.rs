@@ -26,6 +26,7 @@ use crate::config::stores::BoxError;
 use crate::config::subscriptions::SubscriptionConfig;
 use crate::config::tools::{Tool, advice, backup::Action};
 use crate::config::{Command, Invocation, LogConfig, Role, Stores, UsageError, environment};
+use crate::library::Process;
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::{self, traces::Traces};
 use crate::serve;
@@ -83,7 +84,7 @@ fn is_server_or_function(command: &Command) -> bool {
         Command::Tool(tool) => {
             matches!(&**tool, Tool::Backup(backup) if matches!(backup.action, Action::Function(_)))
         }
-        Command::WebFunction(_) => true,
+        Command::ReadOnlyServer(_) | Command::WebFunction(_) => true,
     }
 }
 
@@ -110,6 +111,10 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
                 Priority::Background.scope(run).await
             }
         }
+        Command::ReadOnlyServer(serve) => {
+            let process = Process::ReadOnlyServer;
+            Box::pin(server::run(*serve, process, stores, Vec::new(), traces)).await
+        }
         Command::Tool(tool) => {
             Priority::Background
                 .scope(Box::pin(run_tool(*tool, stores)))
@@ -128,7 +133,11 @@ async fn run_role(
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     match role {
-        Role::Serve(serve) => server::run(serve, stores, subscriptions.receivers, traces).await,
+        Role::Serve(serve) => {
+            let sweep_interval = serve.sweep_interval;
+            let process = Process::Server { sweep_interval };
+            server::run(serve, process, stores, subscriptions.receivers, traces).await
+        }
         Role::Lambda(lambda) => {
             Box::pin(function::run(lambda, stores, subscriptions, traces)).await
         }

@@ -19,6 +19,7 @@ use crate::library::{Leat, Process};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::feed::recheck_obstacles;
+use crate::types::access::Mode;
 use crate::types::display::count;
 use crate::types::time::{Clock, Deadline};
 
@@ -27,6 +28,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(
     config: ServeConfig,
+    process: Process,
     stores: &Stores,
     receivers: Vec<String>,
     traces: Option<Traces>,
@@ -39,17 +41,20 @@ pub(super) async fn run(
     let signals = Signals::for_server()?;
     let token = config.service.auth.in_shell();
     let clock = Clock::system();
-    let process = Process::Server {
-        sweep_interval: config.sweep_interval,
-    };
+    let may_write = process.mode() == Mode::Write;
     let start = async {
         let auth = root_token::load(config.service.auth).await?;
         let certificate = config
             .tls
             .map(|files| Certificate::load(files.cert, files.key, clock.clone()));
         let certificate = certificate.transpose()?;
+        if !may_write {
+            stores::check_need_no_recovery(stores)?;
+        }
         let (store, opened) = open(stores, process.open_mode(), &clock).await?;
-        place::warn_if_copied(&*store, stores).await;
+        if may_write {
+            place::warn_if_copied(&*store, stores).await;
+        }
         let listener = serve::listen(&config.listen).await?;
         Ok::<_, BoxError>((auth, certificate, store, opened, listener))
     };
@@ -92,8 +97,8 @@ pub(super) async fn run(
     let others = forwarder
         .clone()
         .map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
-    let hints_task = tokio::spawn(hints.run(service.clone()));
-    let obstacles_task = tokio::spawn(recheck_obstacles(service.feeds().clone()));
+    let hints_task = may_write.then(|| tokio::spawn(hints.run(service.clone())));
+    let obstacles_task = may_write.then(|| tokio::spawn(recheck_obstacles(service.feeds().clone())));
     let scheme = if tls.is_some() { "https" } else { "http" };
     let options = ApiOptions {
         metrics: Some(metrics.clone()),
@@ -110,7 +115,13 @@ pub(super) async fn run(
     let data = stores::describe(stores, opened.is_new());
     // The warnings of the start belong before the banner.
     output::flush().await;
-    output::print(&serve::banner(&url, &data, &auth, &token));
+    output::print(&serve::banner_in_mode(
+        process.mode(),
+        &url,
+        &data,
+        &auth,
+        &token,
+    ));
 
     let metrics_task = tokio::spawn(maintain_metrics(metrics));
     let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));
@@ -129,8 +140,8 @@ pub(super) async fn run(
     let (mut ended, drain_end) =
         tokio::join!(serve::run(listener, app, tls, limits, shutdown), drain_end);
     others.iter().for_each(JoinHandle::abort);
-    hints_task.abort();
-    obstacles_task.abort();
+    hints_task.iter().for_each(JoinHandle::abort);
+    obstacles_task.iter().for_each(JoinHandle::abort);
     let finish = async {
         leat.stop(config.drain_timeout).await;
         leat.hand_over(drain_end.remaining()).await;

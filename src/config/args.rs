@@ -12,6 +12,10 @@ use clap::{Args, Command};
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct ServeArgs {
+    /// Send the store no write, run no background work, and refuse all changes
+    #[arg(long)]
+    pub(crate) read_only: bool,
+
     /// Address and port for HTTP/1.1 and HTTP/2; port 0 selects a free port
     #[arg(long, env = "LEAT_LISTEN", value_name = "HOST:PORT")]
     #[arg(help_heading = "Network", default_value = "127.0.0.1:4437")]

@@ -271,6 +271,8 @@ pub(crate) struct Invocation {
 #[derive(Debug)]
 pub(crate) enum Command {
     Role(Box<Role>),
+    /// `leat serve --read-only`.
+    ReadOnlyServer(Box<ServeConfig>),
     Tool(Box<Tool>),
     WebFunction(Box<WebFunctionConfig>),
 }
@@ -308,6 +310,8 @@ impl Invocation {
         let mut checker = Checker::new(folder, lookup);
         let args = match command_line.role {
             Some(args) => args,
+            // A function would ignore the flag, and write.
+            None if command_line.serve.read_only => RoleArgs::Serve(command_line.serve),
             None if is_web_function(lookup) => RoleArgs::WebFunction(variables_only()?),
             None if lookup("AWS_LAMBDA_RUNTIME_API").is_some() => {
                 function_args(&mut checker, lookup)?
@@ -331,7 +335,12 @@ impl Invocation {
                 return Ok(Self::without_store(checker, tool, "leat=warn"));
             }
             RoleArgs::WebFunction(args) => return Ok(web_function::check(checker, args, lookup)),
-            RoleArgs::Serve(args) => serve(checker, args),
+            RoleArgs::Serve(args) if args.read_only => return Ok(read_only_server(checker, args)),
+            RoleArgs::Serve(args) => {
+                let (config, stores, log) = serve(checker, args);
+                let role = Role::Serve(config);
+                Config { role, stores, log }
+            }
             RoleArgs::Lambda(args) => lambda(checker, args),
             RoleArgs::Setup(args) => setup(checker, args),
             RoleArgs::Health(args) => {
@@ -429,7 +438,7 @@ fn working_folder() -> PathBuf {
     std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"))
 }
 
-fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> Config {
+fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> (ServeConfig, Stores, LogConfig) {
     let listen = checker.address("--listen", args.listen);
     let open = is_loopback(&listen).then_some(AuthConfig::Open);
     let (stores, mut log) = checker.common(args.common);
@@ -444,8 +453,20 @@ fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> Config {
         service: checker.service(args.service, open),
     };
     config.service.options.engine.journal = checker.journal(&args.journal, args.advertise);
-    let role = Role::Serve(config);
-    Config { role, stores, log }
+    (config, stores, log)
+}
+
+fn read_only_server(checker: &mut Checker<'_>, args: ServeArgs) -> Invocation {
+    let (mut config, stores, log) = serve(checker, args);
+    config.sweep_interval = None;
+    // Without a journal, a server has no address for others, and forwards nothing.
+    config.service.options.engine.journal = None;
+    Invocation {
+        command: Command::ReadOnlyServer(Box::new(config)),
+        stores,
+        log,
+        subscriptions: SubscriptionConfig::default(),
+    }
 }
 
 fn lambda(checker: &mut Checker<'_>, args: LambdaArgs) -> Config {

@@ -71,6 +71,14 @@ pub(crate) async fn open(
     ))
 }
 
+/// Fails if opening the stores would change a folder, to finish a write after a crash.
+pub(crate) fn check_need_no_recovery(stores: &Stores) -> store::Result<()> {
+    std::iter::once(&stores.main)
+        .chain(stores.separate_express())
+        .filter_map(StoreUrl::folder)
+        .try_for_each(store::check_needs_no_recovery)
+}
+
 /// Adjusts the options of the service to the kinds of the stores: prices, cache size, and support for express streams.
 pub(crate) fn for_stores(mut options: Options, stores: &Stores) -> Options {
     if stores.main.is_directory_bucket() {

@@ -88,7 +88,8 @@ use crate::storage::cas::commit::PutLatency;
 use crate::storage::format::identity::{INTERNAL, Identity};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, key};
-use crate::store::{self, Store};
+use crate::store::{self, ReadOnlyStore, Store};
+use crate::types::access::Mode;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::overload;
 use crate::types::owner_hint::OwnerHint;
@@ -107,6 +108,8 @@ pub(crate) struct Shared {
     clock: Clock,
     arrivals: Arc<ArrivalClock>,
     options: Options,
+    /// Whether `store` refuses all writes, so that reads must not begin any.
+    is_read_only: bool,
     latency: Arc<PutLatency>,
     /// How often a known manifest was outdated: see `contention`.
     stale_share: Arc<AtomicU32>,
@@ -200,10 +203,24 @@ impl Engine {
     /// An engine over this store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
+        Self::with_mode(store, clock, options, Mode::Write)
+    }
+
+    /// Like [`Engine::new`]. With [`Mode::Read`], no write reaches the store, and no usage is counted.
+    pub(crate) fn with_mode(
+        store: Arc<dyn Store>,
+        clock: Clock,
+        options: Options,
+        mode: Mode,
+    ) -> Self {
+        let (store, meter): (Arc<dyn Store>, _) = match mode {
+            Mode::Read => (Arc::new(ReadOnlyStore(store)), Meter::off(clock.clone())),
+            Mode::Write => (store, Meter::new(clock.clone())),
+        };
         let streams = Arc::new(Registry::new(options.streams_bytes_max));
         let objects = Arc::new(ObjectCache::new(options.cache_bytes_max));
         let meter = ContainerMeter {
-            meter: Meter::new(clock.clone()),
+            meter,
             container: INTERNAL,
         };
         let counted = Arc::new(CountedStore {
@@ -227,6 +244,7 @@ impl Engine {
             arrivals: Arc::new(ArrivalClock::new(clock.clone())),
             clock,
             options,
+            is_read_only: mode == Mode::Read,
             latency,
             stale_share: Arc::default(),
             objects,
@@ -325,6 +343,11 @@ impl Engine {
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.shared.options
+    }
+
+    /// Whether this engine refuses all writes.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.shared.is_read_only
     }
 
     /// Waits for the memory of a batch that the process reads for itself. Its holder must not wait for more.

@@ -62,7 +62,7 @@ use crate::service::{DurableError, Error, Options, Result, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::{BoundedStore, Retrying, Store};
 use crate::sweeper::{self, Sweeper};
-use crate::types::{error::Invalid, name::BasinName, time::Clock};
+use crate::types::{access::Mode, error::Invalid, name::BasinName, time::Clock};
 
 /// Time that deletions of basins have to finish when a store is closed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,6 +83,8 @@ const WEB_STORE_REQUESTS_MAX: usize = 256;
 pub(crate) enum Process {
     /// A long-running process. Without an interval, it never sweeps.
     Server { sweep_interval: Option<Duration> },
+    /// A server that sends the store no write, and so has no background work.
+    ReadOnlyServer,
     /// A classic Lambda function, which is frozen between invocations.
     Function,
     /// A Lambda Web Function. It is not frozen, but may end at any time, and leaves sweeps and deliveries to other
@@ -96,9 +98,19 @@ impl Process {
     pub(crate) fn open_mode(self) -> OpenMode {
         match self {
             Self::Server { .. } => OpenMode::Probe,
+            Self::ReadOnlyServer => OpenMode::ReadOnly,
             // Another process has usually tested the store's conditional writes already, and a cold start should be
             // fast.
             Self::Function | Self::WebFunction | Self::Test => OpenMode::ReuseProbe,
+        }
+    }
+
+    /// Whether the process may change the store.
+    pub(crate) fn mode(self) -> Mode {
+        if self == Self::ReadOnlyServer {
+            Mode::Read
+        } else {
+            Mode::Write
         }
     }
 }
@@ -163,9 +175,17 @@ impl Leat {
         }
         let store: Arc<dyn Store> = match process {
             Process::WebFunction => Arc::new(BoundedStore::new(store, WEB_STORE_REQUESTS_MAX)),
-            Process::Server { .. } | Process::Function | Process::Test => store,
+            Process::Server { .. }
+            | Process::ReadOnlyServer
+            | Process::Function
+            | Process::Test => store,
         };
-        let service = Service::new(Arc::new(Retrying::new(store)), clock, options);
+        let service = Service::with_mode(
+            Arc::new(Retrying::new(store)),
+            clock,
+            options,
+            process.mode(),
+        );
         let mut tasks = JoinSet::new();
         let stop_deliveries = watch::Sender::new(false);
         if let Process::Server { sweep_interval } = process {
@@ -349,7 +369,7 @@ impl Leat {
         self.service().subscriptions().allow_queues(queues);
         let loopback = match self.0.process {
             Process::Server { .. } | Process::Test => loopback,
-            Process::Function | Process::WebFunction => Loopback::Never,
+            Process::ReadOnlyServer | Process::Function | Process::WebFunction => Loopback::Never,
         };
         Arc::new(HttpWebhooks::new(
             auth.clone(),
@@ -407,7 +427,7 @@ impl Leat {
             ..ApiOptions::default()
         };
         match self.0.process {
-            Process::Server { .. } | Process::Test => options,
+            Process::Server { .. } | Process::ReadOnlyServer | Process::Test => options,
             Process::Function => ApiOptions {
                 scheme: "https",
                 token_age_max: FUNCTION_TOKEN_AGE_MAX,

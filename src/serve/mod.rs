@@ -28,7 +28,7 @@ use crate::serve::connection::Server;
 pub use crate::serve::limits::Limits;
 pub(crate) use crate::serve::limits::raise_file_limit;
 pub use crate::serve::tls::{Certificate, install_crypto};
-use crate::types::error::ErrorWithCause;
+use crate::types::{access::Mode, error::ErrorWithCause};
 
 /// Time that a server has to answer a health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -204,6 +204,24 @@ pub(crate) async fn run_for(
 /// shell gets the root token.
 #[must_use]
 pub fn banner(url: &str, store: &str, auth: &Auth, token: &str) -> String {
+    banner_in_mode(Mode::Write, url, store, auth, token)
+}
+
+/// Like [`banner`]. A read-only server says that it is one, and suggests a read.
+pub(crate) fn banner_in_mode(
+    mode: Mode,
+    url: &str,
+    store: &str,
+    auth: &Auth,
+    token: &str,
+) -> String {
+    let (limit, body) = match mode {
+        Mode::Read => (", read-only", ""),
+        Mode::Write => (
+            "",
+            r#" -H 'content-type: application/json' -d '{"basin":"demo-basin"}'"#,
+        ),
+    };
     let (clients, token) = match auth {
         Auth::Open => ("everyone who can reach this address", String::new()),
         Auth::Token(_) => (
@@ -225,8 +243,8 @@ pub fn banner(url: &str, store: &str, auth: &Auth, token: &str) -> String {
     format!(
         "leat {version} is ready at {url}\n\
          data:   {store}\n\
-         access: {clients}\n\
-         try:    curl {insecure}{reachable}/v1/basins{token} -H 'content-type: application/json' -d '{{\"basin\":\"demo-basin\"}}'\n\
+         access: {clients}{limit}\n\
+         try:    curl {insecure}{reachable}/v1/basins{token}{body}\n\
          {build}",
         version = env!("CARGO_PKG_VERSION"),
     )

@@ -75,7 +75,7 @@ use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
 use crate::storage::format::identity::INTERNAL;
 use crate::store::Store;
-use crate::types::access::Operation;
+use crate::types::access::{Mode, Operation};
 use crate::types::config::StorageClass;
 use crate::types::feed::FeedFilter;
 use crate::types::id::StreamHash;
@@ -151,6 +151,16 @@ impl Service {
     /// A service over this store.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, clock: Clock, options: Options) -> Self {
+        Self::with_mode(store, clock, options, Mode::Write)
+    }
+
+    /// Like [`Service::new`]. With [`Mode::Read`], every change fails with [`Denial::ReadOnlyServer`].
+    pub(crate) fn with_mode(
+        store: Arc<dyn Store>,
+        clock: Clock,
+        options: Options,
+        mode: Mode,
+    ) -> Self {
         let Options {
             default_storage_class,
             accepts_express,
@@ -159,7 +169,7 @@ impl Service {
             engine,
         } = options;
         let creations_by_reads = Arc::new(CreationRate::new(&clock));
-        let engine = Engine::new(store, clock, engine);
+        let engine = Engine::with_mode(store, clock, engine, mode);
         let tasks = TaskTracker::new();
         let context = Arc::new(Context {
             store: engine.hedged_store_of(INTERNAL),
@@ -348,6 +358,11 @@ impl Service {
     #[must_use]
     pub fn has_express_store(&self) -> bool {
         self.parts.context.engine.options().has_express_store
+    }
+
+    /// Whether this service refuses all changes.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.parts.context.engine.is_read_only()
     }
 
     /// The events of S2 streams: appends with conditions, and reads by query.

@@ -71,7 +71,8 @@ impl Readiness {
         }
     }
 
-    /// Whether the object store can be read and written. The error does not name keys or addresses.
+    /// Whether the object store can be read and, unless the server is read-only, written. The error does not name keys
+    /// or addresses.
     pub(crate) async fn check_store(self: &Arc<Self>) -> Result<()> {
         let recent = || {
             let last = self.checks.lock().outcome.clone()?;
@@ -89,8 +90,8 @@ impl Readiness {
         }
         self.checks.lock().began = Some(Stopwatch::start(self.context.engine.clock()));
         let outcome = match self.check_read().await {
-            Ok(()) => self.check_write().await,
-            failed => failed,
+            Ok(()) if !self.context.engine.is_read_only() => self.check_write().await,
+            outcome => outcome,
         };
         let mut checks = self.checks.lock();
         let was_ready = checks

@@ -62,7 +62,9 @@ impl BasinCatalog {
                 .await?;
             // A failure is only logged, so that a complete list of basins stays readable while the store refuses
             // writes.
-            if let Err(error) = store.put(key::BASINS_COMPARED, Bytes::new()).await {
+            if let Err(error) = store.put(key::BASINS_COMPARED, Bytes::new()).await
+                && !error.is_from_read_only_server()
+            {
                 tracing::warn!(
                     error = describe(&error),
                     "cannot save that the list of basins is complete"

@@ -32,6 +32,7 @@
 //! | `proxied_credentials` | temporary credentials in a network with a proxy |
 //! | `queue` | Amazon SQS |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
+//! | `read_only` | wrapper that refuses all writes |
 //! | `renewing` | new connections and sessions after a freeze |
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `retry_budget` | limit on the retries of a process while S3 keeps refusing |
@@ -74,6 +75,7 @@ mod profile_keys;
 mod proxied_credentials;
 mod queue;
 mod quirks;
+mod read_only;
 mod renewing;
 mod response;
 mod retry_budget;
@@ -110,9 +112,9 @@ pub(crate) use harmless::is_harmless_twice;
 pub(crate) use hedging::resent_by_caller;
 pub(crate) use limiter::send_by;
 pub use local::LocalStore;
-pub(crate) use local::Purpose;
 #[cfg(test)]
 pub(crate) use local::SmallDisk;
+pub(crate) use local::{Purpose, check_needs_no_recovery};
 pub use memory::memory;
 pub use metered::{Counts, Metered};
 pub(crate) use pages::Pages;
@@ -121,6 +123,7 @@ pub(crate) use probe::probe_with_workarounds;
 pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub(crate) use quirks::Quirks;
+pub(crate) use read_only::ReadOnlyStore;
 pub(crate) use response::root_element;
 pub(crate) use retrying::write_despite_throttling;
 pub use retrying::{OUTAGE_WAIT, Retrying};

@@ -568,6 +568,8 @@ pub struct EventPage {
     pub oldest: u64,
     /// Whether `oldest` is above 0 only because a restore or repair could not vouch for a feed.
     pub(crate) is_incomplete_feed: bool,
+    /// Whether the page is from the feed of a read-only server, and changes may be uncollected.
+    pub(crate) may_lack_changes: bool,
     /// History to which the positions refer; `None` if the stream does not exist yet.
     pub history: Option<History>,
     /// Age at which the stream deletes events; `None` if it keeps them.

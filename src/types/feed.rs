@@ -45,6 +45,10 @@ pub(crate) const REBUILT_POSITION_MIN: u64 = 1 << 50;
 pub(crate) const INCOMPLETE_FEED: &str = "after a restore or repair, this feed may lack events or have other times: see \
     docs/backup.md for a complete restore, or accept the feed as it is with `leat repair BASIN --accept-feed`";
 
+/// What the reader of a feed is told by a read-only server. The clients recognise it by `--read-only`.
+pub(crate) const UNCOLLECTED_CHANGES: &str = "this feed may lack the newest changes, because a server with `--read-only` \
+    cannot collect them: read the feed once on a server that may write, or wait for the next sweep";
+
 /// Whether an event in the feed of a basin only serves to show a stream a second time.
 pub(crate) fn is_shown_again(event: &SequencedRecord) -> bool {
     match (

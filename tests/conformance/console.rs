@@ -79,7 +79,18 @@ fn the_console_shows_feeds() {
 #[test]
 fn the_console_shows_and_moves_subscriptions() {
     let (script, _closed) = script("subscriptions.mjs");
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 13);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 14);
+}
+
+#[test]
+fn the_console_says_that_a_server_is_read_only() {
+    let (mut script, _closed) = script("read-only.mjs");
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let options = ServerOptions::on_folder(folder.path()).flag("--sweep-interval-ms", "0");
+    let writer = ReplaceableServer::start(&options, Replacement::Never);
+    let reader = options.clone().read_only().start();
+    script.env("LEAT_READ_ONLY_URL", &reader.url);
+    writer.run(script, 3);
 }
 
 #[test]

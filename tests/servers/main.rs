@@ -15,6 +15,8 @@ extern crate macro_rules_attribute;
 #[macro_use]
 #[path = "../support/simulated_time.rs"]
 mod simulated_time;
+#[path = "../engine/helpers/captured_log.rs"]
+mod captured_log;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
 #[path = "../engine/helpers/faulty_store.rs"]
 mod faulty;
@@ -35,6 +37,7 @@ mod forwarding;
 mod leaving_clients;
 mod measurements;
 mod outages;
+mod read_only;
 mod recreation;
 mod shared_store;
 mod shutdown;

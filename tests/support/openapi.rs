@@ -131,8 +131,15 @@ fn resolve(mut value: &Value) -> &Value {
 }
 
 fn must_be_documented(name: &str) -> bool {
-    // Servers send the first two to each other. The third can be in any response, so the introduction describes it.
-    !["leat-forwarded", "leat-process", "leat-namespace"].contains(&name)
+    // Servers send the first two to each other. The others can be in many responses, so the introduction describes them.
+    ![
+        "leat-forwarded",
+        "leat-process",
+        "leat-namespace",
+        "leat-read-only",
+        "leat-uncollected",
+    ]
+    .contains(&name)
         && OWN_HEADERS.iter().any(|own| name.starts_with(own))
 }
 

@@ -65,6 +65,13 @@ impl ServerOptions {
         self
     }
 
+    /// Adds `--read-only`.
+    #[must_use]
+    pub fn read_only(mut self) -> Self {
+        self.flags.push("--read-only".to_owned());
+        self
+    }
+
     /// Adds variables.
     #[must_use]
     pub fn variables(mut self, variables: &[(String, String)]) -> Self {
@@ -87,27 +94,7 @@ impl ServerOptions {
 
     /// Starts the server and waits until it is healthy.
     pub fn start(&self) -> Server {
-        let mut process = Process::start("leat", &mut self.command());
-        let banner = [(); 4].map(|()| process.line(START_TIMEOUT));
-        let url = banner[0]
-            .split_whitespace()
-            .last()
-            .unwrap_or_default()
-            .to_owned();
-        let address = url.rsplit('/').next().unwrap_or_default().to_owned();
-        assert!(
-            address.contains(':'),
-            "the first line does not end in an address: {banner:?}"
-        );
-        if url.starts_with("http://") {
-            wait_for(&mut process, &address, "/health", START_TIMEOUT);
-        }
-        Server {
-            process,
-            address,
-            url,
-            banner,
-        }
+        Server::start(&mut self.command())
     }
 }
 
@@ -124,6 +111,31 @@ pub struct Server {
 }
 
 impl Server {
+    /// Runs a command that starts a server, and waits until that is healthy.
+    pub fn start(command: &mut Command) -> Self {
+        let mut process = Process::start("leat", command);
+        let banner = [(); 4].map(|()| process.line(START_TIMEOUT));
+        let url = banner[0]
+            .split_whitespace()
+            .last()
+            .unwrap_or_default()
+            .to_owned();
+        let address = url.rsplit('/').next().unwrap_or_default().to_owned();
+        assert!(
+            address.contains(':'),
+            "the first line does not end in an address: {banner:?}"
+        );
+        if url.starts_with("http://") {
+            wait_for(&mut process, &address, "/health", START_TIMEOUT);
+        }
+        Self {
+            process,
+            address,
+            url,
+            banner,
+        }
+    }
+
     /// The log so far.
     pub fn log(&self) -> String {
         self.process.stderr.text()

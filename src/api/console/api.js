@@ -60,6 +60,7 @@ async function send(method, path, { query = {}, headers = {}, json, body, signal
     if (signal?.aborted) throw error
     throw new Failure(0, "The server does not respond. Is it running?")
   }
+  if (response.headers.has("leat-read-only")) import("./read-only.js").then(({ note }) => note(response))
   if (response.ok) return response
   const text = await response.text()
   let answer = {}

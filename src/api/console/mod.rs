@@ -40,7 +40,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 31] = files! {
+static OTHERS: [File; 32] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -62,6 +62,7 @@ static OTHERS: [File; 31] = files! {
     "parked.js" "text/javascript; charset=utf-8",
     "plot.js" "text/javascript; charset=utf-8",
     "query.js" "text/javascript; charset=utf-8",
+    "read-only.js" "text/javascript; charset=utf-8",
     "record.js" "text/javascript; charset=utf-8",
     "scan.js" "text/javascript; charset=utf-8",
     "search.js" "text/javascript; charset=utf-8",

@@ -56,8 +56,34 @@ import { showWaitingTimers } from "./waiting.js"
 /** Each subscription on screen costs requests to the store at each refresh. */
 const PAGE_SIZE = 20
 const REFRESH_MS = 5_000
+/** How many further pages the first one searches for subscriptions that need attention. It does so only once. */
+const SEARCHED_PAGES_MAX = 49
 /** Characters of a body that a dialog shows. */
 const BODY_MAX = 4_000
+
+/** @type {(one: Subscription) => number} Failing subscriptions come first, and then those with parked events. */
+const urgency = ({ failures, parked_events }) => (failures > 0 ? 2 : parked_events > 0 ? 1 : 0)
+
+/** @type {(all: Subscription[]) => Subscription[]} */
+const urgentFirst = (all) => [...all].sort((a, b) => urgency(b) - urgency(a))
+
+/**
+ * Finds the most urgent subscriptions whose names follow `after`.
+ * @param {string} path
+ * @param {string} after
+ * @param {AbortSignal} signal
+ */
+async function findUrgent(path, after, signal) {
+  /** @type {Subscription[]} */
+  const found = []
+  for (let pages = 0; pages < SEARCHED_PAGES_MAX; pages++) {
+    const page = await call("GET", path, { query: { start_after: after, limit: PAGE_SIZE }, signal })
+    found.push(...page.subscriptions.filter(urgency))
+    if (!page.has_more) break
+    after = page.subscriptions.at(-1).name
+  }
+  return urgentFirst(found).slice(0, PAGE_SIZE)
+}
 
 /**
  * `#/{kind}/{container}/subscriptions`
@@ -72,16 +98,26 @@ export function subscriptionsPage(kind, container, query) {
   /** @type {Map<string, Card>} Cards stay during a refresh, so that their buttons keep the focus. */
   let cards = new Map()
 
-  /** @param {{ subscriptions: Subscription[], has_more: boolean }} answer */
-  function show({ subscriptions, has_more }) {
-    const isSame = subscriptions.length === cards.size && subscriptions.every(({ name }) => cards.has(name))
-    if (!isSame) {
-      cards = new Map(
-        subscriptions.map(({ name }) => [name, new Card(`${path}/${encodeURIComponent(name)}`, name, container)]),
-      )
+  /** @type {Subscription[] | undefined} The urgent subscriptions of later pages, which the first page shows, too. */
+  let urgent
+  /** @param {string} name */
+  const pathOf = (name) => `${path}/${encodeURIComponent(name)}`
+
+  /**
+   * @param {{ subscriptions: Subscription[], has_more: boolean }} answer
+   * @param {Subscription[]} others
+   */
+  function show({ subscriptions, has_more }, others = []) {
+    const later = others.filter((other) => !subscriptions.some(({ name }) => name === other.name))
+    const all = urgentFirst([...subscriptions, ...later])
+    const isSame = all.length === cards.size && all.every(({ name }) => cards.has(name))
+    const hasSameOrder = [...cards.keys()].every((name, index) => name === all[index]?.name)
+    // A card must not move away while somebody is about to press its buttons.
+    if (!isSame || (!hasSameOrder && !list.matches(":hover, :focus-within"))) {
+      cards = new Map(all.map(({ name }) => [name, cards.get(name) ?? new Card(pathOf(name), name, container)]))
       list.replaceChildren(...[...cards.values()].map(({ element }) => element))
     }
-    for (const one of subscriptions) cards.get(one.name).show(one)
+    for (const one of all) cards.get(one.name).show(one)
     note.replaceChildren()
     if (subscriptions.length === 0) {
       const hint = kind === "buckets" ? " Create one with the API." : ""
@@ -93,10 +129,27 @@ export function subscriptionsPage(kind, container, query) {
     }
   }
 
+  /**
+   * The current status of a subscription, as a list that is empty after its deletion.
+   * @param {Subscription} former
+   */
+  const reloaded = (former) =>
+    call("GET", pathOf(former.name), { signal: running.signal }).then(
+      (current) => [current],
+      // Only a listing has a status for a damaged subscription.
+      (error) => (error.status === 404 ? [] : [former]),
+    )
+
   async function refresh() {
     const { signal } = running
+    const after = query.get("after") ?? ""
     try {
-      show(await call("GET", path, { query: { start_after: query.get("after") ?? "", limit: PAGE_SIZE }, signal }))
+      const page = await call("GET", path, { query: { start_after: after, limit: PAGE_SIZE }, signal })
+      show(page, (await Promise.all((urgent ?? []).map(reloaded))).flat())
+      if (!urgent && page.has_more && after === "") {
+        urgent = await findUrgent(path, page.subscriptions.at(-1).name, signal)
+        show(page, urgent)
+      }
     } catch (error) {
       // Old figures would look like those of a healthy subscription.
       show({ subscriptions: [], has_more: false })

@@ -13,7 +13,7 @@ use crate::api::http::{access::Access, audit::Audit, respond::json};
 use crate::api::v1::erasure;
 use crate::api::v1::error::Result;
 use crate::api::v1::extract::{BasinHeader, InPath, Json, stream_name};
-use crate::types::access::Operation;
+use crate::types::access::{Mode, Operation};
 use crate::types::erasure::Erase;
 use crate::types::name::{BucketName, ContainerName, StreamName};
 
@@ -73,6 +73,7 @@ async fn erase(
     if request.is_dry_run {
         return Ok(json(StatusCode::OK, &call.await?));
     }
+    access.check_mode(Mode::Write)?;
     erasure::respond(
         Audit::container(access, "erase", container.clone()).of_stream(&stored),
         call,

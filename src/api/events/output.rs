@@ -13,7 +13,7 @@ use crate::api::http::respond::{json, write_json};
 use crate::types::display::duration;
 use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
 use crate::types::event_json::{EventJson, join_lines};
-use crate::types::feed::INCOMPLETE_FEED;
+use crate::types::feed::{INCOMPLETE_FEED, UNCOLLECTED_CHANGES};
 use crate::types::mark::Positions;
 
 /// Header of the response to an append that an earlier request has stored.
@@ -64,6 +64,7 @@ impl<'a> PageJson<'a> {
             has_more,
             oldest,
             is_incomplete_feed,
+            may_lack_changes,
             history,
             retention_secs,
             edition,
@@ -73,6 +74,12 @@ impl<'a> PageJson<'a> {
         }: &'a EventPage,
         requested: Option<After>,
     ) -> Self {
+        let about_old_events = if *is_incomplete_feed {
+            Some(INCOMPLETE_FEED.to_owned())
+        } else {
+            retention_secs.map(expiry_warning)
+        };
+        let about_new_events = may_lack_changes.then(|| UNCOLLECTED_CHANGES.to_owned());
         Self {
             state: state.as_ref().map(|state| State {
                 position: state.position,
@@ -89,13 +96,15 @@ impl<'a> PageJson<'a> {
             has_more: *has_more,
             oldest: *oldest,
             history: history.map(|history| history.to_string()),
-            warning: if *is_incomplete_feed {
-                Some(INCOMPLETE_FEED.to_owned())
-            } else {
-                retention_secs.map(expiry_warning)
-            },
+            warning: joined([about_new_events, about_old_events]),
         }
     }
+}
+
+/// The field `warning` of a response that can have two warnings.
+fn joined(warnings: [Option<String>; 2]) -> Option<String> {
+    let warnings = warnings.into_iter().flatten();
+    warnings.reduce(|first, second| format!("{first}; also, {second}"))
 }
 
 fn first_and_last(range: &Positions) -> [u64; 2] {
@@ -169,16 +178,12 @@ pub(super) fn appended(
         warning: Option<String>,
     }
     let due_warning = has_other_due_time.then(|| other_due_time_warning(first));
-    let warnings: Vec<_> = due_warning
-        .into_iter()
-        .chain(retention_secs.map(expiry_warning))
-        .collect();
     let mut response = json(
         StatusCode::OK,
         &Body {
             first,
             last,
-            warning: (!warnings.is_empty()).then(|| warnings.join("; also, ")),
+            warning: joined([due_warning, retention_secs.map(expiry_warning)]),
         },
     );
     if let Some(history) = history {

@@ -48,6 +48,11 @@ impl ProtectedService {
         self.all.has_express_store()
     }
 
+    /// Whether the server refuses all changes.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.all.is_read_only()
+    }
+
     /// Checks that the object store answers.
     pub(crate) async fn check_store(&self) -> ServiceResult<()> {
         self.all.readiness().check_store().await

@@ -101,6 +101,9 @@ impl Indexer {
     /// Starts a task that builds the missing segments from a position on, unless one is running or has failed recently.
     /// The task ends soon enough for a Lambda function. Later searches and the sweeper continue the work.
     pub(super) fn complete(shared: &Arc<Shared>, version: &Arc<ManifestVersion>, from: u64) {
+        if shared.is_read_only {
+            return;
+        }
         let Some(index) = version.doc.header.event_index() else {
             return;
         };

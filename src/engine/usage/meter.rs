@@ -22,6 +22,7 @@ use crate::types::usage::{Counter, Interval};
 pub struct Meter {
     clock: Clock,
     pending: Mutex<Usage>,
+    is_on: bool,
 }
 
 // The public API promises this trait, but the locks of `parking_lot` do not implement it.
@@ -32,6 +33,16 @@ impl Meter {
         Arc::new(Self {
             clock,
             pending: Mutex::default(),
+            is_on: true,
+        })
+    }
+
+    /// A meter that drops all counts, for a process that could never write them.
+    pub(crate) fn off(clock: Clock) -> Arc<Self> {
+        Arc::new(Self {
+            clock,
+            pending: Mutex::default(),
+            is_on: false,
         })
     }
 
@@ -42,6 +53,9 @@ impl Meter {
     /// Counts amounts for a basin or bucket. If a usage record has no room for another container, they count for
     /// [`INTERNAL`].
     pub fn count(&self, container: Incarnation, amounts: &[(Counter, i64)]) {
+        if !self.is_on {
+            return;
+        }
         let now_secs = self.clock.now_ms() / 1_000;
         let mut pending = self.lock();
         let is_full = pending.0.len() >= CONTAINERS_MAX && !pending.0.contains_key(&container);

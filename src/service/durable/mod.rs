@@ -284,7 +284,7 @@ impl DurableStreams {
             }
             Some(manifest.with_durable(durable.renewed(now_ms)?))
         };
-        if renewed(&version.doc).is_none() {
+        if self.context.engine.is_read_only() || renewed(&version.doc).is_none() {
             return version;
         }
         let newer = match stream.update(renewed).await {

@@ -165,6 +165,9 @@ impl From<Arc<storage::Error>> for Error {
             E::Store(store) if is_lost(store) => {
                 "the express store has lost the newest records of this stream: the operator can restore it with `leat recover`"
             }
+            E::Store(store) if store.is_from_read_only_server() => {
+                return Denial::ReadOnlyServer.into();
+            }
             E::Store(store::Error::Refused { .. }) => {
                 return Self::unavailable("the object store refused a request", error);
             }

@@ -26,4 +26,9 @@ pub(crate) enum Denial {
          or the read must have the query parameter `prefix` with a value that it covers"
     )]
     FeedNotCovered,
+    /// The request would change something, and the server writes nothing.
+    #[error(
+        "this server runs with `--read-only`, and changes nothing: send the request to a server that may write"
+    )]
+    ReadOnlyServer,
 }

@@ -429,6 +429,10 @@ impl EventReader {
             has_more: !rest.is_empty() || is_behind,
             oldest: reported_oldest,
             is_incomplete_feed: has_first_event && !is_complete,
+            may_lack_changes: opened
+                .feed
+                .as_ref()
+                .is_some_and(|feed| feed.may_lack_changes(&opened.reader)),
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
             edition: state::edition(&began.doc, oldest),

@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 
 use crate::engine::{self, JournalChanges};
 use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
 use crate::service::error::Error;
-use crate::service::feed::Feed;
+use crate::service::feed::changes::Backlog;
 use crate::service::feed::cleanup::{MarkerCount, PendingCleanup};
 use crate::service::feed::evidence::{ChangeEvidence, ListedMarker, NewestEvidence};
 use crate::service::feed::journals;
@@ -25,6 +25,7 @@ use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::merge::Change;
 use crate::service::feed::obstacles::{Obstacle, StepError, Subject};
 use crate::service::feed::step::Step;
+use crate::service::feed::{Feed, STREAMS_AT_ONCE};
 use crate::storage::format::{feed_marker::MarkerSubject, manifest::Manifest};
 use crate::store::{ListQuery, Pages};
 use crate::types::id::StreamHash;
@@ -161,6 +162,31 @@ impl Collection {
             }
         }
         Ok(pending)
+    }
+
+    /// Whether a collection would have nothing to append. It writes nothing, and loads the streams of one step at most.
+    pub(super) async fn finds_no_change(mut self, feed: &Feed) -> Result<bool, StepError> {
+        feed.ledger.update(feed, feed.refresh().await?).await?;
+        while self.unlisted_ms < u64::MAX {
+            self.list(feed).await?;
+            if self.queue.len() > feed.limit(STREAMS_MAX) || !self.damaged.is_empty() {
+                return Ok(false);
+            }
+        }
+        let loads: Vec<_> = self
+            .hints
+            .iter()
+            .map(|(hash, hints)| Backlog::load(feed, *hash, Some(hints)))
+            .collect();
+        let mut loads = futures::stream::iter(loads).buffer_unordered(STREAMS_AT_ONCE);
+        while let Some(backlog) = loads.next().await {
+            if backlog?.is_some() {
+                return Ok(false);
+            }
+        }
+        // The next check reads only the later entries of the journals.
+        journals::advance(feed, &self.journals, &self.unfinished);
+        Ok(true)
     }
 
     /// Whether a marker that is not listed yet may belong to the streams of the next step.

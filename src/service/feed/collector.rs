@@ -22,6 +22,7 @@ use crate::service::error::Error;
 use crate::service::feed::cleanup::{Cleanup, MarkerCount};
 use crate::service::feed::collection::Collection;
 use crate::service::feed::obstacles::{Naming, StepError};
+use crate::service::feed::uncollected::is_all_collected;
 use crate::service::feed::{Feed, Feeds};
 use crate::store::SharedWork;
 use crate::types::error::describe;
@@ -43,6 +44,9 @@ pub(super) struct Collector {
     begun: AtomicU64,
     /// The known version of the feed has all changes that were acknowledged before the collection with this number began.
     covered: AtomicU64,
+    /// On a read-only server, the tail from which on a version has all changes, as the last check has found;
+    /// `u64::MAX` if there may be uncollected ones. It stays 0 in a process that collects.
+    complete_from: AtomicU64,
     /// When the last collection has finished.
     finished_at: parking_lot::Mutex<Option<Instant>>,
     cleanups: Arc<Semaphore>,
@@ -73,6 +77,7 @@ impl Default for Collector {
             state: Mutex::default(),
             begun: AtomicU64::new(0),
             covered: AtomicU64::new(0),
+            complete_from: AtomicU64::new(0),
             finished_at: parking_lot::Mutex::default(),
             follower: parking_lot::Mutex::default(),
             idle: parking_lot::Mutex::default(),
@@ -91,6 +96,23 @@ impl Collector {
     /// taking the feed's known version, which could otherwise be older than the answer.
     pub(super) fn covers(&self, number: u64) -> bool {
         self.covered.load(Ordering::SeqCst) >= number
+    }
+
+    /// Whether the version of the feed with this tail may lack changes, because this process cannot collect them.
+    pub(super) fn may_lack_changes(&self, tail: u64) -> bool {
+        tail < self.complete_from.load(Ordering::SeqCst)
+    }
+
+    /// Takes the place of a whole collection on a read-only server.
+    async fn check(&self, feed: &Feed) -> Result<(), Error> {
+        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let is_complete = is_all_collected(feed).await;
+        let tail = feed.refresh().await?.doc.log.next_seq_num;
+        let complete_from = if is_complete { tail } else { u64::MAX };
+        self.complete_from.store(complete_from, Ordering::SeqCst);
+        self.covered.store(number, Ordering::SeqCst);
+        *self.finished_at.lock() = Some(monotonic());
+        Ok(())
     }
 
     /// Whether a collection has finished less than `max_age` ago.
@@ -141,6 +163,10 @@ async fn run_step(feeds: Feeds, feed: Arc<Feed>) -> Result<bool, StepError> {
     let collector = &feed.collector;
     feeds.context.tasks.spawn(collector.steps.keep_running(&()));
     let mut state = collector.state.lock().await;
+    if feed.engine.is_read_only() {
+        collector.check(&feed).await?;
+        return Ok(false);
+    }
     let mut collection = match state.current.take() {
         Some(collection) => collection,
         None => {

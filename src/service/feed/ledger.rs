@@ -89,6 +89,11 @@ impl Ledger {
         }
     }
 
+    /// Forgets everything, so that the next update begins at the stored checkpoint.
+    pub(super) fn clear(&self) {
+        *self.collected() = CollectionProgress::default();
+    }
+
     /// Replays the feed's events up to the end of `version`, or of a later version. Returns the version whose end the
     /// ledger has reached.
     pub(super) async fn update(

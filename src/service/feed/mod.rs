@@ -28,6 +28,7 @@
 //! | `ledger` | what is collected already: checkpoint and later events |
 //! | `cleanup` | saves positions and removes markers |
 //! | `reading`, `tail` | what a reader must do before it reports the end, and after a wait |
+//! | `uncollected` | what a read-only server does in place of a collection |
 //! | `view`, `filter` | which events a caller gets |
 //! | `enable`, `members` | enabling and removing; streams join and leave |
 //! | `markers` | lists and writes markers |
@@ -60,6 +61,7 @@ mod repeats;
 mod step;
 mod sweep;
 mod tail;
+mod uncollected;
 mod view;
 
 use std::{sync::Arc, time::Duration};
@@ -75,6 +77,7 @@ pub(crate) use rebuild::Predecessor;
 pub(crate) use rechecks::recheck_obstacles;
 pub(crate) use refill::FormerFeed;
 pub(crate) use tail::WaitKind;
+pub(crate) use uncollected::watch_for_uncollected;
 pub(crate) use view::View;
 
 use crate::engine::{self, Attempt, Engine, FirstBatch, ManifestVersion, Stream, StreamIndex};

@@ -17,6 +17,7 @@ use crate::runtime::telemetry::FEED_TIMEOUTS;
 use crate::service::error::{Error, Result};
 use crate::service::feed::collector::Collector;
 use crate::service::feed::filter::Selection;
+use crate::service::feed::uncollected::note_uncollected;
 use crate::service::feed::{Feed, Feeds, unfinished};
 use crate::storage::format::amount::Amount;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -109,7 +110,12 @@ impl FeedReading {
             let name = identity.map(|identity| identity.name.to_string());
             return Err(Error::StreamNotFound(name.unwrap_or_default()));
         };
-        Ok(Some(Box::new(Self::new(feeds, feed))))
+        let reading = Box::new(Self::new(feeds, feed.clone()));
+        if feed.engine.is_read_only() {
+            // Even a read far from the end must say whether the feed may lack changes.
+            feeds.catch_up(&feed).boxed().await?;
+        }
+        Ok(Some(reading))
     }
 
     /// Position of the first event that the feed has ever had.
@@ -121,6 +127,11 @@ impl FeedReading {
     /// the feed.
     pub(crate) fn is_behind(&self) -> bool {
         self.is_behind
+    }
+
+    /// Whether a reader's version may lack changes although the read is not behind. Only a read-only server has that.
+    pub(crate) fn may_lack_changes(&self, reader: &Reader) -> bool {
+        self.feed.collector.may_lack_changes(reader.tail().seq_num)
     }
 
     /// Collects for the next batch of a reader. The future may be dropped at any time.
@@ -211,7 +222,12 @@ impl FeedReading {
             *wait_until = Some(Deadline::after(Duration::ZERO));
         }
         self.is_behind = !self.feed.collector.covers(self.number);
-        self.feed.known()
+        let version = self.feed.known()?;
+        let tail = version.doc.log.next_seq_num;
+        if self.feed.collector.may_lack_changes(tail) {
+            note_uncollected();
+        }
+        Ok(version)
     }
 
     /// The largest batch that the reader can take. With a filter, its limits count only matches.

@@ -429,7 +429,8 @@ impl Records {
                 StreamCallOutcome::Done(done) => return Ok(done),
                 StreamCallOutcome::NoStream(record)
                     if used_for.creates_stream(&record.config)
-                        && self.feeds.view().has_streams() =>
+                        && self.feeds.view().has_streams()
+                        && !self.context.engine.is_read_only() =>
                 {
                     if used_for == Use::Read && !self.creations_by_reads.allows(basin) {
                         let why = format!(

@@ -151,7 +151,7 @@ impl KeyList {
             .retain(|_, until_ms| *until_ms.get_or_insert(now_ms + FORMER_KEY_MS) > now_ms);
         self.until_ms
             .extend(own.iter().map(|key| (key.clone(), None)));
-        if self.until_ms != stored {
+        if self.until_ms != stored && !context.engine.is_read_only() {
             let json = serde_json::to_vec(&self.until_ms).expect("all keys are text");
             context.store().put(PUBLIC_KEYS, json.into()).await?;
         }

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use crate::store::local::file::{self, Version, means_absent, sync_parent};
 use crate::store::local::lock::{LockedFolder, lock};
 use crate::store::local::{OWN_FOLDER, error::Failure};
-use crate::store::{Object, is_key};
+use crate::store::{Object, is_key, read_only::ReadOnlyServer};
 
 /// Folder of all batches, below [`OWN_FOLDER`].
 const BATCHES: &str = "next";
@@ -196,6 +196,21 @@ impl Batch {
                 }))
             })?;
             sync_parent(&path)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if [`Batch::restore`] has an object to create, and changes nothing.
+    pub(super) fn check_is_restored(&self) -> Result<()> {
+        for name in self.names()? {
+            let lost = unless_absent(self.open_if_lost(&name))
+                .map_err(Failure::before("read", &self.path.join(&name)))?;
+            if lost.is_some() && self.objects.is_dir() {
+                return Err(Failure::Refused(Box::new(NotRestored {
+                    path: self.objects.join(&name),
+                    source: io::Error::other(ReadOnlyServer),
+                })));
+            }
         }
         Ok(())
     }

@@ -51,6 +51,7 @@ use bytes::Bytes;
 
 use crate::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
 use crate::types::time::wall_ms;
+use batch::Batch;
 use error::Failure;
 use file::{Version, sync_parent};
 pub(crate) use reserve::Purpose;
@@ -169,6 +170,14 @@ impl LocalStore {
         }
         Ok(etag)
     }
+}
+
+/// Fails if the first operation on this folder would have to restore links after a crash. A read-only server must leave
+/// that to other processes, even where the file system would allow it. Blocks the thread.
+pub(crate) fn check_needs_no_recovery(folder: &Path) -> Result<()> {
+    Batch::all(folder)
+        .and_then(|batches| batches.iter().try_for_each(Batch::check_is_restored))
+        .map_err(|failure| failure.on(Operation::List, OWN_FOLDER))
 }
 
 /// Blocks for the rest of a millisecond. A sync can be so fast that two processes would otherwise give the same arrival time to

@@ -68,7 +68,7 @@ pub(crate) async fn run(
     let mut before = None;
     let mut history = given_history.map(|history| history.to_string());
     let mut printed = 0;
-    let mut is_first = true;
+    let mut last_warning = None;
     let mut wait_limit = WaitLimit::default();
     // The first request does not wait, so that a wrong position is noticed at once.
     let mut may_wait = false;
@@ -102,10 +102,12 @@ pub(crate) async fn run(
             page => page?,
         };
         may_wait = mode == Mode::Follow;
-        if is_first && let Some(warning) = &page.warning {
+        if let Some(warning) = &page.warning
+            && page.warning != last_warning
+        {
             note(&format!("warning: {warning}"));
+            last_warning.clone_from(&page.warning);
         }
-        is_first = false;
         if mode == Mode::Backwards {
             before = page.next;
         } else {

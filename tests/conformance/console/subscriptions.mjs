@@ -251,4 +251,29 @@ await step("the subscriptions of a bucket have pages", async () => {
   assert.equal(await dialog.getByLabel("Next position").inputValue(), "")
 })
 
+await step("failing subscriptions come first, and then those with parked events, also from later pages", async () => {
+  const url = `http://127.0.0.1:${receiver.address().port}/`
+  const path = "/v1/basins/many-receivers/subscriptions"
+  await ask("POST", "/v1/basins", { basin: "many-receivers", config: { create_stream_on_append: true } })
+  for (const text of ["fine", "refused"]) {
+    await ask("POST", `/v1/streams/${text}/events?basin=many-receivers`, { events: [{ type: "said", data: { text } }] })
+  }
+  refused.add("refused")
+  const subscribe = (name, stream, more) =>
+    ask("PUT", `${path}/${name}`, { url, stream, format: "events", position: 0, ...more })
+  const healthy = Array.from({ length: 19 }, (_, index) => `a-${index + 10}`)
+  for (const name of [...healthy, "x-healthy"]) await subscribe(name, "fine")
+  await subscribe("b-parked", "refused", { park_after: 1 })
+  await subscribe("y-failing", "refused")
+  await until("an event is parked", async () => (await ask("GET", `${path}/b-parked`)).parked_events === 1)
+  await until("a delivery fails", async () => (await ask("GET", `${path}/y-failing`)).status === "failed")
+
+  await go("#/basins/many-receivers/subscriptions")
+  await page.getByRole("region", { name: "y-failing" }).waitFor()
+  const names = await page.locator(".subscription").evaluateAll((cards) => cards.map((card) => card.ariaLabel))
+  assert.deepEqual(names, ["y-failing", "b-parked", ...healthy])
+  await page.getByRole("link", { name: "Next page" }).click()
+  await shows("h2", ["y-failingfailed", "x-healthyactive"])
+})
+
 await leave()

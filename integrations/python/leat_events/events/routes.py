@@ -174,6 +174,8 @@ class Routes:
                 raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
             explain_denial(error, types_in(query))
             raise
+        if "`--read-only`" in (warning := page.get("warning") or ""):
+            self.warn_once("uncollected changes", f"Leat warns about {self.name!r} of {self.basin}: {warning}")
         # Earlier releases of Leat accept any position.
         if options.get("before") is None and count_up_to(after.position) > count_up_to(page["head"]):
             raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")

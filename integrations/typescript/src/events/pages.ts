@@ -9,6 +9,7 @@
 // each read is sent alone.
 
 import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
+import type { Warnings } from "../common/warnings.js";
 import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
@@ -94,16 +95,24 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly extraReads: number;
   readonly #connection: Connection;
   readonly #declarations: Declarations;
+  readonly #warnings: Warnings;
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
   #aloneUntilMs = -Infinity;
 
-  constructor(connection: Connection, options: Options<"deliver">, path: string, declarations: Declarations) {
+  constructor(
+    connection: Connection,
+    options: Options<"deliver">,
+    path: string,
+    declarations: Declarations,
+    warnings: Warnings,
+  ) {
     this.extraReads = options.extraReads ?? DEFAULT_EXTRA_READS;
     checkWholeNumber("extraReads", this.extraReads, 0);
     this.#connection = connection;
     this.#declarations = declarations;
+    this.#warnings = warnings;
     this.#options = options;
     this.#path = path;
     this.#name = JSON.stringify(options.stream);
@@ -274,6 +283,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     if (mended !== answer.text) page.events = pageIn(JSON.parse(mended)).events;
     if (!keepsMarks) {
       for (const event of page.events) this.#declarations.unmark(event);
+    }
+    if (page.warning?.includes("`--read-only`")) {
+      this.#warnings.once("uncollected changes", `Leat warns about ${this.#name}: ${page.warning}`);
     }
     page.namespace = namespaceOf(answer.headers);
     page.bytes = answer.text.length;

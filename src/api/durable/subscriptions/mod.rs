@@ -103,6 +103,8 @@ fn authorize_found<'a>(
     operation: Operation,
     doc: &Subscription,
 ) -> Result<&'a Service> {
+    let (_, mode) = operation.group();
+    access.check_mode(mode)?;
     authorize(access, operation, &doc.container).map_err(|_names_the_bucket| {
         let name = &doc.name;
         let operation = operation.as_str();

@@ -25,8 +25,8 @@ use crate::api::http::permitted_events::PermittedEvents;
 use crate::api::http::protected::ProtectedService;
 use crate::api::http::respond::REQUEST_ID;
 use crate::api::http::rights::{Client, Keeps, denied};
-use crate::service::{Service, Writers, is_parked};
-use crate::types::access::{Names, Operation, Resource, StoredToken};
+use crate::service::{Denial, Service, Writers, is_parked};
+use crate::types::access::{Mode, Names, Operation, Resource, StoredToken};
 use crate::types::error::Invalid;
 use crate::types::name::{ContainerName, StreamName, TokenId};
 use crate::types::usage::Counter;
@@ -286,7 +286,17 @@ impl Access {
         }
     }
 
+    /// Refuses a request that changes something if the server is read-only.
+    pub(crate) fn check_mode(&self, mode: Mode) -> Result<()> {
+        if mode == Mode::Write && self.service.is_read_only() {
+            return Err(denied(Denial::ReadOnlyServer.to_string()));
+        }
+        Ok(())
+    }
+
     fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<()> {
+        let (_, mode) = operation.group();
+        self.check_mode(mode)?;
         self.client.check(operation, resource, self.keeps)
     }
 }
