@@ -58,6 +58,7 @@ static OTHERS: [File; 32] = files! {
     "forms.js" "text/javascript; charset=utf-8",
     "icon.svg" "image/svg+xml",
     "json.js" "text/javascript; charset=utf-8",
+    "matches-from.js" "text/javascript; charset=utf-8",
     "matches.js" "text/javascript; charset=utf-8",
     "parked.js" "text/javascript; charset=utf-8",
     "plot.js" "text/javascript; charset=utf-8",
