@@ -98,7 +98,8 @@ pub(super) async fn run(
         .clone()
         .map(|forwarder| tokio::spawn(forwarder.find_others(service.clone())));
     let hints_task = may_write.then(|| tokio::spawn(hints.run(service.clone())));
-    let obstacles_task = may_write.then(|| tokio::spawn(recheck_obstacles(service.feeds().clone())));
+    let obstacles_task =
+        may_write.then(|| tokio::spawn(recheck_obstacles(service.feeds().clone())));
     let scheme = if tls.is_some() { "https" } else { "http" };
     let options = ApiOptions {
         metrics: Some(metrics.clone()),

@@ -25,7 +25,9 @@ impl Site {
         let [store, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let site = Self { store, backup };
         let (_server, client) = site.serve();
-        client.create_basin(json!({"create_stream_on_append": true})).await;
+        client
+            .create_basin(json!({"create_stream_on_append": true}))
+            .await;
         for stream in streams {
             client.append_bodies(stream, &["0", "1"]).await;
         }
@@ -34,7 +36,9 @@ impl Site {
 
     fn serve(&self) -> (Server, Client) {
         let root = crate::variables([("LEAT_ROOT_TOKEN", ROOT)]);
-        let server = ServerOptions::on_folder(self.store.path()).variables(&root).start();
+        let server = ServerOptions::on_folder(self.store.path())
+            .variables(&root)
+            .start();
         let client = Client::on(&server, "demo-basin").with_token(ROOT);
         (server, client)
     }
@@ -58,13 +62,21 @@ impl Site {
     #[track_caller]
     fn run(&self, args: &[&str], code: i32) -> String {
         let output = leat(self.store.path(), args);
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {}", text(&output));
+        assert_eq!(
+            output.status.code(),
+            Some(code),
+            "{args:?}: {}",
+            text(&output)
+        );
         text(&output)
     }
 
     #[track_caller]
     fn save(&self, code: i32) {
-        self.run(&["backup", "--to", self.backup.path().to_str().unwrap()], code);
+        self.run(
+            &["backup", "--to", self.backup.path().to_str().unwrap()],
+            code,
+        );
     }
 
     #[track_caller]
@@ -76,7 +88,9 @@ impl Site {
     /// Runs each restore that a repair has advised.
     #[track_caller]
     fn follow_advice(&self, said: &str) {
-        let commands = said.lines().filter_map(|line| line.strip_prefix("    leat "));
+        let commands = said
+            .lines()
+            .filter_map(|line| line.strip_prefix("    leat "));
         let commands: Vec<_> = commands.collect();
         assert!(!commands.is_empty(), "{said}");
         for command in commands {
@@ -117,7 +131,10 @@ async fn a_lost_stream_whose_name_is_taken_is_named_with_a_command_that_brings_i
         }
         let said = site.repair(&[], 1);
         assert!(said.contains("stream active: it was lost"), "{said}");
-        assert!(said.contains(LACKS) && !said.contains("no problems"), "{said}");
+        assert!(
+            said.contains(LACKS) && !said.contains("no problems"),
+            "{said}"
+        );
         assert!(site.repair(&["--dry-run"], 1).contains(LACKS));
         assert!(site.repair(&["demo-basin"], 1).contains(LACKS));
         site.repair(&["demo-basin", "other"], 0);
@@ -147,8 +164,14 @@ async fn a_stream_that_has_lost_its_end_without_a_trace_is_named_after_its_state
             site.append("log", "another").await;
         }
         let said = site.repair(&[], 1);
-        assert!(said.contains("stream log: saved record 2 is the first"), "{said}");
-        assert!(said.contains("Dropped the saved states of 1 stream"), "{said}");
+        assert!(
+            said.contains("stream log: saved record 2 is the first"),
+            "{said}"
+        );
+        assert!(
+            said.contains("Dropped the saved states of 1 stream"),
+            "{said}"
+        );
         assert!(!site.repair(&["--new-history"], 0).contains("saved record"));
 
         site.delete("/streams/log").await;
@@ -188,9 +211,16 @@ async fn deletions_trims_and_erasures_since_the_backup_are_no_loss() {
         let (_server, client) = site.serve();
         client.append_bodies("again", &["new"]).await;
         let trim = json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{2}"});
-        client.append("trimmed", json!({"records": [trim]})).await.is(200);
+        client
+            .append("trimmed", json!({"records": [trim]}))
+            .await
+            .is(200);
         let erasure = client.post("/streams/erased/erase");
-        erasure.json(&json!({"positions": [1]})).send().await.is(200);
+        erasure
+            .json(&json!({"positions": [1]}))
+            .send()
+            .await
+            .is(200);
     }
     assert!(site.repair(&[], 0).contains("found no problems"));
     site.run(&["sweep"], 0);
@@ -212,7 +242,10 @@ async fn placeholders_guesses_and_renamed_streams_do_not_change_the_exit_code() 
     site.lose_manifest("renamed");
     site.append("renamed", "later").await;
     let said = site.repair(&[], 0);
-    assert!(said.contains("a guess") && said.contains("the stream lost-"), "{said}");
+    assert!(
+        said.contains("a guess") && said.contains("the stream lost-"),
+        "{said}"
+    );
     site.repair(&[], 0);
 
     let site = Site::with(&[]).await;
@@ -233,7 +266,12 @@ async fn add_tokens_and_subscriptions(site: &Site) {
     client.put("/streams/orders/index").send().await.is(200);
     for id in ["web", "revoked"] {
         let token = json!({"id": id, "scope": {"ops": ["check-tail"]}});
-        client.post("/access-tokens").json(&token).send().await.is(201);
+        client
+            .post("/access-tokens")
+            .json(&token)
+            .send()
+            .await
+            .is(201);
     }
     let settings = json!({"url": server.url, "stream": "orders", "query": [{"types": ["none"]}]});
     for name in ["mailer", "deleted"] {
@@ -280,11 +318,20 @@ async fn a_damaged_subscription_fails_the_command_but_not_the_dropping_of_states
     for document in files(site.store.path(), "subscriptions/documents") {
         std::fs::write(document, "something else").unwrap();
     }
-    assert!(site.run(&["inspect", "--verify"], 1).contains("`mailer` is damaged"));
+    assert!(
+        site.run(&["inspect", "--verify"], 1)
+            .contains("`mailer` is damaged")
+    );
     let said = site.repair(&[], 1);
     assert!(said.contains("`mailer` is damaged"), "{said}");
-    assert!(said.contains("Dropped the saved states of 1 stream"), "{said}");
-    assert!(site.repair(&["--new-history"], 1).contains("Began another history"));
+    assert!(
+        said.contains("Dropped the saved states of 1 stream"),
+        "{said}"
+    );
+    assert!(
+        site.repair(&["--new-history"], 1)
+            .contains("Began another history")
+    );
 }
 
 #[tokio::test]
@@ -297,7 +344,10 @@ async fn a_plan_warns_of_the_backup_of_a_copy() {
         backup: original.backup,
     };
     for file in files(original.store.path(), "") {
-        let path = copy.store.path().join(file.strip_prefix(original.store.path()).unwrap());
+        let path = copy
+            .store
+            .path()
+            .join(file.strip_prefix(original.store.path()).unwrap());
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::copy(file, path).unwrap();
     }

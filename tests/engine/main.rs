@@ -24,7 +24,6 @@ mod helpers;
 
 mod appends_and_reads;
 mod backup;
-mod clients;
 mod commits;
 mod encryption;
 mod erasure;
@@ -39,6 +38,7 @@ mod many_writers;
 mod objects;
 mod producers;
 mod repair;
+mod rust_library;
 mod simulation;
 mod sweeper;
 mod usage;

@@ -1,4 +1,4 @@
-//! Short outages of the bucket: live reads survive them, and other requests fail. `tests/http/time_limits.rs` has the times.
+//! Short outages of the bucket: live reads survive them, and other requests fail. `tests/http/requests/time_limits.rs` has the times.
 
 use std::time::Duration;
 

@@ -71,7 +71,8 @@ async fn create_everything(writer: &Client) -> Value {
     enable_feed(writer).await;
     writer.stream("s").await;
     sell(writer, "s", 2).await;
-    let timers = json!({"url": "http://127.0.0.1:1/", "stream": "s", "format": "events", "when": "due"});
+    let timers =
+        json!({"url": "http://127.0.0.1:1/", "stream": "s", "format": "events", "when": "due"});
     let wakes = json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wakes", "lease_ttl_ms": 600_000});
     let token = json!({"id": "p", "scope": {"ops": ["read"]}});
     let subscription = format!("/v1/basins/{BASIN}/subscriptions/p");
@@ -155,7 +156,8 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
                 path += "?seq_num=1";
             }
             let answer = send(&reader, method, &path, valid_body(operation, &wake)).await;
-            let is_read = matches!(method, "GET" | "HEAD") || matches!(id, "queryEvents" | "createLink");
+            let is_read =
+                matches!(method, "GET" | "HEAD") || matches!(id, "queryEvents" | "createLink");
             let is_right = if is_read {
                 answer.status < 400
             } else {
@@ -165,7 +167,11 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
                     && answer.text().contains("`--read-only`")
             };
             if !is_right || !answer.headers.contains_key("leat-read-only") {
-                mistakes.push(format!("{method} {path}: {} {}", answer.status, answer.text()));
+                mistakes.push(format!(
+                    "{method} {path}: {} {}",
+                    answer.status,
+                    answer.text()
+                ));
             }
         }
     }
@@ -305,7 +311,10 @@ fn files_in(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn change_modes(folder: &Path, modes: &str) {
-    let status = Command::new("chmod").args(["-R", modes]).arg(folder).status();
+    let status = Command::new("chmod")
+        .args(["-R", modes])
+        .arg(folder)
+        .status();
     assert!(status.unwrap().success());
 }
 
@@ -316,7 +325,10 @@ fn unprivileged(options: &ServerOptions, home: &Path) -> Command {
     }
     // The other user may have no access to the checkout.
     let program = home.join("leat");
-    let copy = Command::new("cp").arg(env!("CARGO_BIN_EXE_leat")).arg(&program).status();
+    let copy = Command::new("cp")
+        .arg(env!("CARGO_BIN_EXE_leat"))
+        .arg(&program)
+        .status();
     assert!(copy.unwrap().success());
     change_modes(home, "a+rX");
     let mut command = without_settings(program.to_str().unwrap());
@@ -349,7 +361,10 @@ async fn a_folder_that_it_may_not_write_is_searched_without_building_a_damaged_s
 
     let server = Server::start(&mut unprivileged(&options.read_only(), home.path()));
     let reader = Client::on(&server, BASIN);
-    let page = reader.get("/streams/s/events?tag=shop&limit=5").send().await;
+    let page = reader
+        .get("/streams/s/events?tag=shop&limit=5")
+        .send()
+        .await;
     assert_eq!(page.is(200).json()["events"][4]["position"], 4);
     reader.root("GET", "/ready").send().await.is(200);
     stop(server);
@@ -430,7 +445,8 @@ impl ReadModel for Sales {
 }
 
 #[tokio::test]
-async fn the_rust_client_sets_up_folds_follows_and_fills_a_read_model_and_logs_what_a_feed_may_lack() {
+async fn the_rust_client_sets_up_folds_follows_and_fills_a_read_model_and_logs_what_a_feed_may_lack()
+ {
     let store = SharedStore::folder();
     let [writer] = start([store.server().flag("--sweep-interval-ms", "0")]).await;
     enable_feed(&writer).await;
@@ -442,17 +458,20 @@ async fn the_rust_client_sets_up_folds_follows_and_fills_a_read_model_and_logs_w
     let log = Log::capture();
     let connect = |name| EventStream::<ShopEvent>::connect(&reader.url, None, BASIN, name).unwrap();
     let total = EventModel::fold("total", Query::tag("shop"), 0, |total, event| {
- let ShopEvent::Sold { cents } = event.data?;
- *total += cents;
- Ok(())
- });
+        let ShopEvent::Sold { cents } = event.data?;
+        *total += cents;
+        Ok(())
+    });
 
     let shop = connect("s");
     shop.set_up().await.unwrap();
     let refusal = connect("missing").set_up().await.unwrap_err();
     assert!(refusal.to_string().contains("`--read-only`"), "{refusal}");
     assert_eq!(shop.state(&total).await.unwrap(), 500);
-    let mut follower = shop.follow(EventRead::from(Query::all()).after(499)).await.unwrap();
+    let mut follower = shop
+        .follow(EventRead::from(Query::all()).after(499))
+        .await
+        .unwrap();
     sell(&writer, "s", 1).await;
     assert_eq!(follower.try_next().await.unwrap().unwrap().position, 500);
     let sales = Sales::default();

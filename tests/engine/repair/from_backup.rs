@@ -633,10 +633,7 @@ async fn the_records_after_a_gap_behind_the_backup_keep_their_stored_numbers() {
         harm(&cluster, &key, Harm::Removed).await;
     }
     lose_manifest(&cluster, "s").await;
-    assert_loss(
-        &heal(&cluster).await,
-        Some("the gap of records 1 to"),
-    );
+    assert_loss(&heal(&cluster).await, Some("the gap of records 1 to"));
     assert_stream(&cluster.process(), "s", 24, 1..8).await;
 }
 
@@ -679,7 +676,10 @@ async fn a_stream_that_was_saved_alive_after_its_deletion_note_is_left_to_the_op
         let repairer = healer(&cluster, cluster.store.clone());
         let plan = repairer.plan(None, None).await.expect("planned");
         let shown = plan.to_string();
-        assert!(shown.contains("has it alive") && shown.contains(&note), "{shown}");
+        assert!(
+            shown.contains("has it alive") && shown.contains(&note),
+            "{shown}"
+        );
         assert!(!shown.contains("repair: "), "{shown}");
         repairer.apply(&plan).await;
         assert_eq!(keys(&cluster, "data/").await, chunks);

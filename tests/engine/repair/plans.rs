@@ -40,8 +40,17 @@ async fn a_plan_prints_each_warning_once_and_ends_with_the_streams_that_need_att
     }
 
     let repairer = healer(&cluster, cluster.store.clone());
-    let shown = repairer.plan(None, None).await.expect("planned").to_string();
-    for warning in ["which stay off", "may be stale", "goes unnoticed", "Stop the servers"] {
+    let shown = repairer
+        .plan(None, None)
+        .await
+        .expect("planned")
+        .to_string();
+    for warning in [
+        "which stay off",
+        "may be stale",
+        "goes unnoticed",
+        "Stop the servers",
+    ] {
         assert_eq!(shown.matches(warning).count(), 1, "{warning}: {shown}");
     }
     let lines: Vec<_> = shown.lines().collect();
@@ -66,7 +75,12 @@ async fn damage_subscription_and_token(cluster: &Cluster, how: Harm) {
     let stored = cluster.store.put(&token, frozen("token-1.bin", &"".into()));
     stored.await.expect("written");
     assert_eq!(problems(cluster).await, [""; 0]);
-    harm(cluster, &keys(cluster, "subscriptions/documents/").await[0], how).await;
+    harm(
+        cluster,
+        &keys(cluster, "subscriptions/documents/").await[0],
+        how,
+    )
+    .await;
     harm(cluster, &token, how).await;
 }
 

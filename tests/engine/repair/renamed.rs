@@ -9,9 +9,7 @@ use crate::helpers::erasure::{
     append_later, clean_up, erase, fill, lose_manifest, note, odd, secrets, secrets_in, with_feed,
 };
 use crate::helpers::objects::lose;
-use crate::helpers::repair::{
-    assert_stream, body, heal, manifest_of, repair, small, with_chunks,
-};
+use crate::helpers::repair::{assert_stream, body, heal, manifest_of, repair, small, with_chunks};
 
 /// Loses the manifest of `s`, and lets an append take its name. Returns the start of the name that a repair will give it.
 async fn take_name(cluster: &Cluster) -> String {
@@ -55,7 +53,11 @@ async fn an_erasure_under_the_former_name_reaches_a_renamed_stream() {
         let cluster = small();
         let process = keeping(&cluster).await;
         // Index pages number the first chunks, so these do not pass through the backup.
-        fill(&process, &[1_100, 1_100, 1_100, 1_100, 1_100, 1_100, 20, 20]).await;
+        fill(
+            &process,
+            &[1_100, 1_100, 1_100, 1_100, 1_100, 1_100, 20, 20],
+        )
+        .await;
         process.service.wait_until_idle().await;
         process.save().await;
         append_later(&process, note(9, 1_100)).await;
@@ -116,7 +118,10 @@ async fn a_renamed_stream_takes_no_numbers_from_a_backup_of_its_former_history()
     appended.expect("appended");
     let lost = take_name(&cluster).await;
     let shown = heal(&cluster).await;
-    assert!(shown.contains("the saved stream has another history"), "{shown}");
+    assert!(
+        shown.contains("the saved stream has another history"),
+        "{shown}"
+    );
     assert_stream(&cluster.process(), &name_in(&shown, &lost), 2, 0..0).await;
 }
 

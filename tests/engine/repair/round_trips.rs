@@ -52,7 +52,11 @@ async fn heal_within(cluster: &Cluster, round_trips: u32) -> Faulty {
 
 #[apply(simulated_test!)]
 async fn the_chunks_of_one_stream_are_not_taken_one_by_one() {
-    for lost in [&["data/"][..], &["data/", "index/"], &["data/", "manifest/"]] {
+    for lost in [
+        &["data/"][..],
+        &["data/", "index/"],
+        &["data/", "manifest/"],
+    ] {
         let cluster = saved(&streams(1), 200).await;
         for prefix in lost {
             lose(&cluster, prefix).await;
@@ -93,7 +97,11 @@ async fn basins_are_neither_taken_one_by_one_nor_read_for_the_streams_of_others(
         created.expect("created");
         let stream = StreamRef::new(tenant, name("s"));
         let input = batch(vec![record(large(0).as_bytes())]);
-        process.service.append(&stream, input).await.expect("appended");
+        process
+            .service
+            .append(&stream, input)
+            .await
+            .expect("appended");
     }
     process.save().await;
     lose(&cluster, "manifest/").await;

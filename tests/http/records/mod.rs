@@ -6,4 +6,6 @@ mod auto_create;
 mod encryption;
 mod read;
 mod read_session;
+mod running_reads;
+mod soak;
 mod sse;

@@ -1,4 +1,4 @@
-//! The Durable Streams API, apart from what its public test suite covers.
+//! Creation, appends, reads and deletion of Durable Streams.
 
 use std::{collections::BTreeMap, time::Duration};
 

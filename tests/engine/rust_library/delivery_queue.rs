@@ -17,7 +17,7 @@ use crate::helpers::shop::{Shop, paid};
 
 const CHILD: &str = "LEAT_TEST_QUEUE_ENDPOINT";
 const TEST: &str =
-    "clients::delivery_queue::each_kind_of_append_sends_its_message_before_it_returns";
+    "rust_library::delivery_queue::each_kind_of_append_sends_its_message_before_it_returns";
 /// Each kind of append has a basin, whose name is in its messages.
 const BASINS: [&str; 4] = [
     "typed-append",

@@ -1,4 +1,4 @@
-//! The client in Rust: typed events, models, views (read models) and handlers.
+//! The library for Rust, with a store of its own or connected to a server: typed events, models, views (read models) and handlers.
 
 mod connection_sample;
 mod connections;

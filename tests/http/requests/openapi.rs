@@ -132,7 +132,7 @@ fn assert_suits_generators(node: &Value, path: &str) {
 #[test]
 fn the_document_avoids_what_generators_get_wrong() {
     assert_suits_generators(document(), "");
-    let aliases = include_str!("../../docs/openapi.yaml")
+    let aliases = include_str!("../../../docs/openapi.yaml")
         .matches(": *")
         .count();
     assert!(

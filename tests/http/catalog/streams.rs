@@ -528,7 +528,7 @@ async fn the_storage_classes_depend_on_the_express_store() {
         created.is(201);
         assert_eq!(
             config["storage_class"],
-            crate::streams::config(&client, "s").await["storage_class"]
+            self::config(&client, "s").await["storage_class"]
         );
         client.append_bodies("s", &["a", "b"]).await;
         assert_eq!(client.read_all("s").await, ["a", "b"]);
