@@ -480,7 +480,7 @@ def main() -> None:
     keeps_releases = check_releases(crate, arguments.listings)
     has_valid_additions = check_additions(crate, arguments.listings)
     if not (keeps_releases and has_valid_additions):
-        sys.exit("The public items break a rule. See 'The public items of a release' in CONTRIBUTING.md.")
+        sys.exit("The public items break a rule. See 'The public items of a release' in tests/README.md.")
 
 
 if __name__ == "__main__":
