@@ -11,7 +11,6 @@ use crate::library::command_id::{unmark, warn_of_copied_tags};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{ReadStream, Stream, closed};
 use crate::service::{Error, Result};
-use crate::types::error::Invalid;
 use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
 
@@ -60,7 +59,7 @@ impl Matches {
         at_end: AtEnd,
     ) -> EventResult<Self> {
         if let Some(name) = read.time_bound().filter(|_| at_end == AtEnd::Wait) {
-            return Err(Invalid(format!(
+            return Err(Error::Invalid(format!(
                 "a follower cannot have the bound `{name}`: read with it, and follow after the `head` of that read"
             ))
             .into());

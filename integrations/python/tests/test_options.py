@@ -57,6 +57,29 @@ class Past(ClientCase):
         self.assertEqual(self.stream.state(TOTAL, as_of=first + timedelta(days=1)), total)
         self.assertEqual(self.stream.read(A, as_of=first).events, self.stream.read(A).events[:-1])
 
+    def test_from_time_begins_at_the_first_event_of_that_time(self):
+        self.stream.append(add(1, 2))
+        first = time_of(self.stream.last())
+        # Two appends can have the same timestamp.
+        while time_of(self.stream.last()) == first:
+            self.stream.append(add(10))
+        last = self.stream.last()
+        every = list(range(last.position + 1))
+        for moment, expected in [
+            (datetime(1900, 1, 1, tzinfo=UTC), every),
+            (first, every),
+            (first + MILLISECOND / 2, [last.position]),
+            (time_of(last) + MILLISECOND, []),
+        ]:
+            self.assertEqual(positions(self.stream.read(A, from_time=moment)), expected)
+            self.assertEqual(positions(self.stream.read(A, from_time=moment, backwards=True)), expected[::-1])
+        self.assertEqual(positions(self.stream.read(A, from_time=first, as_of=first)), every[:-1])
+        cursor = self.stream.read(A, limit=1).cursor
+        self.assertEqual(positions(self.stream.read(A, from_time=first, after=cursor)), every[1:])
+        self.assertRaisesRegex(TypeError, "must be a datetime", self.stream.read, from_time=last.timestamp)
+        self.assertRaisesRegex(ValueError, "time zone", self.stream.read, from_time=first.replace(tzinfo=None))
+        self.assertRaises(TypeError, self.stream.state, TOTAL, from_time=first)
+
     def test_a_read_of_the_past_takes_the_other_bounds(self):
         self.stream.append(add(*range(6)))
         start = self.stream.read(limit=1).cursor

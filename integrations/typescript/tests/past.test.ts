@@ -118,7 +118,7 @@ test("a time in another unit, or as a position, is reported", async (context) =>
   assert.deepEqual(hints, ["milliseconds", "milliseconds", "pass a Date", "pass a Date"]);
 });
 
-test("fromTime begins a read at the first event of that time, in both directions", async () => {
+test("fromTime begins a read at the first event of that time, in both directions", async (context) => {
   const { stream } = await setUp();
   assert.deepEqual(numbers(await stream.read(MINE, { fromTime: new Date() })), []);
   const times: Date[] = [];
@@ -139,5 +139,7 @@ test("fromTime begins a read at the first event of that time, in both directions
   for (const fromTime of [Date.now(), "2026-03-01", new Date(NaN), null]) {
     await assert.rejects(stream.read(MINE, { fromTime: fromTime as never }), /fromTime must be a valid Date/);
   }
-  await assert.rejects(stream.state(sum, { fromTime: times[1] } as never), /fromTime/);
+  const { mock } = context.mock.method(console, "warn", () => {});
+  await stream.state(sum, { fromTime: times[1] } as never);
+  assert.match(mock.calls[0]?.arguments[0], /state ignores the option "fromTime"/);
 });

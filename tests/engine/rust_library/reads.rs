@@ -85,6 +85,39 @@ async fn the_condition_of_a_reader_does_not_pass_an_event_that_it_could_not_deco
 }
 
 #[apply(on_both_sides!)]
+async fn a_read_between_two_times_fails_if_it_could_miss_an_event(side: Side) {
+    let leat = Leat::over(Cluster::new().process().service);
+    let shop = side.shop_in(&leat).await;
+    let mut times = Vec::new();
+    for order in 0..4 {
+        shop.append([paid(order)]).await.unwrap();
+        times.push(shop.last(Query::all()).await.unwrap().unwrap().timestamp);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let positions = async |read: EventRead| {
+        let events = shop.read(read).await?.map_ok(|event| event.position);
+        events.try_collect::<Vec<_>>().await
+    };
+    let from = |time| EventRead::default().from_time(time);
+    let period = from(times[1]).until(times[3]);
+    assert_eq!(positions(period.clone()).await.unwrap(), [1, 2]);
+    assert_eq!(positions(period.clone().backwards()).await.unwrap(), [2, 1]);
+    assert_eq!(positions(from(times[1] + 1)).await.unwrap(), [2, 3]);
+    let refused = shop.follow(period.clone()).await.unwrap_err();
+    assert!(refused.to_string().contains("`from_time`"), "{refused}");
+
+    let trim = Record::new(1_u64.to_be_bytes().to_vec()).with_header("", "trim");
+    let operator = Side::Embedded.untyped(&leat, BASIN, "shop");
+    operator.append([trim]).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    assert_eq!(positions(from(times[2])).await.unwrap(), [2, 3]);
+    assert!(matches!(
+        positions(period).await,
+        Err(EventError::Declined(Declined::EventsGone { oldest: 1 }))
+    ));
+}
+
+#[apply(on_both_sides!)]
 async fn trimmed_and_lost_events_are_errors_with_their_own_variants(side: Side) {
     let leat = Leat::over(Cluster::new().process().service);
     let shop = side.shop_in(&leat).await;
