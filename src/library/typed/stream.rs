@@ -49,8 +49,11 @@ impl<E: DomainEvent> EventStream<E> {
     /// [started handlers](crate::reactions::Handler::start) need the store itself, and return an error. No store can be
     /// closed, so a follower ends when it is dropped.
     ///
-    /// A failing request is retried for 30 seconds. An append is still stored only once, because its first event gets a
-    /// random id unless it has one. If the outcome stays unknown, the error [is indefinite](EventError::is_indefinite).
+    /// A request is retried for 30 seconds after its first failure. That is no limit for a call: each attempt may take
+    /// 15 seconds, so a request to a stalled server fails after 45 to about 60 seconds.
+    ///
+    /// An append is still stored only once, because its first event gets a random id unless it has one. If the outcome
+    /// stays unknown, the error [is indefinite](EventError::is_indefinite).
     pub fn connect(
         url: &str,
         token: Option<&str>,
