@@ -88,7 +88,7 @@ fn the_console_says_that_a_server_is_read_only() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let options = ServerOptions::on_folder(folder.path()).flag("--sweep-interval-ms", "0");
     let writer = ReplaceableServer::start(&options, Replacement::Never);
-    let reader = options.clone().read_only().start();
+    let reader = options.read_only().start();
     script.env("LEAT_READ_ONLY_URL", &reader.url);
     writer.run(script, 3);
 }

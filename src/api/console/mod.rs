@@ -40,7 +40,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 32] = files! {
+static OTHERS: [File; 33] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",

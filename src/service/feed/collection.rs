@@ -174,9 +174,9 @@ impl Collection {
             }
         }
         let loads: Vec<_> = self
-            .hints
+            .evidence
             .iter()
-            .map(|(hash, hints)| Backlog::load(feed, *hash, Some(hints)))
+            .map(|(hash, evidence)| Backlog::load(feed, *hash, Some(evidence)))
             .collect();
         let mut loads = futures::stream::iter(loads).buffer_unordered(STREAMS_AT_ONCE);
         while let Some(backlog) = loads.next().await {

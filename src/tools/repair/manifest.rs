@@ -228,7 +228,7 @@ pub(super) async fn replace_lost(
             work.does(COMPLETE_DELETION);
         }
         Some(_) if Box::pin(is_deleted(work, identity, entry)).await? => {
-            work.does(COMPLETE_DELETION)
+            work.does(COMPLETE_DELETION);
         }
         Some(header) if header.state != State::Tombstone => {
             work.loses("its name: a newer stream has it, and uses its sequence numbers again");

@@ -104,7 +104,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
         for replacement in self.prepared.values() {
             match replacement {
                 Replacement::Uploaded(new) => {
-                    referenced.extend(new.chunks.iter().map(|new| new.id))
+                    referenced.extend(new.chunks.iter().map(|new| new.id));
                 }
                 Replacement::Contradicted | Replacement::None => needs_search = true,
             }

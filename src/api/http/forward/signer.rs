@@ -256,7 +256,7 @@ mod tests {
         assert!(!asking.has_read(&restarted.process, "value", &response));
 
         let mut answer = restarted.answer(&asking.ask("random"));
-        answer.insert(PROCESS, asked.process.0.clone());
+        answer.insert(PROCESS, asked.process.0);
         assert_eq!(asking.proven_process(SECOND, "random", &answer), None);
     }
 

@@ -13,7 +13,7 @@ pub(super) mod guards;
 
 use std::collections::HashSet;
 
-use crate::engine::append::admission::conditions::{self, Context};
+use crate::engine::append::admission::conditions::Context;
 use crate::storage::format::durable_state::DurableState;
 use crate::storage::format::manifest::LogState;
 use crate::types::config::{Timestamping, TimestampingMode};
