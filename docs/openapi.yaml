@@ -19,6 +19,8 @@ info:
     - A configuration without `retention_policy` refuses `ttl`, `max_age`, `age`, `infinite` and other names that begin with `retention`.
       One without `delete_on_empty.min_age_secs` refuses `min_age`. These names also count with a unit, as in `ttl_seconds`. A field that is `null` counts as absent.
       Within an unknown object, only `retention_policy` and `min_age_secs` themselves are refused.
+    - An append takes a retention only in the header `s2-stream-config`. One in its body gets 400 if the append would create the stream
+      with another retention.
     - A write of a stream, a snapshot or a basin refuses a condition that it would not check, such as `Stream-Record-Match`.
       A read of a Durable Stream refuses `record`, `tail_records`, `max_records` and `record_view`.
     - The routes for events refuse all unknown fields and parameters.
@@ -532,7 +534,9 @@ paths:
 
         A request with `content-type: s2s/proto` gets the frames of a read session.
 
-        Without `seq_num`, `timestamp` and `tail_offset`, a read starts at the tail.
+        Without `seq_num`, `timestamp` and `tail_offset`, a read starts at the tail. Such a follower gets all records that are appended
+        after its first `ping`. With `count`, `bytes` or `until`, a read waits only if it has `wait`. If the store does not answer at the
+        end of a `wait`, the read fails with `unavailable`.
       tags: [Records]
       security: [{ token: [] }, { link: [] }]
       parameters: &read_parameters
@@ -603,7 +607,8 @@ paths:
         All records of a batch are stored, or none. A batch has at most 1,000 records and 1 MiB.
 
         A record with one header whose name is empty is a command. The value is `trim`, with a sequence number of 8 bytes in
-        big-endian order as body, or `fence`, with the new fencing token as body.
+        big-endian order as body, or `fence`, with the new fencing token as body. An empty token is that of a new stream. A trim beyond
+        the tail also removes its own record.
 
         A request with `content-type: s2s/proto` starts an append session, which needs HTTP/2 and is not available in functions.
       tags: [Records]
@@ -696,6 +701,8 @@ paths:
           reaches the start fails. Its pages have -1 where `head` or `next` would be `null`. Releases before 0.1.11 refuse -1 with 400.
         - An `after` beyond the end of the stream gets 409 `beyond_end`. The exception is a read that has a `limit`, and none of
           `history`, `since` and `wait`: it gets an empty page.
+        - The ranges in `erased` can include events of other queries, even for a token that is limited to a query. Each server-sent event
+          has the ranges since the one before it.
         - A stream that the first append would create counts as empty. One that is being restored gets 503.
         - With `max_age_ms`, a read that uses the index still asks the store every ten seconds, to notice trims.
         - Behind a gateway with small responses, such as a load balancer, reads return only states of up to about 380 KiB.
@@ -812,6 +819,9 @@ paths:
 
         - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON. The data of an erased event
           cannot be compared. A request with only a part of the earlier events is a repeat, too, because all of its events are stored.
+        - A repeat keeps the stored `due_at`. If its own differs, the response has a `warning`. The warning is left out if the timer still
+          waits and the new time could be the same computation from a later clock: from a minute before the stored time, to a minute plus
+          the age of the stored event after it.
         - For `tolerate`, an event counts once for each item that it matches, and the placeholder of a lost event for every item. The
           412 names the first event that is one too many.
         - The names in `metadata` must not be `type`, `tag` or `id`, or begin with `leat-`.
@@ -934,7 +944,8 @@ paths:
 
         A state outlives an erasure that touches no event of its query up to its position. Leat remembers only a limited number of
         erased positions exactly, so a state can also end if hundreds of scattered events are erased between two of its reads. Sweeps
-        remove the states that have ended, and those that nobody has saved for 180 days.
+        remove the states that have ended, and those that nobody has saved for 180 days. The cleanup of an erasure changes the `edition`,
+        too, and a change of the retention can.
       tags: [Events]
       requestBody:
         required: true
@@ -992,6 +1003,8 @@ paths:
         A `query` also covers the copies of trimmed records, and of earlier streams of this name. Encrypted records, the placeholders of
         a repair and the events `lost` of a feed can be selected only by `positions`; send the `history` with them. The `trim` and
         `fence` records of the S2 API cannot be erased.
+
+        Records that are erased already are not counted, so the retry of a finished erasure reports 0.
 
         A dry run that runs out of time has `is_complete` false, and its numbers are lower bounds.
       tags: [Events]
@@ -1130,7 +1143,16 @@ paths:
         **Parking.** The answer 422 with the header `leat-refused: <position>` parks that event at once. Attempts do not count towards
         `park_after` while the receiver is unavailable. No answer, or the status 403, 404, 408, 502, 504 or 520 to 530, can mean an
         outage or a bad event. Leat then sends a batch without events, and counts the attempt only if that succeeds. An `expired` event
-        is parked without a copy.
+        is parked without a copy. A resend is retried while the receiver is unavailable. After any other failure, the event stays parked,
+        and the log says so. Without `park_after`, no batch without events is sent, so an unclear failure leaves the event parked.
+        The stream `$leat-parked` is outside the feed. An erasure removes the receiver's text from each `reason`, but the status code
+        stays unless the parked event itself is erased.
+
+        **Queries and delays.** A `query` for types or tags matches neither encrypted records nor changes such as `deleted`. A delay counts
+        from the arrival of an event, whatever its timestamp, so for imported events from the import.
+
+        **Handlers in Rust.** The URL `leat:handler` needs a `stream` and the format `events`. Its status shows failures with the status
+        codes of a webhook.
 
         **Timers.** With `"when":"due"`, these rules apply:
 
@@ -1141,6 +1163,8 @@ paths:
         - An erased timer keeps its time, and comes with `"erased":true`.
         - After more than 256 waiting times, or in a long history, the status may show `next_search_at` instead of `next_due_at`. Later
           timers still come.
+        - To keep the order of due times, a timer waits for a backlog of events that were appended before its time.
+        - Without `"when":"due"`, a timer is sent on arrival. If that is early, `warnings` names the event until the `query` changes.
 
         **Queues.** Leat hashes a message group that SQS would refuse.
       tags: [Subscriptions]
@@ -1186,7 +1210,8 @@ paths:
         Every request, even `{}`, makes a waiting retry happen at once. After a new `query` or `position`, a `skip` or a `park`, Leat
         waits for a running call, but ignores its answer.
 
-        Events that the former `query` has passed over are not sent. A paused subscription passes over none.
+        Events that the former `query` has passed over are not sent. A paused subscription passes over none. The new `query`
+        also selects the delayed events that are not due yet.
 
         If the subscription follows a feed, the `timestamp` of a resent event is that of the original record, and not the time at which
         it entered the feed.
@@ -1260,6 +1285,13 @@ paths:
       description: |
         The work for a page is bounded, so a page can be empty and still have a `cursor`. A subscription without `"when":"due"` gets 422,
         as does a cursor from before a change of its `query`. A cursor from another history of the stream gets 409 `other_history`.
+
+        In a long stream, pages are empty while the server loads the index or reads a backlog, in a gap between timers, and after the last
+        one. They are smaller behind a gateway that buffers responses. The pages are no snapshot: a timer that waits throughout appears
+        once, but one that is appended meanwhile may be missing.
+
+        The list includes overdue, failing and erased timers, and those that were appended during a pause. It lacks parked, trimmed and
+        lost timers, which the status reports, and events without a due time.
       tags: [Subscriptions]
       parameters:
         - { name: cursor, in: query, description: The `cursor` of the previous page, schema: { type: string } }
@@ -1394,6 +1426,7 @@ paths:
       summary: Wake a receiver or worker when streams have new messages
       description: |
         All streams of a pattern must lie in one bucket. Patterns skip feeds and the wake streams of existing subscriptions.
+        The request creates a missing bucket and feed. For a feed with other settings, enable it first. Each sweep repeats an unclaimed wake.
       tags: [Subscriptions]
       requestBody:
         required: true
