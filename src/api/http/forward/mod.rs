@@ -11,6 +11,7 @@
 mod address;
 mod hints;
 mod peer;
+mod peer_error;
 mod relay;
 mod signer;
 mod store_check;

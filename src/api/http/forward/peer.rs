@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::api::http::forward::peer_error::PeerError;
 use crate::api::http::forward::signer::{ProcessId, Signer};
 use crate::api::http::forward::store_check::StoreCheck;
-use crate::service::{ReadBack, ServiceError};
+use crate::service::ReadBack;
 use crate::types::error::describe;
 use crate::types::{id::random_hex, time::monotonic};
 
@@ -32,23 +33,6 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 60;
 /// Time without any request after which a server is forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60 * 60);
-
-/// Why another server cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PeerError {
-    #[error("it cannot be reached")]
-    Unreachable(#[source] reqwest::Error),
-    #[error(
-        "it is no server of this store with release 0.1.12 or later, the same root token and this URL in --advertise"
-    )]
-    NotAServer,
-    #[error("it uses another store: one of the two stores is a copy of the other")]
-    OtherStore,
-    #[error("this server cannot write to the store")]
-    OwnStore(#[source] ServiceError),
-    #[error("it cannot use the store")]
-    NotReady(#[source] reqwest::Error),
-}
 
 /// What a server needs to check its peers.
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ use http::HeaderMap;
 use quick_cache::sync::Cache;
 
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::forward::peer::PeerError;
+use crate::api::http::forward::peer_error::PeerError;
 use crate::api::http::forward::signer::{ProcessId, Signer};
 use crate::service::ReadBack;
 
