@@ -35,9 +35,9 @@ export class Client {
   readonly #waitLimit = new WaitLimit();
 
   constructor({ url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS }: ClientOptions) {
-    if (!/^https?:\/\/[^/@]+(\/|$)/.test(url)) {
-      // The message leaves out the URL, which may have a password.
-      throw new TypeError("url must begin with http:// or https:// and a host, without a user name.");
+    if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url)) {
+      // The message leaves out the URL, which may have a password or a link.
+      throw new TypeError("url must begin with http:// or https:// and a host, without a user name, ? or #.");
     }
     if (!Number.isInteger(timeoutMs) || timeoutMs < 1) {
       throw new TypeError(`timeoutMs must be a positive integer, but is ${timeoutMs}.`);

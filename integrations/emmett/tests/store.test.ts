@@ -130,7 +130,8 @@ test("streams get infinite retention, however the basin creates them", async () 
 });
 
 test("no error quotes a token or a password", async () => {
-  const wrong = [{ accessToken: "secret-1\nsecret-2\n" }, { accessToken: "secret€" }, { url: "http://a:secret@b" }];
+  const urls = ["http://a:secret@b", "http://a:secret/1@b", "http://b/?link=secret"].map((url) => ({ url }));
+  const wrong = [{ accessToken: "secret-1\nsecret-2\n" }, { accessToken: "secret€" }, ...urls];
   for (const setting of wrong) {
     const isNamed = (error: Error) => error.message.startsWith(`${Object.keys(setting)} must`);
     assert.throws(
