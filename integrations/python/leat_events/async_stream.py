@@ -44,7 +44,7 @@ from .events.append import MetadataOption, check_events, common_metadata, prepar
 from .events.define import EventTypes
 from .events.iteration import AsyncIteration
 from .events.pace import Pace
-from .events.past import AsOf, check_before, cursor_at, cursor_before
+from .events.past import AsOf, check_before, cursor_at, range_from
 from .events.queries import check_cursor, without_copied_tag
 from .events.read import Batches, Following, Reader, check_tags
 from .events.routes import (
@@ -240,7 +240,9 @@ class AsyncEventStream(Handlers):
         reader = Reader(self._routes, query)
         start = check_cursor(after)
         if from_time is not None:
-            start = await cursor_before(self._routes, reader.query, start, from_time)
+            start, bound = await range_from(self._routes, reader.query, start, from_time)
+            if bound is not None:
+                before = bound if before is None else min(before, bound)
         if as_of is not None:
             end = await cursor_at(self._routes, reader.query, as_of)
             start = Cursor(start.position, start.history or end.history)

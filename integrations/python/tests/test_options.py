@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, timedelta
 from unittest import TestCase
 from unittest.mock import patch
 
-from support import ClientCase, InMemory, everywhere, methods, positions, recorded_requests
+from support import TOKEN, ClientCase, InMemory, everywhere, methods, positions, recorded_requests
 
 from leat_events import AsyncEventStream, BadEventError, Event, EventStream, LeatError, MemoryStore, Model
 from leat_events.common.runtime import Blocking
@@ -79,6 +79,18 @@ class Past(ClientCase):
         self.assertRaisesRegex(TypeError, "must be a datetime", self.stream.read, from_time=last.timestamp)
         self.assertRaisesRegex(ValueError, "time zone", self.stream.read, from_time=first.replace(tzinfo=None))
         self.assertRaises(TypeError, self.stream.state, TOTAL, from_time=first)
+
+    def test_a_read_from_a_future_time_gets_no_event_that_is_appended_while_it_runs(self):
+        writer = self.enterContext(EventStream(self.store, self.basin, "shop", token=TOKEN))
+
+        def append_before_each_read(sent):
+            if sent.method == "GET":
+                writer.append(add(1))
+
+        tomorrow = datetime.now(UTC) + timedelta(days=1)
+        with recorded_requests(append_before_each_read):
+            for backwards in [False, True]:
+                self.assertEqual(self.stream.read(A, from_time=tomorrow, backwards=backwards).events, [])
 
     def test_a_read_of_the_past_takes_the_other_bounds(self):
         self.stream.append(add(*range(6)))

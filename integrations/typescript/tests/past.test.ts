@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Model } from "leat-events";
 import { added, memory, MINE, numbers, range, setUp, TAG } from "./support.js";
-import type { Added } from "./support.js";
+import type { Added, Fault } from "./support.js";
 
 const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
 
@@ -142,4 +142,16 @@ test("fromTime begins a read at the first event of that time, in both directions
   const { mock } = context.mock.method(console, "warn", () => {});
   await stream.state(sum, { fromTime: times[1] } as never);
   assert.match(mock.calls[0]?.arguments[0], /state ignores the option "fromTime"/);
+});
+
+test("a read from a future time gets no event that is appended while it runs", async () => {
+  const { stream, faulty } = await setUp();
+  const thenAppend: Fault = async (send) => {
+    const response = await send();
+    await stream.append(added(1));
+    return response;
+  };
+  const fromTime = new Date(Date.now() + 86_400_000);
+  assert.deepEqual(numbers(await faulty([thenAppend]).read(MINE, { fromTime })), []);
+  assert.deepEqual(numbers(await faulty([thenAppend]).readBackwards(MINE, { fromTime })), []);
 });

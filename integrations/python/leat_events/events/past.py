@@ -33,15 +33,21 @@ async def cursor_at(routes: Routes, query: Query, as_of: AsOf) -> Cursor:
     return Cursor(position, page["history"])
 
 
-async def cursor_before(routes: Routes, query: Query, after: Cursor, from_time: datetime) -> Cursor:
-    """Moves a cursor forwards to the position before the first event at or after a time. It reads no events."""
+async def range_from(routes: Routes, query: Query, after: Cursor, from_time: datetime) -> tuple[Cursor, int | None]:
+    """The `after` and `before` of the matches at or after a time, which it finds by looking for the first one.
+
+    Without any, the range is empty, because an event that is appended next may still be earlier than that time.
+    """
     if not isinstance(from_time, datetime):
         raise TypeError(f"from_time must be a datetime, but is {from_time!r}")
     whole_ms, rest = divmod(since_1970(routes, "from_time", from_time), MILLISECOND)
     first_ms = whole_ms + 1 if rest else whole_ms
     with needing_field("from_time", "read from a time", "0.1.12"):
-        page = await routes.page(query, after, from_time=max(0, first_ms), before=0)
-    return Cursor(page["next"], page["history"])
+        page = await routes.page(query, after, from_time=max(0, first_ms), limit=1)
+    if page["events"]:
+        first = page["events"][0]["position"]
+        return Cursor(first - 1 if first else None, page["history"]), None
+    return cursor_of(page), None if page["has_more"] else count_up_to(page["head"])
 
 
 def check_before(routes: Routes, before: object) -> None:

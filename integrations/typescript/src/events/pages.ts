@@ -58,6 +58,9 @@ export type Page<E extends AnyEvent = AnyEvent> = {
   bytes?: number;
 };
 
+/** The positions of a read. */
+export type Range = { after: Cursor; before?: number };
+
 export type PageOptions = Limits & {
   /** A read without a position may miss events that have expired or were trimmed. */
   mayBeginLate?: boolean;
@@ -178,10 +181,15 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     );
   }
 
-  /** Moves a cursor forwards to the position before the first event at or after a time. It reads no events. */
-  async cursorBefore(query: Query, cursor: Cursor, fromTime: number, signal?: AbortSignal): Promise<Cursor> {
-    const { next, history } = await this.#fetchPage(query, cursor, { fromTime, before: 0, signal });
-    return { position: next, history };
+  /**
+   * Narrows a read to the matches at or after a time, by looking for the first one. Without any, the range is empty,
+   * because an event that is appended next may still be earlier than that time.
+   */
+  async rangeFrom(query: Query, cursor: Cursor, fromTime: number, signal?: AbortSignal): Promise<Range> {
+    const { events, head, history, has_more } = await this.#fetchPage(query, cursor, { fromTime, limit: 1, signal });
+    const [first] = events;
+    if (first) return { after: { position: first.position > 0 ? first.position - 1 : null, history } };
+    return { after: { position: head, history }, before: has_more ? undefined : (head ?? -1) + 1 };
   }
 
   /** Returns the event at a position, also if it is erased or lost. */

@@ -7,7 +7,7 @@ import type { Client } from "./client.js";
 import { hasCopiedTag, itemForRead } from "./command-tag.js";
 import { LongRead } from "./long-read.js";
 import { checkCursor, START } from "./pages.js";
-import type { Pace } from "./pages.js";
+import type { Pace, Range } from "./pages.js";
 import type { Found } from "./found.js";
 
 type Result = { events: Found[]; cursor: Cursor };
@@ -94,22 +94,23 @@ export class Reads {
 
   /** Turns `fromTime` into `after`, and `asOf` into `before`. Both also give the history that all pages must have. */
   async #rangeOf(query: Query, options: RangeOptions): Promise<RangeOptions & { after: Cursor }> {
-    const { asOf, before, limit, signal } = options;
+    const { asOf, limit, signal } = options;
     checkWholeNumber("limit", limit, 1);
-    checkWholeNumber("before", before, 0);
-    const after = await this.#startOf(query, options);
+    checkWholeNumber("before", options.before, 0);
+    const { after, before: end } = await this.#rangeFromTime(query, options);
+    const before = end === undefined ? options.before : Math.min(end, options.before ?? Infinity);
     if (asOf === undefined) return { after, before, limit, signal };
     const { position, history } = await this.cursorAsOf(query, asOf, signal);
-    const end = Math.min((position ?? -1) + 1, before ?? Infinity);
-    return { after: { ...after, history: after.history ?? history }, before: end, limit, signal };
+    const endAsOf = Math.min((position ?? -1) + 1, before ?? Infinity);
+    return { after: { ...after, history: after.history ?? history }, before: endAsOf, limit, signal };
   }
 
-  async #startOf(query: Query, { after, fromTime, signal }: RangeOptions): Promise<Cursor> {
+  async #rangeFromTime(query: Query, { after, fromTime, signal }: RangeOptions): Promise<Range> {
     const cursor = checkCursor(after);
-    if (fromTime === undefined) return cursor;
+    if (fromTime === undefined) return { after: cursor };
     const timeMs = millisecondsOf(fromTime);
     if (timeMs === undefined) throw new TypeError("fromTime must be a valid Date.");
-    return this.#client.reader.cursorBefore(query, cursor, Math.max(timeMs, 0), signal).catch((error: unknown) => {
+    return this.#client.reader.rangeFrom(query, cursor, Math.max(timeMs, 0), signal).catch((error: unknown) => {
       throw explainOldRelease(error, "from_time", "read from a time", "0.1.12");
     });
   }
