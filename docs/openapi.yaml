@@ -1145,6 +1145,7 @@ paths:
         outage or a bad event. Leat then sends a batch without events, and counts the attempt only if that succeeds. An `expired` event
         is parked without a copy. A resend is retried while the receiver is unavailable. After any other failure, the event stays parked,
         and the log says so. Without `park_after`, no batch without events is sent, so an unclear failure leaves the event parked.
+        With `park_after`, it does so after 64 failures in a row, which take about an hour.
         The stream `$leat-parked` is outside the feed. An erasure removes the receiver's text from each `reason`, but the status code
         stays unless the parked event itself is erased.
 

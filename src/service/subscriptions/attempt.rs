@@ -39,6 +39,9 @@ const BATCH_BYTES: [u64; 2] = [BATCH_METERED_BYTES_MAX, 64 * 1_024];
 const TINY_BATCH_BYTES: u64 = 4 * 1_024;
 /// Size up to which a body may be sent without memory from the budget. The connection alone needs as much.
 const TINY_BODY_BYTES: usize = 16 * 1_024;
+/// Failures in a row, which take about an hour, after which an unclear one ends a resend. A receiver can fail each
+/// probe although it runs, and a bad event would then block the subscription for good.
+const RESEND_FAILURES_MAX: u32 = 64;
 
 /// The events that an attempt may send, unless it resends a parked one.
 pub(super) enum DueEvents {
@@ -183,9 +186,10 @@ impl<'a> Attempt<'a> {
                     Some(probed) => probed,
                     None => probe().await,
                 };
+                let may_retry_resend = doc.progress.failures < RESEND_FAILURES_MAX;
                 refusal.cause = match probed {
                     Probed::Accepted => Cause::Content,
-                    Probed::Unavailable if span.is_resent => Cause::Outage,
+                    Probed::Unavailable if span.is_resent && may_retry_resend => Cause::Outage,
                     Probed::Unavailable | Probed::Rejected => Cause::Unclear,
                 };
             }

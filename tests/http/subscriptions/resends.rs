@@ -79,6 +79,9 @@ impl Webhooks for Restarting {
         if events.is_empty() && call.url == "needs events" {
             return Ok(Answer::new(500, Bytes::new()));
         }
+        if events.is_empty() && call.url == "crashes without events" {
+            return closed();
+        }
         let bodies = events.iter().map(|event| event["body"].clone());
         self.handled.lock().extend(bodies);
         Ok(Answer::new(200, Bytes::new()))
@@ -88,6 +91,8 @@ impl Webhooks for Restarting {
 /// Parks one event, and resends it to a receiver that is down for `down_secs`. A further event follows. Returns what
 /// the receiver has handled in the end, and the positions that are still parked.
 async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -> (Value, Value) {
+    let is_probe_useless = change["url"] == "crashes without events";
+    let wait_secs = if is_probe_useless { 4_500 } else { 300 };
     let leat = Setup::following(&[body], json!({"url": "503"})).await;
     leat.change(json!({"park": 0})).await;
     let receiver = Arc::new(Restarting {
@@ -105,7 +110,7 @@ async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -
     sender.set_webhooks(receiver.clone());
     let (_stop, stopped) = tokio::sync::watch::channel(false);
     tokio::spawn(sender.run_deliveries(stopped));
-    wait(down_secs + 300).await;
+    wait(down_secs + wait_secs).await;
     assert_has(&leat.show("s").await, json!({"status": "active"}));
     let parked = column(&leat.show("s/parked").await["parked"], "event");
     let handled = json!(*receiver.handled.lock());
@@ -113,7 +118,7 @@ async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -
 }
 
 #[apply(simulated_test!)]
-async fn with_park_after_a_resend_outlasts_any_outage() {
+async fn with_park_after_a_resend_outlasts_an_unclear_outage() {
     for outage in UNCLEAR.into_iter().chain([Outage::Refused]) {
         let outcome = resend("good", json!({"park_after": 1}), outage, 600).await;
         assert_eq!(outcome, (json!(["good", "next"]), json!([])), "{outage:?}");
@@ -145,6 +150,13 @@ async fn a_resent_event_that_crashes_its_receiver_is_parked_again() {
             assert_eq!(outcome, expected, "{change} {outage:?}");
         }
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_resend_ends_although_its_receiver_fails_each_probe() {
+    let change = json!({"park_after": 1, "url": "crashes without events"});
+    let outcome = resend("poison", change, Outage::Status(502), 0).await;
+    assert_eq!(outcome, (json!(["next"]), json!([0])));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
