@@ -109,7 +109,7 @@ class Project(Stack):
         outputs = self.deploy_package(1)
         self.find_stack()
         assert "Backup" in self.resources(), "the parameter has not reached the stack"
-        self.run(shlex.join([sys.executable, "leat-aws/infra/smoke", "--stack", self.name]))
+        self.run(shlex.join([sys.executable, "leat-aws/infra/smoke", "--stack", self.name, "--idle-seconds", "0"]))
         self.run(example("sh"), ENDPOINT=outputs["Endpoint"], ROOT_TOKEN_ARN=outputs["RootTokenArn"])
         assert self.place_order() == 0
         token = self.aws.client("secretsmanager").get_secret_value(SecretId="orders-token")["SecretString"]
@@ -226,6 +226,8 @@ def cdk_deployment() -> None:
     # This policy demands TLS, which the emulator lacks.
     cdk.aws.client("s3").delete_bucket_policy(Bucket=f"cdk-hnb659fds-assets-000000000000-{REGION}")
     cdk.check_first_deployment()
+    refusal = failure_of(cdk.run, shlex.join([sys.executable, "leat-aws/infra/smoke", "--stack", "orders"]))
+    assert f"Name a stack that it nests: {cdk.name}" in refusal, refusal
 
 
 @step("the provider of OpenTofu parses the template without the edits for the emulator")

@@ -6,6 +6,7 @@ For a feature that sends new requests to AWS, add a step that uses it before "no
 step also finds denied requests that no client notices. For a new permission, add a line to NEEDED.
 """
 
+import http.client
 import json
 import os
 import re
@@ -15,9 +16,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -354,7 +355,33 @@ class NewAccount(BaseHTTPRequestHandler):
         self.wfile.write(json.dumps({"AccountLimit": {"ConcurrentExecutions": 10}}).encode())
 
 
-@step("the smoke test warns a new account, names a missing permission or stack, and still deletes its basin")
+class ThrottlingGateway(BaseHTTPRequestHandler):
+    """Refuses followers as Lambda does if no invocation is left, and passes other requests on to the stack."""
+
+    def forward(self) -> None:
+        status, body = 429, b'{"Message":"Rate Exceeded."}'
+        if self.headers["accept"] != "text/event-stream":
+            request = self.rfile.read(int(self.headers.get("content-length", 0)))
+            with closing(http.client.HTTPConnection(leat.url.removeprefix("http://"))) as connection:
+                connection.request(self.command, self.path, request, dict(self.headers))
+                response = connection.getresponse()
+                status, body = response.status, response.read()
+        self.send_response_only(status)
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_GET = do_POST = do_PUT = do_DELETE = forward
+
+
+def serve(handler: type[BaseHTTPRequestHandler]) -> str:
+    """Serves until the end of the test. Returns the URL."""
+    server = running.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), handler))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    running.callback(server.shutdown)
+    return f"http://127.0.0.1:{server.server_port}"
+
+
+@step("the smoke test continues after a failure, warns a new account, and names a missing permission or stack")
 def smoke_of_stack_fails() -> None:
     iam = aws.client("iam")
     actions = ["cloudformation:DescribeStacks", "cloudformation:ListStackResources", "secretsmanager:GetSecretValue"]
@@ -362,15 +389,15 @@ def smoke_of_stack_fails() -> None:
     iam.create_user(UserName="newcomer")
     iam.put_user_policy(UserName="newcomer", PolicyName="smoke", PolicyDocument=json.dumps(policy))
     key = iam.create_access_key(UserName="newcomer")["AccessKey"]
-    with HTTPServer(("127.0.0.1", 0), NewAccount) as account:
-        threading.Thread(target=account.handle_request, daemon=True).start()
-        ran = smoke_stack(
-            "leat",
-            AWS_ACCESS_KEY_ID=key["AccessKeyId"],
-            AWS_SECRET_ACCESS_KEY=key["SecretAccessKey"],
-            AWS_ENDPOINT_URL_LAMBDA=f"http://127.0.0.1:{account.server_port}",
-        )
-    assert ran.returncode == 1 and "these steps have failed: list the alarms. " in ran.stderr, ran
+    ran = smoke_stack(
+        "leat",
+        serve(ThrottlingGateway),
+        AWS_ACCESS_KEY_ID=key["AccessKeyId"],
+        AWS_SECRET_ACCESS_KEY=key["SecretAccessKey"],
+        AWS_ENDPOINT_URL_LAMBDA=serve(NewAccount),
+    )
+    assert ran.returncode == 1 and "have failed: measure the endpoint; list the alarms. " in ran.stderr, ran
+    assert re.search(r"^FAILED: GET .* 429 .*Rate Exceeded", ran.stdout, re.MULTILINE), ran
     assert "cloudwatch:DescribeAlarms" in findings(ran)["list the alarms"], ran
     assert "Warning: this account allows only 10 concurrent invocations" in ran.stdout, ran
     assert not [name for name in findings(ran) if name.startswith("invoke")], ran
