@@ -206,6 +206,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/store/profile_check.rs",
             "src/store/profile_keys.rs",
             "src/store/proxied_credentials.rs",
+            "src/store/role_credentials.rs",
         ],
     ),
     ("aws_credential_types", &["src/store/*"]),
