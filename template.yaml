@@ -550,8 +550,8 @@ Resources:
       MetricName: LoggedFailures
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
-      DatapointsToAlarm: 2
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching

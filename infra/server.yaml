@@ -293,6 +293,7 @@ Resources:
           Dimensions:
             - { Key: Cause, Value: $.cause }
 
+  # One failure is enough, because a quiet application makes few requests. Each alarm ends after an hour without one.
   InternalErrorsAlarm:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
@@ -304,7 +305,7 @@ Resources:
         - { Name: Cause, Value: internal }
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
+      EvaluationPeriods: 60
       DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
@@ -312,7 +313,6 @@ Resources:
       AlarmActions: [!Ref AlarmTopicArn]
       OKActions: [!Ref AlarmTopicArn]
 
-  # One failure is enough, because a quiet application makes few requests. The alarm ends after an hour without one.
   UnavailableAlarm:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
@@ -343,7 +343,7 @@ Resources:
         - { Name: Cause, Value: memory }
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
+      EvaluationPeriods: 60
       DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
@@ -362,7 +362,7 @@ Resources:
         - { Name: Cause, Value: token_expired }
       Statistic: Sum
       Period: 60
-      EvaluationPeriods: 5
+      EvaluationPeriods: 60
       DatapointsToAlarm: 1
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold

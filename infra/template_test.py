@@ -32,8 +32,8 @@ ROLES = {
 }
 # A quiet application makes too few requests for an alarm that needs several failures.
 REQUEST_ALARMS = {
-    "template.yaml": ["FailuresAlarm", "ThrottlesAlarm"],
-    "infra/web-function.yaml": ["FailuresAlarm", "ThrottlesAlarm"],
+    "template.yaml": ["FailuresAlarm", "LoggedFailuresAlarm", "ThrottlesAlarm"],
+    "infra/web-function.yaml": ["FailuresAlarm", "LoggedFailuresAlarm", "ThrottlesAlarm"],
     "infra/server.yaml": ["InternalErrorsAlarm", "UnavailableAlarm", "MemoryFullAlarm", "ExpiredTokenInUseAlarm"],
 }
 BOUNDARY = {"Ref": "PermissionsBoundary"}
@@ -81,12 +81,13 @@ class Templates(unittest.TestCase):
         for name, condition in released["Conditions"].items():
             self.assertEqual(current["Conditions"][name], condition, name)
 
-    def test_one_failed_request_raises_its_alarm(self) -> None:
+    def test_one_failed_request_raises_its_alarm_for_an_hour(self) -> None:
         for path, names in REQUEST_ALARMS.items():
             alarms = properties_of("AWS::CloudWatch::Alarm", transformed(ROOT / path))
             for name in names:
                 with self.subTest(f"{name} of {path}"):
-                    self.assertEqual((alarms[name]["DatapointsToAlarm"], alarms[name]["Threshold"]), (1, 0))
+                    limits = [alarms[name][key] for key in ("Threshold", "DatapointsToAlarm", "EvaluationPeriods")]
+                    self.assertEqual(limits, [0, 1, 60])
 
     def test_the_template_fits_into_the_request_of_the_terraform_module(self) -> None:
         # The longest name of a bucket, and twice the usual length of a version id.
