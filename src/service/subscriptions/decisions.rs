@@ -77,6 +77,8 @@ pub(super) struct EmptyScan<'a> {
     pub(super) work: Work,
     pub(super) tail: u64,
     pub(super) retention_secs: Option<u64>,
+    /// The position below which a sweep may remove the records.
+    pub(super) trim_point: u64,
     pub(super) now_ms: u64,
 }
 
@@ -118,11 +120,17 @@ impl EmptyScan<'_> {
     }
 
     /// Whether the scan justifies a PUT: an obsolete wake must be cleared, a search for timers should not be repeated,
-    /// or the position has moved far enough.
+    /// or the position has moved far enough. One event is enough if a sweep may soon remove it, because nothing would
+    /// show afterwards that the filter has excluded it.
     fn is_worth_storing(self) -> bool {
-        let skipped_max = match self.retention_secs {
-            Some(secs) if secs < SHORT_RETENTION_SECS => 1,
-            _ => SKIPPED_MAX,
+        let expires_soon = self
+            .retention_secs
+            .is_some_and(|secs| secs < SHORT_RETENTION_SECS);
+        let is_trimmed = self.stored.position < self.trim_point;
+        let skipped_max = if expires_soon || is_trimmed {
+            1
+        } else {
+            SKIPPED_MAX
         };
         self.stored.wake.is_some()
             || self.scanned.has_searched_since(self.stored)
@@ -250,6 +258,7 @@ mod tests {
             work: Work::None,
             tail: scanned.position,
             retention_secs: None,
+            trim_point: 0,
             now_ms: NOW_MS,
         }
     }

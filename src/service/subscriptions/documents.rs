@@ -17,7 +17,7 @@ use futures::FutureExt;
 use crate::engine::Updated;
 use crate::service::error::Error as ServiceError;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{Subscriptions, losses, timers};
+use crate::service::subscriptions::{Subscriptions, losses};
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
@@ -118,7 +118,6 @@ impl Documents<'_> {
         let outcome = self.commit(Some(base), next).await?;
         if let Outcome::Committed(_) = outcome {
             losses::report_commit(&base.doc, next);
-            timers::log_losses(&base.doc, next);
         }
         Ok(outcome)
     }

@@ -26,6 +26,16 @@ pub(super) struct Lag {
 }
 
 impl Lag {
+    /// Measures a paused subscription for the alerts. A pause is no lag, but events and timers can be lost during it.
+    pub(super) async fn of_paused(source: &Source, doc: &Subscription) -> Result<Self> {
+        let in_gap = losses::lost_events(source, doc).await?;
+        let below_position = timers::lost_timers(source, doc).await?;
+        Ok(Self {
+            ms: 0,
+            lost_events: in_gap + below_position,
+        })
+    }
+
     /// Measures a subscription after a scan that has found `work`.
     pub(super) async fn measure(
         source: &Source,

@@ -2,8 +2,8 @@
 //!
 //! Such events form a *gap* between the subscription's position and the oldest readable event. A gap does not prove a
 //! loss, because senders do not store every scan: a trim can remove excluded events that the subscription has long
-//! passed. The sweeper stores the scans before it removes any records, so the stream still holds those events, and the
-//! filter can be tested on them. A gap is harmless only if that test excludes each of its events.
+//! passed. The stream holds those events until a sweep removes them, so the next scan can test the filter on them. A
+//! gap is harmless only if that test excludes each of its events. Senders and sweeps then store the scan.
 //!
 //! Each sweep reports the gaps that remain. A gap ends when the receiver acknowledges its notice, which can happen
 //! between two sweeps, so that commit reports the loss, too.

@@ -281,6 +281,7 @@ impl Sender {
             work,
             tail: self.source.tail()?,
             retention_secs: self.source.retention_secs()?,
+            trim_point: self.source.version()?.doc.log.trim_point,
             now_ms: self.source.subscriptions.context.now_ms(),
         })
     }

@@ -21,7 +21,6 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::idle_scans;
 use crate::service::subscriptions::lag::Lag;
-use crate::service::subscriptions::losses;
 use crate::service::subscriptions::overlooked_answers;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
@@ -173,6 +172,7 @@ async fn visit_subscriptions(subscriptions: &Subscriptions, lookahead: Duration)
             subscriptions = entries.len(),
             subscription_lag_seconds,
             parked_events = found.parked_events,
+            lost_events = found.lag.lost_events,
             "swept subscriptions"
         );
     }
@@ -313,10 +313,8 @@ async fn visit(
         if next != base.doc {
             documents.replace(&base, &mut next).await?;
         }
-        // A pause is no lag, but events can expire during it.
-        let lost_events = Box::pin(losses::lost_events(source, &next)).await?;
         return Ok(SweepSummary {
-            lag: Lag { ms: 0, lost_events },
+            lag: Box::pin(Lag::of_paused(source, &next)).await?,
             parked_events,
             failures,
             ..SweepSummary::default()

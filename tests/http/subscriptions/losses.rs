@@ -1,11 +1,12 @@
 //! What the operator learns when events are trimmed or expire before their delivery.
 
+use leat::store::Operation;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::{Value, json};
 
 use super::timers::{HOUR, Timers};
 use super::{Setup, assert_has, wait};
-use crate::captured_log::Log;
+use crate::{captured_log::Log, faulty::Fault};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
@@ -133,6 +134,26 @@ async fn a_trim_of_excluded_events_is_no_loss_although_no_scan_has_stored_them()
 }
 
 #[apply(simulated_test!)]
+async fn a_trim_of_excluded_events_is_no_loss_although_a_sweep_removes_them_without_a_scan() {
+    let leat = lasting_stream().await;
+    leat.of_basin("PUT", "s", of_payments("ok")).await.is(201);
+    append(&leat, "viewed", 50).await;
+    trim(&leat, 50).await;
+    wait(2 * 24 * 3_600).await;
+    // The same happens if the trim comes between the sweep's scan and its visit to the stream.
+    leat.faults
+        .inject(Operation::List, "subscriptions/entries/", 1, Fault::Refused);
+    assert_eq!(leat.sweep().await, 1);
+
+    assert!(swept_losses(&leat).await.is_empty());
+    assert!(leat.calls("ok").await.is_empty());
+    assert_has(
+        &leat.show("s").await,
+        json!({"expired_events": 0, "position": 51}),
+    );
+}
+
+#[apply(simulated_test!)]
 async fn a_trim_of_one_selected_event_is_a_loss_although_the_receiver_works() {
     let leat = lasting_stream().await;
     leat.of_basin("PUT", "s", of_payments("ok")).await.is(201);
@@ -161,4 +182,23 @@ async fn a_trim_of_timers_that_were_sent_is_no_loss_while_others_wait() {
     assert_eq!(timers.until(HOUR, "ok").await, json!([[2]]));
     assert_eq!(timers.leat.show("s").await["expired_events"], 0);
     assert_eq!(log.text(), "");
+}
+
+#[apply(simulated_test!)]
+async fn each_sweep_reports_waiting_timers_that_were_trimmed_during_a_pause() {
+    let timers = Timers::subscribed("ok").await;
+    timers.append("t", &[HOUR, HOUR, HOUR]).await;
+    let leat = &timers.leat;
+    leat.sweep().await;
+    let paused = leat.change(json!({"paused": true})).await;
+    assert_eq!(paused["position"], 3);
+    assert!(swept_losses(leat).await.is_empty());
+    trim(leat, 2).await;
+    for _ in 0..2 {
+        assert_eq!(swept_losses(leat).await, ["subscription=s lost_events=2"]);
+    }
+
+    leat.change(json!({"paused": false})).await;
+    assert_eq!(timers.until(HOUR, "ok").await, json!([[2]]));
+    assert!(swept_losses(leat).await.is_empty());
 }

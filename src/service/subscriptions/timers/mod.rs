@@ -24,6 +24,7 @@ pub(super) use steps::Steps;
 use crate::engine::StreamIndex;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::timers::search::Search;
 use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Cursor, Progress, Settings, Subscription, Timers};
 use crate::types::name::StreamName;
@@ -99,13 +100,19 @@ pub(super) fn late_since_ms(doc: &Subscription, due_ms: u64, arrived_ms: Option<
     due_ms.max(arrived_ms.unwrap_or(doc.created_at_ms))
 }
 
-/// Logs the losses that a commit has added to a subscription of timers, whose receiver may never hear of them.
-pub(super) fn log_losses(base: &Subscription, next: &Subscription) {
-    let known = base.progress.expired_events;
-    let events = next.progress.expired_events.saturating_sub(known);
-    if next.settings.has_timers && events > 0 {
-        tracing::error!(events, container = %next.container, subscription = %next.name, "events that may have been timers are gone");
+/// Number of the events below the position that are gone with waiting timers among them, and that no stored scan has
+/// counted yet. It is 0 for a subscription without timers.
+pub(super) async fn lost_timers(source: &Source, doc: &Subscription) -> Result<u64> {
+    if doc.progress.timers.is_none() {
+        return Ok(0);
     }
+    let query = doc.settings.to_query();
+    let mut progress = doc.progress.clone();
+    let position = progress.position;
+    // Every search counts the removed events, also one in an empty range.
+    let search = Search { source, query };
+    search.matches(&mut progress, position..position).await?;
+    Ok(progress.expired_events - doc.progress.expired_events)
 }
 
 /// Whether a sweep may store its scan, which is always so without timers. The clock advances with each scan, which
