@@ -34,14 +34,14 @@ pub(super) async fn run(
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     let mut limits = serve::Limits::of_process();
-    let metrics = telemetry::start_metrics()?;
-    if config.sweep_interval.is_none() {
+    let metrics = telemetry::start_metrics_in_mode(process.mode())?;
+    let may_write = process.mode() == Mode::Write;
+    if may_write && config.sweep_interval.is_none() {
         exporter::note_sweeps_are_off();
     }
     let signals = Signals::for_server()?;
     let token = config.service.auth.in_shell();
     let clock = Clock::system();
-    let may_write = process.mode() == Mode::Write;
     let start = async {
         let auth = root_token::load(config.service.auth).await?;
         let certificate = config

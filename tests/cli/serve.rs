@@ -370,6 +370,22 @@ async fn each_start_of_a_server_has_a_later_time_in_its_metrics() {
 }
 
 #[tokio::test]
+async fn only_a_server_that_may_write_reports_that_it_does_not_sweep() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let options = || ServerOptions::on_folder(folder.path()).flag("--sweep-interval-ms", "0");
+    for (options, may_write) in [(options(), true), (options().read_only(), false)] {
+        let mut server = options.start();
+        let client = Client::at(&server.url, "test-basin");
+        let metrics = client.root("GET", "/metrics").send().await.is(200).text();
+        let has_series = metrics.contains("\nleat_sweep_last_success_timestamp_seconds 0\n");
+        assert_eq!(has_series, may_write, "{metrics}");
+        server.sigterm();
+        assert!(server.wait(WITHIN).success());
+        assert_eq!(server.log().contains("does not sweep"), may_write);
+    }
+}
+
+#[tokio::test]
 async fn a_server_whose_connections_are_all_in_use_says_so() {
     let plain = ServerOptions::on("memory:").command();
     let mut limited = Command::new("sh");

@@ -27,9 +27,9 @@ def write_certificate(folder: Path, seconds_left: int) -> None:
     (folder / "ca.cnf").write_text(CONFIG)
     (folder / "index").write_text("")
     start, end = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(time.time() + offset)) for offset in (-3600, seconds_left))
+    validity = f"-startdate {start} -enddate {end}"
     for command in (
         "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=leat -keyout key.pem -out request.pem",
-        "ca -batch -notext -selfsign -config ca.cnf -keyfile key.pem -in request.pem -out cert.pem"
-        f" -startdate {start} -enddate {end}",
+        f"ca -batch -notext -selfsign -config ca.cnf -keyfile key.pem -in request.pem -out cert.pem {validity}",
     ):
         subprocess.run(["openssl", *command.split()], cwd=folder, check=True, capture_output=True)

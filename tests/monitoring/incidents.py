@@ -71,6 +71,21 @@ async def no_sweeper(stack: Stack) -> None:
     await healthy(stack)
 
 
+async def read_only_server(stack: Stack) -> None:
+    """It is the only server of its job. Clients read a feed that it cannot collect, and try to append."""
+    assert isinstance(stack, Servers)
+    await stack.expect("PUT", FEED, {})
+    await append_chunk(stack)
+    stack.flags = ["--read-only"]
+    await stack.restart_last()
+    stack.denied_operation = "PUT"
+    while True:
+        await stack.expect("GET", f"{RECORDS}?seq_num=0")
+        await stack.expect("GET", FEED_TAIL)
+        await stack.append()
+        await asyncio.sleep(2)
+
+
 async def writes_denied(stack: Stack) -> None:
     stack.denied_operation = "PUT"
     await keep_appending(stack)
@@ -179,9 +194,7 @@ async def expired_certificate(stack: Stack) -> None:
 async def crash_loop(stack: Stack) -> None:
     assert isinstance(stack, Servers)
     for _ in range(5):
-        stack.process.kill()
-        await asyncio.to_thread(stack.process.wait)
-        await stack.start_last()
+        await stack.restart_last()
         await asyncio.sleep(9)
 
 
@@ -240,6 +253,7 @@ INCIDENTS = [
     Incident(another_server_sweeps, {}, ["does not sweep"], servers=[{}, NO_SWEEPS], function=None),
     # A function that does not run logs nothing. The template raises its alarm for that absence.
     Incident(no_sweeper, {"LeatNoSweep": ""}, ["--sweep-interval-ms is 0"], servers=[NO_SWEEPS], function=None),
+    Incident(read_only_server, {}, [], function=None),
     Incident(
         writes_denied,
         {"LeatStoreRefuses": "replace", "LeatUnavailable": ""},

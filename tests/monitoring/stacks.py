@@ -157,15 +157,21 @@ class Servers(Stack):
         self.host = host
         self.scheme = "https" if host.has_certificate else "http"
         self.tls_folder = log.with_suffix(".tls")
+        self.flags: list[str] = []
 
     def command(self, leat: Path) -> list[str]:
         if self.host.open_files_max is None:
-            return [str(leat)]
-        return ["/bin/sh", "-c", f'ulimit -n {self.host.open_files_max} && exec "$0"', str(leat)]
+            return [str(leat), *self.flags]
+        return ["/bin/sh", "-c", f'ulimit -n {self.host.open_files_max} && exec "$0" "$@"', str(leat), *self.flags]
 
     async def start_last(self) -> None:
         self.process = self.spawn(self.leat, self.last_variables)
         await wait_until_ready(self.url, "/health")
+
+    async def restart_last(self) -> None:
+        self.process.kill()
+        await asyncio.to_thread(self.process.wait)
+        await self.start_last()
 
     async def deploy(self, leat: Path, servers: list[dict[str, str]]) -> None:
         await self.open()

@@ -1,6 +1,6 @@
 //! The metrics in the text format of Prometheus: their help texts, histogram buckets and first values.
 //!
-//! `docs/monitor.md` lists the labels, and `infra/prometheus` has the alerts that rely on these metrics.
+//! `docs/design/telemetry.md` lists the labels, and `infra/prometheus` has the alerts that rely on these metrics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,6 +16,7 @@ use crate::runtime::telemetry::{
     SUBSCRIPTION_PARKED, SWEEP_FAILURES, SWEEP_LAG, SWEEP_LAST_SUCCESS, SWEEP_OBJECTS_REMOVED,
     SWEEPS, WORST_LAG, WORST_LOST, WORST_PARKED,
 };
+use crate::types::access::Mode;
 
 /// Upper bounds of histogram buckets for durations, in seconds.
 const BUCKETS_SECONDS: [f64; 16] = [
@@ -170,7 +171,7 @@ fn describe_histograms() {
 }
 
 /// Creates the series that alerts use. If a counter began with its first failure, `increase()` would miss that failure.
-pub(super) fn start_at_zero() {
+pub(super) fn start_at_zero(mode: Mode) {
     for cause in ["internal", "unavailable", "memory", "token_expired"] {
         counter!(REQUEST_FAILURES, "cause" => cause).increment(0);
     }
@@ -208,7 +209,10 @@ pub(super) fn start_at_zero() {
     ] {
         counter!(name).increment(0);
     }
-    gauge!(SWEEP_LAST_SUCCESS).set(0.0);
+    // The alert for missing sweeps needs this series. A read-only server cannot sweep, so it must not raise that alert.
+    if mode == Mode::Write {
+        gauge!(SWEEP_LAST_SUCCESS).set(0.0);
+    }
 }
 
 /// Makes the first scrape log why the metrics show no sweeps. The setting is right if another process sweeps, so a

@@ -22,7 +22,7 @@ use tracing_subscriber::{
 };
 
 use crate::runtime::telemetry::traces::Traces;
-use crate::types::time::wall_ms;
+use crate::types::{access::Mode, time::wall_ms};
 
 pub(crate) const HTTP_REQUESTS: &str = "leat_http_requests_total";
 pub(crate) const HTTP_REQUEST_DURATION: &str = "leat_http_request_duration_seconds";
@@ -290,12 +290,17 @@ pub fn start_log(
 ///
 /// Call `run_upkeep` on the handle regularly: it frees the memory of samples that were not rendered.
 pub fn start_metrics() -> Result<PrometheusHandle, Error> {
+    start_metrics_in_mode(Mode::Write)
+}
+
+/// Like [`start_metrics`], also for a read-only server.
+pub(crate) fn start_metrics_in_mode(mode: Mode) -> Result<PrometheusHandle, Error> {
     exporter::builder()
         .and_then(|builder| builder.install_recorder())
         .inspect(|_| {
             frequent::keep_handles();
             exporter::describe();
-            exporter::start_at_zero();
+            exporter::start_at_zero(mode);
             metrics::gauge!(START_TIME).set(wall_ms() as f64 / 1_000.0);
         })
         .map_err(|source| Error {

@@ -173,6 +173,8 @@ impl Collection {
                 return Ok(false);
             }
         }
+        // All journals were readable, so earlier damage has been repaired.
+        feed.obstacles.clear();
         let loads: Vec<_> = self
             .evidence
             .iter()

@@ -262,7 +262,12 @@ impl Obstacles {
             ("stream", stream_label(obstacle)),
             ("remedy", obstacle.remedy.as_str().to_owned()),
         ];
-        let gauge = metrics::gauge!(FEED_OBSTACLES, &labels);
+        // A read-only server never collects, so it could not lower the gauge when the obstacle ends.
+        let gauge = if feed.engine.is_read_only() {
+            metrics::Gauge::noop()
+        } else {
+            metrics::gauge!(FEED_OBSTACLES, &labels)
+        };
         gauge.increment(1);
         let until = Deadline::after(if obstacle.blocks() {
             BLOCKED_FOR
@@ -354,7 +359,7 @@ impl Obstacles {
         self.0.lock().is_empty()
     }
 
-    /// Forgets all obstacles, after the feed has ended.
+    /// Forgets all obstacles.
     pub(super) fn clear(&self) {
         self.0.lock().clear();
     }
