@@ -944,7 +944,7 @@ paths:
 
         A state outlives an erasure that touches no event of its query up to its position. Leat remembers only a limited number of
         erased positions exactly, so a state can also end if hundreds of scattered events are erased between two of its reads. Sweeps
-        remove the states that have ended, and those that nobody has saved for 180 days. The cleanup of an erasure changes the `edition`,
+        remove the states that have ended, and those that nobody has saved for 180 days. On a quiet stream, that can take up to two years. The cleanup of an erasure changes the `edition`,
         too, and a change of the retention can.
       tags: [Events]
       requestBody:
