@@ -221,9 +221,13 @@ async def slow_store(stack: Stack) -> None:
 
 async def damaged_stream_of_feed(stack: Stack) -> None:
     """Nobody reads the feed."""
+    objects = stack.buckets["bench"].objects
+    [key] = [key for key, stored in objects.items() if key.startswith("manifest/") and b"orders" in stored.content]
     await stack.expect("PUT", FEED, {})
-    await append_chunk(stack)
-    damage_chunks(stack)
+    await stack.append()
+    objects[key].content = bytes(len(objects[key].content))
+    # With its former ETag, a process that has cached the manifest would not load it again.
+    objects[key].etag = '"damaged"'
 
 
 async def short_outage_of_feed(stack: Stack) -> None:
