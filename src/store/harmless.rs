@@ -26,7 +26,7 @@ pub(crate) fn is_harmless_twice(operation: Operation, key: &str) -> bool {
         // Only the keys of caches are written again after their deletion.
         (Delete, ["index", ..]) => true,
 
-        // A manifest decides each submission once (I-17), and the hint to busy writers decides nothing.
+        // A manifest decides each submission once (I-17), and a yield request decides nothing.
         (Put | Delete, ["inbox", ..]) => true,
         // A marker that returns causes a needless visit or load. Later work gets a marker with another key.
         (Put | Delete, ["due" | "feed-markers", ..]) => true,

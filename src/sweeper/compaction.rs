@@ -22,9 +22,9 @@ use crate::storage::index_page::IndexWalk;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, DueStream, is_unchanged};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::index_edit::{IndexChange, IndexEdit, Replacement};
+use crate::sweeper::permits::MemoryPermit;
 use crate::sweeper::plan::{Progress, has_late_copies, needs_copy};
 use crate::sweeper::rewrites::Rewrites;
-use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{CONCURRENT_REQUESTS, Error, Result, Sweeper, report::Report};
 use crate::types::limits::UPLOAD_AGE_MS_MAX;
 

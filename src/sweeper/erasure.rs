@@ -22,7 +22,9 @@ use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::orphans::Candidates;
 use crate::sweeper::states::{Goal, ListedStates, StateTests};
-use crate::sweeper::{Error, Result, due_stream::ATTEMPTS_MAX, report::Report, turns::Turns};
+use crate::sweeper::{
+    Error, Result, due_stream::ATTEMPTS_MAX, permits::CleanupLocks, report::Report,
+};
 use crate::types::limits::REQUEST_DELAY_MS_MAX;
 use crate::types::{error::ErrorWithCause, time::Deadline};
 
@@ -52,7 +54,7 @@ impl Removal {
 /// The visit for the due marker of an erasure.
 pub(super) struct ErasureVisit<'a> {
     pub(super) service: &'a Service,
-    pub(super) turns: &'a Turns,
+    pub(super) cleanups: &'a CleanupLocks,
     pub(super) report: &'a mut Report,
 }
 
@@ -152,11 +154,11 @@ impl<'a> ErasureVisit<'a> {
         for part in &doc.parts {
             let known = self.service.engine().stream(&part.identity()).known();
             let may_have_states = known.is_none_or(|it| it.doc.header.event_index().is_some());
-            let mut turn = None;
+            let mut lock = None;
             if may_have_states {
-                turn = self.turns.take(&part.identity().hash()).await;
+                lock = self.cleanups.take(&part.identity().hash()).await;
             }
-            if may_have_states && turn.is_none() {
+            if may_have_states && lock.is_none() {
                 return Ok(Removal::Unfinished);
             }
             let mut attempts = 1;

@@ -88,7 +88,7 @@ impl<'a> MarkerWork<'a> {
         if key::is_due_erasure(&self.marker.key) {
             let visit = ErasureVisit {
                 service: &sweeper.service,
-                turns: &sweeper.cleanups,
+                cleanups: &sweeper.cleanups,
                 report: &mut self.report,
             };
             let key = String::from_utf8_lossy(&object.bytes);

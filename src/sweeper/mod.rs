@@ -10,7 +10,7 @@
 //! | `sweep` | one sweep: the order of its work, its concurrency and its deadline |
 //! | `work_list` | lists the due markers, and chooses their order |
 //! | `marker_work` | what each kind of due marker stands for |
-//! | `turns` | limits the visits that need much memory |
+//! | `permits` | limits the visits that need much memory, or clean up the same stream |
 //! | `due_stream` | the stream of a due marker, and commits to it |
 //! | `visit` | visit of one stream: the order of its steps |
 //! | `purge` | removes what a deleted stream or an interrupted creation has left |
@@ -36,6 +36,7 @@ mod garbage;
 mod index_edit;
 mod marker_work;
 mod orphans;
+mod permits;
 mod plan;
 mod purge;
 mod report;
@@ -43,7 +44,6 @@ mod rewrites;
 mod search;
 mod states;
 mod sweep;
-mod turns;
 mod visit;
 mod work_list;
 
@@ -59,8 +59,8 @@ use crate::runtime::telemetry::{SWEEP_LAST_SUCCESS, SWEEPS};
 use crate::service::Service;
 use crate::storage::format::{manifest::Manifest, manifest_limits::ManifestLimits};
 use crate::store::{BoundedStore, BulkStore, Purpose};
+use crate::sweeper::permits::{CleanupLocks, MemoryPermit};
 use crate::sweeper::sweep::Sweep;
-use crate::sweeper::turns::{MemoryPermit, Turns};
 use crate::types::error::describe;
 use crate::types::id::random_below;
 use crate::types::time::{Clock, Deadline};
@@ -112,7 +112,7 @@ pub struct Sweeper {
     options: Options,
     large_visits: Semaphore,
     large_copies: Semaphore,
-    cleanups: Turns,
+    cleanups: CleanupLocks,
 }
 
 impl Sweeper {
@@ -128,7 +128,7 @@ impl Sweeper {
             options,
             large_visits: Semaphore::new(CONCURRENT_LARGE_VISITS),
             large_copies: Semaphore::new(CONCURRENT_LARGE_COPIES),
-            cleanups: Turns::default(),
+            cleanups: CleanupLocks::default(),
         }
     }
 

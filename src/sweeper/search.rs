@@ -13,7 +13,7 @@ use crate::storage::{self, key};
 use crate::store::{Purpose, Store};
 use crate::sweeper::due_stream::{Attempt, DueStream};
 use crate::sweeper::orphans::{Candidates, end_uploads};
-use crate::sweeper::turns::MemoryPermit;
+use crate::sweeper::permits::MemoryPermit;
 use crate::sweeper::{CONCURRENT_VISITS, Result, Sweeper, garbage, report::Report};
 use crate::types::error::describe;
 
@@ -33,7 +33,7 @@ impl Search<'_> {
             report.more_is_due = true;
             return Ok(Attempt::Finished);
         }
-        let Some(_turn) = sweeper.cleanups.take(&base.hash).await else {
+        let Some(_lock) = sweeper.cleanups.take(&base.hash).await else {
             report.more_is_due = true;
             return Ok(Attempt::Finished);
         };

@@ -34,11 +34,11 @@ use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged}
 use crate::sweeper::event_index::IndexWork;
 use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::orphans::{Candidates, end_uploads};
+use crate::sweeper::permits::MemoryPermit;
 use crate::sweeper::plan::{Progress, has_pending_copies};
 use crate::sweeper::purge::Purge;
 use crate::sweeper::search::Search;
 use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
-use crate::sweeper::turns::MemoryPermit;
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
 use crate::types::error::describe;
 

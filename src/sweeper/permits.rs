@@ -1,4 +1,4 @@
-//! Makes the visits of one process take turns where they would need too much memory, or repeat each other's work.
+//! Makes the visits of one process wait for each other where they would need too much memory, or repeat each other's work.
 //!
 //! A visit that waits keeps another stream from being visited. So a wait for work that can be postponed has a timeout.
 
@@ -9,19 +9,19 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
 use crate::storage::format::manifest::Manifest;
 use crate::types::id::StreamHash;
 
-/// Longest wait for a turn.
+/// Longest wait for a lock or a permit.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Lets the cleanups of one stream take turns. Otherwise each would list and test the same objects at the same time.
+/// Lets one cleanup of a stream run at a time. Otherwise each would list and test the same objects at the same time.
 #[derive(Debug, Default)]
-pub(super) struct Turns([Mutex<()>; 32]);
+pub(super) struct CleanupLocks([Mutex<()>; 32]);
 
-impl Turns {
+impl CleanupLocks {
     /// Takes the lock for a stream; `None` after a timeout.
     pub(super) async fn take(&self, stream: &StreamHash) -> Option<MutexGuard<'_, ()>> {
         let byte = usize::from(*stream.as_bytes().first()?);
-        let turn = self.0.get(byte % self.0.len())?.lock();
-        tokio::time::timeout(WAIT_MAX, turn).await.ok()
+        let lock = self.0.get(byte % self.0.len())?.lock();
+        tokio::time::timeout(WAIT_MAX, lock).await.ok()
     }
 }
 
