@@ -466,6 +466,7 @@
   description: A collector takes the positions of events whose append was not confirmed.
   edits:
     - file: src/service/feed/collection.rs
+      function: append
       old: return Ok(false)
       new: ()
 
