@@ -96,7 +96,7 @@
       new: |
         let mut next = first.clone();
         if next.has_marker() {
-            let _ = super::roll::Roller::default().roll_tail(&versions.shared, &mut next).await;
+            let _ = crate::engine::append::Roller::default().roll_tail(&versions.shared, &mut next).await;
         }
         next
     - *unchecked-commits
