@@ -138,7 +138,10 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
     let creating = json!({"create_stream_on_read": true});
     let [writer] = start_with(creating, [bucket.server()]).await;
     let wake = create_everything(&writer).await;
-    let Process { server, client } = join(bucket.server_behind(&proxy).read_only()).await;
+    let advertised = bucket
+        .server_behind(&proxy)
+        .flag("--advertise", "http://127.0.0.1:1");
+    let Process { server, client } = join(advertised.read_only()).await;
     assert!(server.banner[2].ends_with("read-only"), "{server:?}");
     // A server without a root token checks only the tokens of wakes.
     let reader = client.with_token(wake["token"].as_str().unwrap());
@@ -178,6 +181,10 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
     assert!(mistakes.is_empty(), "{}", mistakes.join("\n"));
     assert!(refused > 40, "{refused}");
 
+    // No other server can use this one, although it has an address.
+    for (method, path) in [("GET", "/read-back"), ("POST", "/hints")] {
+        send(&reader, method, path, Value::Null).await.is(404);
+    }
     let dry_run = json!({"query": [{"tags": ["shop"]}], "dry_run": true});
     let erase = "/v1/streams/s/erase";
     send(&reader, "POST", erase, dry_run).await.is(200);

@@ -174,6 +174,20 @@ impl Batch {
 
     /// Creates the objects whose files are whole, but have no link. Changes nothing if there are none.
     pub(super) fn restore(&self) -> Result<()> {
+        self.for_each_lost(|opened, own, path| {
+            // The writer of the file may have been killed before the sync.
+            opened.sync_all()?;
+            std::fs::hard_link(own, path).or_else(|_| std::fs::rename(own, path))
+        })
+    }
+
+    /// Fails if [`Batch::restore`] has an object to create, and changes nothing.
+    pub(super) fn check_is_restored(&self) -> Result<()> {
+        self.for_each_lost(|_, _, _| Err(io::Error::other(ReadOnlyServer)))
+    }
+
+    /// Calls `link` for each whole file without a link, with the file, its path, and the path of its object.
+    fn for_each_lost(&self, link: impl Fn(&File, &Path, &Path) -> io::Result<()>) -> Result<()> {
         for name in self.names()? {
             let own = self.path.join(&name);
             let path = self.objects.join(&name);
@@ -184,33 +198,15 @@ impl Batch {
             }
             // The folder was on disk before the batch. If it is missing, it was removed on purpose.
             let Some(_lock) = self.lock()? else { break };
+            // Look again, because a running writer may have linked the file meanwhile.
             let Some(opened) = lost()? else { continue };
-            let link =
-                |()| std::fs::hard_link(&own, &path).or_else(|_| std::fs::rename(&own, &path));
-            // The writer of the file may have been killed before the sync.
-            let linked = unless_absent(opened.sync_all().and_then(link));
-            linked.map_err(|source| {
+            unless_absent(link(&opened, &own, &path)).map_err(|source| {
                 Failure::Refused(Box::new(NotRestored {
                     path: path.clone(),
                     source,
                 }))
             })?;
             sync_parent(&path)?;
-        }
-        Ok(())
-    }
-
-    /// Fails if [`Batch::restore`] has an object to create, and changes nothing.
-    pub(super) fn check_is_restored(&self) -> Result<()> {
-        for name in self.names()? {
-            let lost = unless_absent(self.open_if_lost(&name))
-                .map_err(Failure::before("read", &self.path.join(&name)))?;
-            if lost.is_some() && self.objects.is_dir() {
-                return Err(Failure::Refused(Box::new(NotRestored {
-                    path: self.objects.join(&name),
-                    source: io::Error::other(ReadOnlyServer),
-                })));
-            }
         }
         Ok(())
     }
