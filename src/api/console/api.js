@@ -30,7 +30,7 @@ export class Failure extends Error {
 const segment = encodeURIComponent
 
 /** Numbers that JavaScript cannot represent exactly become a BigInt. */
-function parse(text) {
+export function parse(text) {
   if (!/\d{16}/.test(text)) return JSON.parse(text)
   return JSON.parse(text, (_key, value, context) =>
     typeof value === "number" && !Number.isSafeInteger(value) && /^\d+$/.test(context?.source)
@@ -39,7 +39,8 @@ function parse(text) {
   )
 }
 
-async function send(method, path, { query = {}, headers = {}, json, body, signal } = {}) {
+/** Sends a request and yields its response. It throws a `Failure` for any status but a success. */
+export async function send(method, path, { query = {}, headers = {}, json, body, signal } = {}) {
   const url = new URL(path, base)
   for (const [name, value] of Object.entries(query)) {
     if (value !== undefined && value !== null && value !== "") url.searchParams.set(name, value)
@@ -126,8 +127,11 @@ export const inBasin = (stream) => (isDurable(stream) ? {} : { "s2-basin": strea
 /** Header with the key of an encrypted stream. */
 export const withKey = (key) => (key ? { "s2-encryption-key": key } : {})
 
-/** Path and options of a read. Bodies are base64, so that no byte is lost. */
-function reading(stream, query, { key, signal, headers, filter } = {}) {
+/**
+ * Path and options of a read. Bodies are base64, so that no byte is lost.
+ * @returns {[string, { query: object, headers: Record<string, string> }]}
+ */
+export function reading(stream, query, { key, signal, headers, filter } = {}) {
   const path = `${isDurable(stream) ? details(stream) : own(stream)}/records${filter ? `?${new URLSearchParams(filter)}` : ""}`
   return [path, { query, signal, headers: { ...inBasin(stream), "s2-format": "base64", ...withKey(key), ...headers } }]
 }
@@ -159,150 +163,6 @@ export async function appendEvents(stream, body) {
   return { first, warning, isRepeat: response.headers.get("leat-repeat") === "true" }
 }
 
-/** Time for which a read waits for something new. */
-const WAIT_SECS = 20
-/** Time between two such reads, so that a busy stream does not cause a request for each append. */
-const COLLECT_MS = 200
-/** Time between two reads behind a gateway that allows no wait of a second. */
-const POLL_MS = 1_000
-/** Time between two checks of whether a hidden tab is shown again. */
-const HIDDEN_MS = 250
-
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
-
 /** Whether the same request may succeed later. Lambda Web Functions send a page with 409 until their endpoint is active. */
 export const isTemporary = ({ status, headers }) =>
   status === undefined || status === 0 || status === 408 || status === 429 || status >= 500 || (status === 409 && isPage(headers))
-
-/**
- * Returns a function for the reads of one follower that wait, which passes the seconds to `send`.
- * If a gateway cuts off two of them in a row, later ones wait for three quarters of that time.
- */
-function longPolls() {
-  let waitSecs = WAIT_SECS
-  let cutAfterMs = null
-  return async (send) => {
-    if (waitSecs === 0) await pause(POLL_MS)
-    const start = performance.now()
-    try {
-      const result = await send(waitSecs)
-      if (performance.now() - start >= cutAfterMs) cutAfterMs = null
-      return result
-    } catch (error) {
-      if (error.status === 429) throw error
-      const heldMs = performance.now() - start
-      if (cutAfterMs !== null && waitSecs > 0) {
-        const fittingSecs = Math.floor((0.75 * Math.max(heldMs, cutAfterMs)) / 1_000)
-        waitSecs = Math.min(fittingSecs, waitSecs - 1)
-      }
-      cutAfterMs = heldMs
-      throw error
-    }
-  }
-}
-
-/** Yields the batches of a stream from a sequence number on, for ever. */
-export function follow(stream, next, { onstate, ...options }) {
-  const longPoll = longPolls()
-  async function* connect() {
-    for await (const batch of isDurable(stream) ? poll(stream, next, options, longPoll) : events(stream, next, options)) {
-      if (batch.records?.length) next = Number(batch.records.at(-1).seq_num) + 1
-      yield batch
-    }
-  }
-  return reconnecting(connect, options.signal, onstate)
-}
-
-/** Yields the pages of a query after a position, for ever. */
-export function followEvents(source, query, { after, history }, onstate) {
-  const longPoll = longPolls()
-  const send = (wait) => readEvents(source, query, { after, history, wait })
-  async function* connect() {
-    // The first request does not wait, so that a connection that works again shows at once.
-    for (let isFirst = true; !source.signal.aborted; isFirst = false) {
-      const page = await (isFirst ? send(0) : longPoll(send))
-      after = page.next
-      history = page.history
-      yield page
-      if (!page.has_more) await pause(COLLECT_MS)
-    }
-  }
-  return reconnecting(connect, source.signal, onstate)
-}
-
-/** Yields the batches of one connection after another. `onstate` hears `live` and `reconnecting`, and why. */
-async function* reconnecting(connect, signal, onstate) {
-  let wait = 250
-  while (!signal.aborted) {
-    let why = ""
-    let isEmpty = true
-    try {
-      for await (const batch of connect()) {
-        onstate("live")
-        isEmpty = false
-        wait = 250
-        yield batch
-        // On Lambda, each tab that follows holds an invocation.
-        if (document.hidden) break
-      }
-    } catch (error) {
-      if (signal.aborted) return
-      if (!isTemporary(error)) throw error
-      why = error.message
-    }
-    // A connection that has delivered something has ended as usual: gateways allow no long ones.
-    if (isEmpty) onstate("reconnecting", why)
-    await pause(isEmpty ? wait : 100)
-    if (isEmpty) wait = Math.min(2 * wait, 8_000)
-    while (document.hidden && !signal.aborted) await pause(HIDDEN_MS)
-  }
-}
-
-/** One connection with server-sent events. */
-async function* events(stream, next, options) {
-  const [path, request] = reading(stream, { seq_num: next, clamp: true }, options)
-  request.headers.accept = "text/event-stream"
-  const response = await send("GET", path, request)
-  let buffered = ""
-  for await (const chunk of chunks(response.body.pipeThrough(new TextDecoderStream()))) {
-    const parts = (buffered + chunk).split("\n\n")
-    buffered = parts.pop()
-    for (const part of parts) {
-      const lines = part.split("\n")
-      const valueOf = (name) => lines.find((line) => line.startsWith(name))?.slice(name.length).trim()
-      const [event, data] = [valueOf("event:"), valueOf("data:")]
-      if (event === "error") {
-        // Without data, a comment has the reason.
-        const { code, message } = parse(data ?? valueOf(":"))
-        // A reconnect could continue in a new stream of the same name. Any other error ends only this connection.
-        throw new Failure(code === "stream_not_found" ? 404 : 503, message)
-      }
-      if (event === "batch" || event === "ping") yield parse(data)
-    }
-  }
-}
-
-/** Reads again and again. Each request waits for records, except for the first, which shows that the connection works. */
-async function* poll(stream, next, options, longPoll) {
-  const send = (wait) => read(stream, { seq_num: next, clamp: true, wait }, options)
-  for (let isFirst = true; !options.signal.aborted; isFirst = false) {
-    const batch = await (isFirst ? send(0) : longPoll(send))
-    if (batch.records.length) next = Number(batch.records.at(-1).seq_num) + 1
-    yield batch
-    if (batch.records.length) await pause(COLLECT_MS)
-  }
-}
-
-/** Not every browser can iterate over a stream. */
-async function* chunks(body) {
-  const reader = body.getReader()
-  try {
-    for (;;) {
-      const { done, value } = await reader.read()
-      if (done) return
-      yield value
-    }
-  } finally {
-    reader.cancel().catch(() => {})
-  }
-}

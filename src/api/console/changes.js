@@ -1,8 +1,9 @@
 // Reads the events of a feed that have a prefix and a kind of change.
 
-import { call, details, follow, read } from "./api.js"
+import { call, details, read } from "./api.js"
 import { empty } from "./dom.js"
 import { eventRow, isEvent } from "./event.js"
+import { follow } from "./live.js"
 import { open } from "./record.js"
 import { endOf, findEarlier } from "./scan.js"
 

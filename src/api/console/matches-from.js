@@ -1,21 +1,26 @@
 // The matches of a query from a time or position on, the oldest first.
 
-import { Failure, readEvents } from "./api.js"
+import { Failure, isTemporary, readEvents } from "./api.js"
 import { refused } from "./containers.js"
 import { button, empty, h } from "./dom.js"
 import { PAGE_SIZE } from "./matches.js"
 import { parseQuery } from "./query.js"
 
-const GONE = "Events from this point on may have expired or been trimmed. Choose a later start, or “First”."
+/** The words of the console for errors about the start of a page. */
+const EXPLANATIONS = new Map([
+  ["events_gone", "Events from this point on may have expired or been trimmed. Choose a later start, or “First”."],
+  ["beyond_end", "The stream ends before this point."],
+  ["other_history", "The stream was deleted, restored or recovered since this list began."],
+])
 
 /**
  * Returns a list that loads one page at a time.
  * @param {import("./matches.js").Matches} matches
- * @param {{ timestamp?: number, seq_num?: number }} start
+ * @param {{ from_time?: number, after?: number }} start
  */
-export function matchesFrom(matches, { timestamp, seq_num: position }) {
+export function matchesFrom(matches, start) {
   /** @type {Record<string, unknown>} */
-  let range = { from_time: timestamp, after: position ? position - 1 : undefined }
+  let range = start
   const list = h("ol", { class: "records", "aria-label": "Events" })
   const note = h("div")
   const more = button("Load more", load, "wide")
@@ -31,9 +36,9 @@ export function matchesFrom(matches, { timestamp, seq_num: position }) {
       const isEmpty = !page.has_more && !list.hasChildNodes()
       note.replaceChildren(isEmpty ? empty("No matching events", "There are none from this point on.") : "")
     } catch (error) {
-      const isGone = error.body?.code === "events_gone"
-      note.replaceChildren(refused(isGone ? new Failure(error.status, GONE, error.body) : error))
-      more.hidden = isGone
+      const explanation = EXPLANATIONS.get(error.body?.code)
+      note.replaceChildren(refused(explanation ? new Failure(error.status, explanation, error.body) : error))
+      more.hidden = !(error instanceof Failure && isTemporary(error))
     }
   }
 

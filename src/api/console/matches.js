@@ -1,9 +1,10 @@
 // Reads the events that match a query. The server finds them in its index, so no others reach the browser.
 
-import { Failure, followEvents, readEvents } from "./api.js"
+import { Failure, readEvents } from "./api.js"
 import { count, empty, h, visible } from "./dom.js"
 import { changeRow } from "./event.js"
 import { fieldsOf } from "./json.js"
+import { followEvents } from "./live.js"
 import { QUERY_HINT, formatQuery, intersection, parseQuery } from "./query.js"
 import { decode, row, textOf } from "./record.js"
 

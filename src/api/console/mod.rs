@@ -40,7 +40,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 33] = files! {
+static OTHERS: [File; 34] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -58,6 +58,7 @@ static OTHERS: [File; 33] = files! {
     "forms.js" "text/javascript; charset=utf-8",
     "icon.svg" "image/svg+xml",
     "json.js" "text/javascript; charset=utf-8",
+    "live.js" "text/javascript; charset=utf-8",
     "matches-from.js" "text/javascript; charset=utf-8",
     "matches.js" "text/javascript; charset=utf-8",
     "parked.js" "text/javascript; charset=utf-8",

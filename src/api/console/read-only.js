@@ -13,11 +13,9 @@ const notice = h(
   h("p", {}, h("strong", {}, "Read-only. "), "This server shows the store, and refuses all changes."),
   uncollected,
 )
-// The style sheet belongs to the first page, which must stay small.
-Object.assign(notice.style, { borderRadius: 0, textAlign: "center" })
 document.getElementById("top").after(notice)
 
-/** @type {Set<string>} The paths whose last responses on this page came from a feed that may lack changes. */
+/** @type {Set<string>} The paths on this page that have said that their feed may lack changes. */
 const lacking = new Set()
 
 window.addEventListener("hashchange", () => {
@@ -29,9 +27,10 @@ window.addEventListener("hashchange", () => {
  * Updates the notice from a response of a read-only server.
  * @param {Response} response
  */
-export function note({ url, headers }) {
+export function note({ url, ok, headers }) {
   const { pathname } = new URL(url)
   if (headers.has("leat-uncollected")) lacking.add(pathname)
-  else lacking.delete(pathname)
+  // A page has only one feed, so this response also speaks for a live read, whose headers are older.
+  else if (ok && lacking.has(pathname)) lacking.clear()
   uncollected.hidden = lacking.size === 0
 }

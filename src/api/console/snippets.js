@@ -186,8 +186,9 @@ ${lines}
   },
   python: ({ container, name }, options, lines) => {
     const token = hasToken() ? [`token=os.environ["LEAT_TOKEN"]`] : []
-    const modules = [lines.includes("json.loads(") && "import json\n", hasToken() && "import os\n", lines.includes("due_at=datetime") && "from datetime import datetime\n"].filter(Boolean).join("")
-    return `${modules && `${modules}\n`}from leat_events import ${lines.includes("Event(") ? "Event, " : ""}EventStream
+    const modules = [lines.includes("json.loads(") && "import json\n", hasToken() && "import os\n", lines.includes("=datetime.") && "from datetime import datetime\n"].filter(Boolean).join("")
+    const classes = ["Cursor", "Event"].filter((name) => lines.includes(`${name}(`))
+    return `${modules && `${modules}\n`}from leat_events import ${[...classes, "EventStream"].join(", ")}
 
 stream = EventStream(${[json(address), json(container), json(name), ...token, ...options].join(", ")})
 ${lines}
@@ -195,8 +196,25 @@ ${lines}
   },
 }
 
-/** The newest events that match the text of a query. */
-export function showQuery({ stream, filter = {} }, text, limit) {
+/** How the clients for events read the newest matches, or those from `start` on. */
+function clientReads(start, limit) {
+  if (!start) return { typescript: `readBackwards(query, { limit: ${limit} })`, python: `read(query, backwards=True, limit=${limit})` }
+  const options = [`limit: ${limit}`]
+  const given = [`limit=${limit}`]
+  if (start.from_time !== undefined) {
+    // It is `null` if the address has no valid time.
+    const time = json(new Date(start.from_time))
+    options.unshift(`fromTime: new Date(${time})`)
+    given.unshift(`from_time=datetime.fromisoformat(${time})`)
+  } else if (start.after !== undefined) {
+    options.unshift(`after: { position: ${start.after}, history: null }`)
+    given.unshift(`after=Cursor(${start.after}, None)`)
+  }
+  return { typescript: `read(query, { ${options.join(", ")} })`, python: `read(query, ${given.join(", ")})` }
+}
+
+/** The newest events that match the text of a query, or the first ones from `start` on: `{ from_time }`, `{ after }` or `{}`. */
+export function showQuery({ stream, filter = {} }, text, limit, start = undefined) {
   const title = "Read these events"
   let query
   try {
@@ -204,7 +222,7 @@ export function showQuery({ stream, filter = {} }, text, limit) {
   } catch (error) {
     return toast(error.message, "bad")
   }
-  const range = { ...filter, backwards: true, limit }
+  const range = { ...filter, ...(start ?? { backwards: true }), limit }
   const headers = { ...inBasin(stream), "content-type": "application/json" }
   const request = curl(`${own(stream)}/events/query`, { headers, query: range, body: json({ query }) })
   // The clients cannot select the streams of a feed.
@@ -212,13 +230,14 @@ export function showQuery({ stream, filter = {} }, text, limit) {
     const plain = fetching(`${own(stream)}/events`, { query: { basin: stream.container, ...range, query: json(query) }, print: "events" })
     return show(title, { ...plain, curl: request })
   }
+  const reads = clientReads(start, limit)
   return show(title, {
     curl: request,
     typescript: withEventClient.typescript(stream, [`erased: "deliver"`], `const query = ${json(query)};
-const { events } = await stream.readBackwards(query, { limit: ${limit} });
+const { events } = await stream.${reads.typescript};
 for (const event of events) console.log(JSON.stringify(event));`),
     python: withEventClient.python(stream, [`erased="deliver"`], `query = ${json(query)}
-for event in stream.read(query, backwards=True, limit=${limit}).events:
+for event in stream.${reads.python}.events:
     print(event)`),
   })
 }

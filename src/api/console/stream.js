@@ -1,6 +1,6 @@
 // Page of a stream: its newest records, then new ones as they arrive, or those of a position, search or query.
 
-import { call, details, follow, head, inBasin, isDurable, own, read, readEvents } from "./api.js"
+import { call, details, head, inBasin, isDurable, own, read, readEvents } from "./api.js"
 import { appendTo, fence, trim } from "./append.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, link, linkTo, refused, states } from "./containers.js"
@@ -9,6 +9,8 @@ import { download, downloadEvents } from "./download.js"
 import { eraseRecords } from "./erase.js"
 import { EventList } from "./events.js"
 import { configureStream } from "./forms.js"
+import { follow } from "./live.js"
+import { matchesFrom } from "./matches-from.js"
 import { Matches } from "./matches.js"
 import { ParkedMarks } from "./parked.js"
 import { queryIn, querySearch } from "./query.js"
@@ -288,6 +290,14 @@ class StreamPage {
     return { seq_num: from === "start" ? 0 : Number(value) }
   }
 
+  /** Where the matches of the query begin, as parameters of a read of events. The newest ones have no start. */
+  startOfMatches() {
+    if (this.position.from === "newest") return undefined
+    const { timestamp, seq_num: position } = this.startQuery()
+    if (timestamp !== undefined) return { from_time: timestamp }
+    return position > 0 ? { after: position - 1 } : {}
+  }
+
   async show() {
     this.reading?.abort()
     this.reading = new AbortController()
@@ -342,14 +352,11 @@ class StreamPage {
     this.results.append(search({ stream: this.target, key: this.key, signal }, this.wanted, (record) => this.row(record)))
   }
 
-  async showMatches(signal) {
+  showMatches(signal) {
     const view = { column: this.column, parked: this.parked, format: this.format, linkToTerm: (key, name) => this.linkToTerm(key, name) }
     const matches = new Matches({ stream: this.target, signal }, this.query, view)
-    if (this.position.from !== "newest") {
-      const { matchesFrom } = await import("./matches-from.js")
-      if (!signal.aborted) this.results.append(matchesFrom(matches, this.startQuery()))
-      return
-    }
+    const start = this.startOfMatches()
+    if (start) return this.results.append(matchesFrom(matches, start))
     const events = new EventList(matches)
     this.controls.replaceChildren(events.pause, events.status)
     this.results.append(events.element)
@@ -548,9 +555,8 @@ class StreamPage {
   }
 
   copyAs() {
-    if (this.query) return showQuery({ stream: this.target }, this.query, PAGE_SIZE)
-    const from = this.position.from === "newest" ? { tail_offset: PAGE_SIZE } : this.startQuery()
-    showRead(this.target, from, PAGE_SIZE, Boolean(this.found?.cipher))
+    if (this.query) return showQuery({ stream: this.target }, this.query, PAGE_SIZE, this.startOfMatches())
+    showRead(this.target, this.startQuery(), PAGE_SIZE, Boolean(this.found?.cipher))
   }
 
   append() {

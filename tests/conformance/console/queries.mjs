@@ -483,6 +483,68 @@ await step("the programs for curl and the clients for events work, with a token"
   )
 })
 
+await step("a query stays when the page jumps to a time or position, also in its programs", async () => {
+  const HOUR_MS = 3_600_000
+  const firstMs = Date.parse("2026-03-01T00:00:00Z")
+  // One event an hour, and those at even positions match.
+  const reading = (index) => ({
+    timestamp: firstMs + index * HOUR_MS,
+    headers: [
+      ["type", "read"],
+      ["tag", `meter:${index % 2}`],
+    ],
+    body: `"hour-${index}"`,
+  })
+  const evenFrom = (first, count) => times(count, (index) => first + 2 * index)
+  const from = page.getByLabel("Show records from")
+  async function jump(choice, label, value) {
+    await from.selectOption(choice)
+    await page.getByLabel(label, { exact: true }).fill(value)
+    await press("Go")
+  }
+  async function checkPrograms(positions) {
+    await press("Copy as…")
+    for (const text of await runPrograms(page, python, folder)) {
+      assert.deepEqual(
+        text.match(/hour-\d+/g),
+        positions.map((position) => `hour-${position}`),
+      )
+    }
+  }
+
+  await appendRecords("meters", times(260, reading))
+  await go(`${STREAMS}/meters?tag=meter:0`)
+  await shows(".live", ["Live"])
+  // An earlier step has set the time zone of Tokyo, which is nine hours ahead.
+  await jump("time", "Time", "2026-03-01T19:00")
+  await shows(".seq", evenFrom(10, 100))
+  await page.reload()
+  await press("Load more")
+  await shows(".seq", evenFrom(10, 125))
+  assert.equal(await queryField.inputValue(), "meter:0")
+  assert.equal(await page.getByRole("button", { name: "Load more" }).count(), 0)
+  await checkLayout()
+  await checkPrograms(evenFrom(10, 100))
+  await jump("time", "Time", "2027-01-01T00:00")
+  await seen("There are none from this point on.")
+
+  await jump("seq", "Sequence number", "254")
+  await shows(".seq", [254, 256, 258])
+  await checkPrograms([254, 256, 258])
+  await jump("seq", "Sequence number", "999")
+  await seen("The stream ends before this point.")
+
+  await appendRecords("meters", [{ headers: [["", btoa("trim")]], body: btoa("\0\0\0\0\0\0\0\x14") }], {
+    "s2-format": "base64",
+  })
+  await jump("time", "Time", "2026-03-01T19:00")
+  await seen("may have expired or been trimmed")
+  await from.selectOption("start")
+  await shows(".seq", evenFrom(20, 100))
+  await from.selectOption("newest")
+  await shows(".seq", evenFrom(60, 100).reverse())
+})
+
 await step("a token and a link can be limited to a query", async () => {
   await append(
     "orders",

@@ -37,7 +37,9 @@ await step("a feed says that it may lack changes, until another server has colle
 
   await collect()
   await seen("second sale")
-  await uncollected.waitFor({ state: "hidden", timeout: 60_000 })
+  // This reads again, and so saves the wait for the page's next check.
+  await press("Filter")
+  await uncollected.waitFor({ state: "hidden" })
 })
 
 await step("a change is refused with the reason", async () => {

@@ -305,7 +305,14 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const { waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
     const { fromTime, signal, waitedMs, ahead, isSingleAttempt } = options;
     const range = { after: position, history, before, until, backwards: backwards && "true", limit };
-    const parameters = { basin: this.#options.basin, ...range, from_time: fromTime, max_age_ms: maxAgeMs, state, since };
+    const parameters = {
+      basin: this.#options.basin,
+      ...range,
+      from_time: fromTime,
+      max_age_ms: maxAgeMs,
+      state,
+      since,
+    };
     const request = { expects: "events", waitSecs, signal, waitedMs, ahead, isSingleAttempt };
     const json = JSON.stringify(query);
     if (encodeURIComponent(json + (state ?? "") + (this.#connection.link.text ?? "")).length <= URL_QUERY_BYTES_MAX) {
