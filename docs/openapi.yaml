@@ -1693,6 +1693,10 @@ paths:
         A link permits to read one stream, or all streams with a prefix, until it expires. Add it to the query of a read as
         `link`. It is for clients that cannot send headers, such as `EventSource`. With `query`, it reads only the matching events.
         A link has at most 6,000 bytes.
+
+        A client can also sign a link itself, as docs/access-tokens.md shows. Its claim `exp` is in seconds since 1970, but Leat also
+        recognises smaller units. Leat honours `nbf`, with a minute of tolerance, and ignores `aud`, `iat`, `iss`, `jti`, `sub` and `typ`.
+        It refuses any unknown claim, because that may be meant as a limit.
       tags: [Access]
       requestBody:
         required: true
