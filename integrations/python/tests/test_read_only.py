@@ -31,7 +31,7 @@ ADDED = Event("added", [], 1)
 @skipUnless(READER_URL, "it needs the servers that integrations/test starts")
 class ReadOnly(LeatCase):
     def open(self, url: str, stream: str = "s") -> EventStream:
-        return self.enterContext(EventStream(url, self.basin, stream, access_token=TOKEN))
+        return self.enterContext(EventStream(url, self.basin, stream, token=TOKEN))
 
     def test_it_is_enough_to_set_up_fold_watch_and_build_views(self) -> None:
         writer, reader = self.open(WRITER_URL), self.open(READER_URL)

@@ -9,7 +9,6 @@ import { parseQuery } from "./query.js"
 /** The words of the console for errors about the start of a page. */
 const EXPLANATIONS = new Map([
   ["events_gone", "Events from this point on may have expired or been trimmed. Choose a later start, or “First”."],
-  ["beyond_end", "The stream ends before this point."],
   ["other_history", "The stream was deleted, restored or recovered since this list began."],
 ])
 

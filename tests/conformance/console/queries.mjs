@@ -532,15 +532,15 @@ await step("a query stays when the page jumps to a time or position, also in its
   await shows(".seq", [254, 256, 258])
   await checkPrograms([254, 256, 258])
   await jump("seq", "Sequence number", "999")
-  await seen("The stream ends before this point.")
+  await seen("There are none from this point on.")
 
-  await appendRecords("meters", [{ headers: [["", btoa("trim")]], body: btoa("\0\0\0\0\0\0\0\x14") }], {
-    "s2-format": "base64",
-  })
+  // A real trim would take effect only after ten seconds.
+  const gone = { status: 409, json: { code: "events_gone", message: "gone", oldest: 20 } }
+  await page.route(/from_time=/, (route) => route.fulfill(gone), { times: 1 })
   await jump("time", "Time", "2026-03-01T19:00")
   await seen("may have expired or been trimmed")
   await from.selectOption("start")
-  await shows(".seq", evenFrom(20, 100))
+  await shows(".seq", evenFrom(0, 100))
   await from.selectOption("newest")
   await shows(".seq", evenFrom(60, 100).reverse())
 })
