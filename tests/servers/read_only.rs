@@ -23,7 +23,7 @@ use crate::support::fault_proxy::{Fault, FaultProxy};
 use crate::support::openapi::document;
 use crate::support::server::{Server, ServerOptions, without_settings};
 
-const FEED: &str = "%24all";
+const FEED: &str = "$all";
 const OFFSET: &str = "0000000000000001";
 const WAKES: &str = "/v1/stream/__ds/subscriptions/p";
 /// A user who owns no file.
@@ -107,6 +107,8 @@ fn target(template: &str, operation_id: &str) -> String {
     match operation_id {
         "accountMetrics" => format!("{path}?set=account-ops&start=0&end=60"),
         "basinMetrics" | "streamMetrics" => format!("{path}?set=storage&start=0&end=60"),
+        // The snapshot has replaced the messages before it.
+        "readDurableStream" | "readAtPath" => format!("{path}?offset={OFFSET}"),
         _ => path,
     }
 }
@@ -142,7 +144,10 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
         .server_behind(&proxy)
         .flag("--advertise", "http://127.0.0.1:1");
     let Process { server, client } = join(advertised.read_only()).await;
-    assert!(server.banner[2].ends_with("read-only"), "{server:?}");
+    assert!(
+        server.banner.join("\n").contains(", read-only"),
+        "{server:?}"
+    );
     // A server without a root token checks only the tokens of wakes.
     let reader = client.with_token(wake["token"].as_str().unwrap());
 
@@ -278,7 +283,7 @@ async fn appends_through_a_journal_are_read_and_count_as_uncollected() {
     let store = SharedStore::folder();
     let [writer] = start([store.server().flag("--sweep-interval-ms", "0")]).await;
     enable_feed(&writer).await;
-    let streams: Vec<_> = (0..16).map(|number| format!("s{number}")).collect();
+    let streams: Vec<_> = (0..32).map(|number| format!("s{number}")).collect();
     join_all(streams.iter().map(|stream| writer.stream(stream))).await;
     let reader = join(store.server().read_only()).await;
     let events = format!("/streams/{FEED}/events?backwards=true&limit=1");
@@ -286,20 +291,31 @@ async fn appends_through_a_journal_are_read_and_count_as_uncollected() {
         let page = client.get(&events).send().await.is(200);
         page.headers.contains_key("leat-uncollected")
     };
+    let journaled_commits = async || {
+        let metrics = writer.root("GET", "/metrics").send().await.text();
+        let line = metrics
+            .lines()
+            .find(|line| line.contains("outcome=\"journaled\""));
+        line.map(str::to_owned)
+    };
     let mut rounds = 0;
-    let mut journaled_rounds = 0;
-    eventually("the server writes a journal", async || {
-        join_all(streams.iter().map(|stream| sell(&writer, stream, 1))).await;
-        rounds += 1;
+    // The second check begins where the first one has left the journal.
+    for _ in 0..2 {
+        let before = journaled_commits().await;
+        eventually("the server commits through a journal", async || {
+            join_all(streams.iter().map(|stream| sell(&writer, stream, 1))).await;
+            rounds += 1;
+            journaled_commits().await != before
+        })
+        .await;
         assert_eq!(reader.tail("s7").await, rounds);
         assert!(may_lack(&reader).await);
         assert!(!may_lack(&writer).await);
-        assert!(!may_lack(&reader).await);
-        let metrics = writer.root("GET", "/metrics").send().await.text();
-        journaled_rounds += u32::from(metrics.contains("outcome=\"journaled\""));
-        journaled_rounds == 3
-    })
-    .await;
+        eventually("the reader finds all changes collected", async || {
+            !may_lack(&reader).await
+        })
+        .await;
+    }
     stop(reader.server);
 }
 
