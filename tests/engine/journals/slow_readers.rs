@@ -99,8 +99,9 @@ fn slow_followers_keep_up_with_a_busy_journal() {
                 .await
                 .concat()
         });
+        // A delay has the poller's pause, and up to three reads of the journal with eight round trips each.
         assert!(
-            median(delays.clone()) <= 8 * get_ms,
+            median(delays.clone()) <= 2_000 + 3 * 8 * get_ms,
             "{get_ms} ms: {delays:?}"
         );
     }
