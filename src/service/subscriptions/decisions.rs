@@ -77,7 +77,7 @@ pub(super) struct EmptyScan<'a> {
     pub(super) work: Work,
     pub(super) tail: u64,
     pub(super) retention_secs: Option<u64>,
-    /// The position below which a sweep may remove the records.
+    /// The trim point once all trims have taken effect. A sweep may then remove the records below it.
     pub(super) trim_point: u64,
     pub(super) now_ms: u64,
 }

@@ -281,7 +281,7 @@ impl Sender {
             work,
             tail: self.source.tail()?,
             retention_secs: self.source.retention_secs()?,
-            trim_point: self.source.version()?.doc.log.trim_point,
+            trim_point: self.source.version()?.doc.log.last_trim(),
             now_ms: self.source.subscriptions.context.now_ms(),
         })
     }

@@ -9,6 +9,8 @@ use super::{Setup, assert_has, wait};
 use crate::{captured_log::Log, faulty::Fault};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
+/// Time after which a trim takes effect.
+const TRIM_DELAY_MS: u64 = 10_000;
 
 /// A server whose stream `a` keeps its events for ever.
 async fn lasting_stream() -> Setup {
@@ -24,10 +26,12 @@ async fn append(leat: &Setup, event_type: &str, count: usize) {
     request.json(&events).send().await.is(200);
 }
 
+/// Trims the stream `a`, and waits until that takes effect.
 async fn trim(leat: &Setup, first_kept: u8) {
     let body = format!("\0\0\0\0\0\0\0{}", char::from(first_kept));
     let command = json!({"records": [{"headers": [["", "trim"]], "body": body}]});
     leat.client.append("a", command).await.is(200);
+    wait(TRIM_DELAY_MS / 1_000 + 1).await;
 }
 
 /// Settings that select the events of the type `paid` in the stream `a`.
@@ -61,18 +65,19 @@ async fn after_a_trim_the_lag_is_that_of_the_oldest_event_that_still_waits() {
         }
         trim(&leat, 1).await;
         let lag_ms = leat.show("s").await["lag_ms"].as_u64().unwrap();
-        assert!((HOUR_MS..HOUR_MS + 5_000).contains(&lag_ms), "{lag_ms}");
+        let age_ms = HOUR_MS + TRIM_DELAY_MS;
+        assert!((age_ms..age_ms + 5_000).contains(&lag_ms), "{lag_ms}");
         assert_eq!(swept_losses(&leat).await, ["subscription=s lost_events=1"]);
     }
 }
 
 #[apply(simulated_test!)]
 async fn each_sweep_reports_lost_events_until_the_receiver_has_their_notice() {
-    for (stream, url, is_paused) in [
-        (json!("a"), "fails", false),
-        (json!("a"), "ok", true),
-        (Value::Null, "fails", false),
-        (Value::Null, "ok", true),
+    for (settings, is_paused) in [
+        (json!({"url": "fails", "stream": "a"}), false),
+        (json!({"url": "ok", "stream": "a"}), true),
+        (json!({"url": "fails"}), false),
+        (json!({"url": "ok"}), true),
     ] {
         let recorder = PrometheusBuilder::new().build_recorder();
         let _recording = metrics::set_default_local_recorder(&recorder);
@@ -82,7 +87,6 @@ async fn each_sweep_reports_lost_events_until_the_receiver_has_their_notice() {
             .await
             .is(200);
         leat.client.stream_with("a", config).await;
-        let settings = json!({"url": url, "stream": stream});
         leat.of_basin("PUT", "s", settings).await.is(201);
         leat.change(json!({"paused": is_paused})).await;
         append(&leat, "paid", 3).await;

@@ -11,6 +11,7 @@ use crate::captured_log::Log;
 use crate::faulty::{Fault, Faulty};
 use crate::timed::Timed;
 
+const STREAM: &str = "/v1/streams/a";
 const FEED: &str = "/v1/basins/test-basin/feed";
 
 /// Deletes `path` just before the sweep's request of this kind and number. Returns whether the sweep made that request.
@@ -24,7 +25,7 @@ async fn sweep_with_deletion(path: &str, operation: Operation, number: usize) ->
         .await
         .is(201);
     // Without a feed, a deleted stream gets its tombstone at once.
-    if !path.ends_with("/a") {
+    if path != STREAM {
         leat.send("PUT", FEED, json!({})).await.is(200);
         leat.of_basin("PUT", "all", json!({"url": "fails"}))
             .await
@@ -42,7 +43,11 @@ async fn sweep_with_deletion(path: &str, operation: Operation, number: usize) ->
         .inject_after((number, 1), operation, "", delay);
     let deletion = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert!(leat.send("DELETE", path, Value::Null).await.status < 300);
+        let answer = match path {
+            STREAM => leat.client.delete("/streams/a").send().await,
+            _ => leat.send("DELETE", path, Value::Null).await,
+        };
+        assert!(answer.status < 300, "{path}: {}", answer.text());
     };
     let (failures, ()) = tokio::join!(sweeper.sweep(), deletion);
     assert_eq!(failures, 0, "{path} {operation:?} {number}: {}", log.text());
@@ -52,7 +57,7 @@ async fn sweep_with_deletion(path: &str, operation: Operation, number: usize) ->
 #[apply(simulated_test!)]
 async fn a_deletion_before_any_read_of_a_sweep_does_not_fail_it() {
     for path in [
-        "/v1/streams/a",
+        STREAM,
         "/v1/basins/test-basin/subscriptions/s",
         "/v1/basins/test-basin",
         FEED,
