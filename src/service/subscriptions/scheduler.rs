@@ -293,6 +293,14 @@ impl Scheduler {
             return Ok(());
         };
         let collected = source.collect().await;
+        if let Err(error) = &collected
+            && Box::pin(source.is_deletion(error)).await
+        {
+            // The subscriptions end with their source. The next round drops their senders.
+            self.listed = None;
+            self.next_round = Some(monotonic() + ROUND_INTERVAL);
+            return Ok(());
+        }
         let tail = source.tail();
         let now = monotonic();
         // A collection that has failed may still have added events, so the senders run in any case.
@@ -322,10 +330,11 @@ impl Scheduler {
         let mut entries: Vec<_> = listing.entries.iter().filter(is_own).cloned().collect();
         self.source = if entries.is_empty() {
             // A crash while the last subscription was deleted can leave the stream's manifest flagged as followed.
-            Documents(&self.subscriptions)
-                .mark_stream(&self.topic)
-                .await?;
-            None
+            let documents = Documents(&self.subscriptions);
+            match documents.mark_stream(&self.topic).await {
+                Err(error) if !error.is_missing_stream() => return Err(error),
+                _ => None,
+            }
         } else {
             self.subscriptions.source(&self.topic).await?
         };

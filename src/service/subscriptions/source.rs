@@ -64,8 +64,11 @@ impl Source {
         Ok(live.map(|live| new(stream, live.doc.header.incarnation, None)))
     }
 
-    /// Whether the store shows that this incarnation of the feed or stream has ended since it was opened.
-    pub(super) async fn has_ended(&self) -> bool {
+    /// Whether an error only means that a client has deleted this incarnation of the feed or stream since it was opened.
+    pub(super) async fn is_deletion(&self, error: &Error) -> bool {
+        if !error.is_missing_source() {
+            return false;
+        }
         let current = Self::open(&self.subscriptions, &self.topic).await;
         current.is_ok_and(|current| current.is_none_or(|current| current.id != self.id))
     }

@@ -71,9 +71,7 @@ impl SweepSummary {
     /// The next sweep ends its subscriptions.
     async fn failure_in(source: Option<&Source>, error: &Error, what: &str) -> Self {
         match source {
-            Some(source) if error.is_missing_source() && Box::pin(source.has_ended()).await => {
-                Self::default()
-            }
+            Some(source) if Box::pin(source.is_deletion(error)).await => Self::default(),
             _ => Self::failure(error, what),
         }
     }
