@@ -515,8 +515,12 @@ await step("a query stays when the page jumps to a time or position, also in its
   await appendRecords("meters", times(260, reading))
   await go(`${STREAMS}/meters?tag=meter:0`)
   await shows(".live", ["Live"])
-  // An earlier step has set the time zone of Tokyo, which is nine hours ahead.
-  await jump("time", "Time", "2026-03-01T19:00")
+  // The field takes the time in the zone of the browser.
+  const tenthHour = await page.evaluate(
+    (ms) => new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toISOString().slice(0, 16),
+    firstMs + 10 * HOUR_MS,
+  )
+  await jump("time", "Time", tenthHour)
   await shows(".seq", evenFrom(10, 100))
   await page.reload()
   await press("Load more")
@@ -537,7 +541,7 @@ await step("a query stays when the page jumps to a time or position, also in its
   // A real trim would take effect only after ten seconds.
   const gone = { status: 409, json: { code: "events_gone", message: "gone", oldest: 20 } }
   await page.route(/from_time=/, (route) => route.fulfill(gone), { times: 1 })
-  await jump("time", "Time", "2026-03-01T19:00")
+  await jump("time", "Time", tenthHour)
   await seen("may have expired or been trimmed")
   await from.selectOption("start")
   await shows(".seq", evenFrom(0, 100))
