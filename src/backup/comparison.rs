@@ -44,6 +44,8 @@ pub(crate) struct Comparison {
     pub(crate) subscriptions: BTreeMap<(String, String), u64>,
     /// Whether a part of the backup is damaged, so that its rows were not compared.
     pub(crate) is_partial: bool,
+    /// Whether no complete generation covers the selection, so that nothing was compared.
+    pub(crate) lacks_generation: bool,
 }
 
 /// A saved stream whose records the store lacks.
@@ -82,7 +84,7 @@ pub(super) async fn compare(
         engine: store,
     };
     let mut found = Comparison::default();
-    for next in next_generations(archive, selection).await? {
+    for next in next_generations(archive, selection, &mut found).await? {
         let mut earlier = EarlierGenerations::of(archive, &next).await?;
         let mut key = match selection {
             Selection::Store => earlier.key_after("").await?,
@@ -104,14 +106,21 @@ pub(super) async fn compare(
 }
 
 /// The generations that the next backup runs would begin, as far as they name their predecessors. There are several if
-/// single basins or buckets were saved after the whole store.
-async fn next_generations(archive: &Archive, selection: &Selection) -> Result<Vec<Generation>> {
+/// single basins or buckets were saved after the whole store. Missing and damaged predecessors are noted in the `comparison`.
+async fn next_generations(
+    archive: &Archive,
+    selection: &Selection,
+    comparison: &mut Comparison,
+) -> Result<Vec<Generation>> {
     let selected = selection.key();
     let keys = archive.generations().await?;
     let mut generations = newest_first(archive, &keys);
     let mut scopes = BTreeSet::new();
     let mut next = Vec::new();
+    let mut listed = keys.iter().rev();
     while let Some(found) = generations.try_next().await? {
+        // The scan skips the generations that it cannot read.
+        comparison.is_partial |= listed.next() != Some(&found.doc.key());
         let scope = found.doc.scope.clone().unwrap_or_default();
         let has_all = selected.starts_with(&scope);
         if found.doc.is_complete()
@@ -128,6 +137,7 @@ async fn next_generations(archive: &Archive, selection: &Selection) -> Result<Ve
             }
         }
     }
+    comparison.lacks_generation = next.is_empty();
     Ok(next)
 }
 

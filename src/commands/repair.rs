@@ -5,7 +5,7 @@
 //! history if asked to, because no verification can detect a rollback. Last, it compares the store with the backup.
 //! `tools/repair` has the repairs themselves.
 
-use std::{io::Write, sync::Arc};
+use std::{collections::BTreeSet, io::Write, sync::Arc};
 
 use crate::backup::Selection;
 use crate::commands::{backup, output::Stdout};
@@ -16,7 +16,8 @@ use crate::serve::raise_file_limit;
 use crate::storage::damaged::SET_ASIDE;
 use crate::tools::inspect;
 use crate::tools::repair::{Missing, Plan, Renewal, Repairer, Summary};
-use crate::types::{display::count, error::ErrorWithCause, error::describe, name::ContainerName};
+use crate::types::name::{ContainerName, StreamName};
+use crate::types::{display::count, error::ErrorWithCause, error::describe};
 use crate::{engine, store::Retrying, types::time::Clock};
 
 /// Plans after which a repair gives up. Each can uncover damage behind what it repairs.
@@ -52,7 +53,7 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
         repairer = repairer.with_backup(backup);
         Box::pin(repairer.check_backup()).await?;
     }
-    let repaired = Box::pin(repair(&repairer, &config, &warning)).await;
+    let repaired = Box::pin(repair_scope(&repairer, &config, stores, &warning)).await;
     let last = repaired.map_err(|error| {
         if config.new_history && !config.dry_run {
             format!("no history was begun: {}", describe(&*error)).into()
@@ -67,7 +68,7 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
         begin_histories(&repairer, &config).await?;
     } else {
         drop_states(&repairer, &config).await?;
-        compare(&repairer, &config, last.as_ref()).await?;
+        compare(&repairer, &config, stores, last.as_ref()).await?;
     }
     if last.is_some_and(|last| !last.is_empty()) {
         return Err("the streams are intact, but a subscription or token is not".into());
@@ -79,6 +80,7 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
 async fn compare(
     repairer: &Repairer,
     config: &RepairConfig,
+    stores: &Stores,
     last: Option<&Plan>,
 ) -> Result<(), BoxError> {
     let selection = match (config.container.clone(), config.stream.clone()) {
@@ -92,7 +94,18 @@ async fn compare(
     })?;
     let from = config.backup.as_ref();
     let url = from.map(|from| from.url.to_string()).unwrap_or_default();
-    let missing = Missing { comparison, url };
+    let mut options = vec!["--store".to_owned(), stores.main.to_string()];
+    if let Some(express) = stores.separate_express() {
+        options.extend(["--express-store".to_owned(), express.to_string()]);
+    }
+    if let Some(profile) = from.and_then(|from| from.profile.clone()) {
+        options.extend(["--backup-profile".to_owned(), profile]);
+    }
+    let missing = Missing {
+        comparison,
+        url,
+        options,
+    };
     let out = &mut Stdout;
     match last {
         // The last line of an empty plan would say that there are no problems.
@@ -161,29 +174,58 @@ async fn begin_histories(repairer: &Repairer, config: &RepairConfig) -> Result<(
     Ok(writeln!(out, "Began another history in {streams}.")?)
 }
 
-/// Carries out plans until the streams are intact. Returns the last plan, which is not printed yet, or `None` if a repair
-/// has removed the only stream of the scope. The `warning` is printed after each other plan.
+/// Repairs the scope of the command, and returns its last plan as [`repair`] does. The scope of one stream includes
+/// the names to which its repair moves records, because those are unreadable until they have a manifest.
+async fn repair_scope(
+    repairer: &Repairer,
+    config: &RepairConfig,
+    stores: &Stores,
+    warning: &str,
+) -> Result<Option<Plan>, BoxError> {
+    let stream = config.stream.as_ref();
+    let mut moved = BTreeSet::new();
+    let last = match Box::pin(repair(repairer, config, stream, warning, &mut moved)).await {
+        Err(error) if is_not_found(&error) && !config.new_history => {
+            // The backup may have what the store has lost without a trace.
+            compare(repairer, config, stores, None).await?;
+            return Err(error);
+        }
+        last => last?,
+    };
+    if stream.is_some() {
+        while let Some(name) = moved.pop_first() {
+            Box::pin(repair(repairer, config, Some(&name), warning, &mut moved)).await?;
+        }
+    }
+    Ok(last)
+}
+
+fn is_not_found(error: &BoxError) -> bool {
+    matches!(
+        error.downcast_ref(),
+        Some(inspect::Error::StreamNotFound(..) | inspect::Error::ContainerNotFound(_))
+    )
+}
+
+/// Carries out plans until one `stream`, or else all streams in the scope, are intact. Returns the last plan, which is not
+/// printed yet, or `None` if a repair has removed that one stream. The `warning` is printed after each other plan, and
+/// `moved` gets the new names of streams.
 async fn repair(
     repairer: &Repairer,
     config: &RepairConfig,
+    stream: Option<&StreamName>,
     warning: &str,
+    moved: &mut BTreeSet<StreamName>,
 ) -> Result<Option<Plan>, BoxError> {
     let out = &mut Stdout;
     let mut previous = None;
     let mut summary = Summary::default();
     for applied in 0..PLANS_MAX {
-        let planned = repairer.plan(config.container.as_ref(), config.stream.as_ref());
+        let planned = repairer.plan(config.container.as_ref(), stream);
         let plan = match planned.await {
             Err(inspect::Error::StreamNotFound(..)) if previous.is_some() => {
                 writeln!(out, "The stream was removed.")?;
                 return Ok(None);
-            }
-            Err(
-                error @ (inspect::Error::StreamNotFound(..) | inspect::Error::ContainerNotFound(_)),
-            ) if !config.new_history => {
-                // The backup may have what the store has lost without a trace.
-                compare(repairer, config, None).await?;
-                return Err(error.into());
             }
             plan => plan?,
         };
@@ -218,6 +260,7 @@ async fn repair(
             writeln!(out, "Not completed: {failure}")?;
         }
         summary.add(&plan);
+        moved.extend(plan.new_names().cloned());
         previous = Some(plan);
     }
     Err("problems remain".into())

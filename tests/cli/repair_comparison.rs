@@ -85,20 +85,6 @@ impl Site {
         self.run(&[&["repair", "--yes", "--from", from], args].concat(), code)
     }
 
-    /// Runs each restore that a repair has advised.
-    #[track_caller]
-    fn follow_advice(&self, said: &str) {
-        let commands = said
-            .lines()
-            .filter_map(|line| line.strip_prefix("    leat "));
-        let commands: Vec<_> = commands.collect();
-        assert!(!commands.is_empty(), "{said}");
-        for command in commands {
-            let words = command.split(' ').map(|word| word.trim_matches('\''));
-            self.run(&words.chain(["--yes"]).collect::<Vec<_>>(), 0);
-        }
-    }
-
     fn manifest_of(&self, stream: &str) -> PathBuf {
         let is_its = |path: &PathBuf| {
             let manifest = Manifest::decode_any(&std::fs::read(path).unwrap().into());
@@ -115,6 +101,21 @@ impl Site {
 
     fn lose(&self, folder: &str) {
         std::fs::remove_dir_all(self.store.path().join(folder)).unwrap();
+    }
+}
+
+/// Runs each restore that a repair has advised, as it is printed.
+#[track_caller]
+fn follow_advice(said: &str) {
+    let commands = said
+        .lines()
+        .filter_map(|line| line.strip_prefix("    leat "));
+    let commands: Vec<_> = commands.collect();
+    assert!(!commands.is_empty(), "{said}");
+    for command in commands {
+        let words = command.split(' ').map(|word| word.trim_matches('\''));
+        let output = crate::leat(&words.chain(["--yes"]).collect::<Vec<_>>(), &[]);
+        assert!(output.status.success(), "{command}: {}", text(&output));
     }
 }
 
@@ -141,7 +142,7 @@ async fn a_lost_stream_whose_name_is_taken_is_named_with_a_command_that_brings_i
         assert_eq!(site.read("active").await, ["later"]);
 
         site.delete("/streams/active").await;
-        site.follow_advice(&said);
+        follow_advice(&said);
         assert_eq!(site.read("active").await, ["0", "1"]);
         assert!(site.repair(&[], 0).contains("found no problems"));
     }
@@ -175,7 +176,7 @@ async fn a_stream_that_has_lost_its_end_without_a_trace_is_named_after_its_state
         assert!(!site.repair(&["--new-history"], 0).contains("saved record"));
 
         site.delete("/streams/log").await;
-        site.follow_advice(&said);
+        follow_advice(&said);
         assert_eq!(site.read("log").await, ["0", "1", "2"]);
         site.repair(&[], 0);
     }
@@ -195,7 +196,7 @@ async fn streams_and_basins_that_are_gone_without_a_trace_are_named_with_their_r
         folders.iter().for_each(|folder| site.lose(folder));
         let said = site.repair(scope, 1);
         assert!(said.contains("stream orders: it is gone"), "{said}");
-        site.follow_advice(&said);
+        follow_advice(&said);
         assert_eq!(site.read("orders").await, ["0", "1"]);
         site.repair(&[], 0);
     }
@@ -258,6 +259,37 @@ async fn placeholders_guesses_and_renamed_streams_do_not_change_the_exit_code() 
         }
     }
     assert!(site.repair(&[], 0).contains("Known to be lost: 1 record."));
+}
+
+#[tokio::test]
+async fn the_repair_of_one_stream_includes_the_name_to_which_it_moves_records() {
+    let site = Site::with(&["log"]).await;
+    site.append("log", &"x".repeat(40_000)).await;
+    site.append("log", "3").await;
+    site.save(0);
+    site.lose_manifest("log");
+    site.append("log", "later").await;
+    let said = site.repair(&["demo-basin", "log"], 0);
+    let (_, rest) = said.split_once("to the stream ").expect(&said);
+    let moved = site.read(rest.lines().next().unwrap()).await;
+    assert_eq!((moved.len(), &*moved[3]), (4, "3"));
+    site.run(&["inspect", "--verify"], 0);
+}
+
+#[tokio::test]
+async fn a_comparison_that_is_not_complete_says_so() {
+    let site = Site::with(&["orders"]).await;
+    site.save(0);
+    site.append("orders", "2").await;
+    site.save(0);
+    let mut generations = files(site.backup.path(), "generations");
+    generations.sort();
+    for note in ["a part of the backup is damaged", "no complete generation"] {
+        assert!(!site.repair(&[], 0).contains(note));
+        std::fs::write(generations.pop().unwrap(), "something else").unwrap();
+        let said = site.repair(&[], 0);
+        assert!(said.contains(note), "{said}");
+    }
 }
 
 /// Adds the tokens `web` and `revoked`, and the subscriptions `mailer` and `deleted`.
@@ -332,6 +364,12 @@ async fn a_damaged_subscription_fails_the_command_but_not_the_dropping_of_states
         site.repair(&["--new-history"], 1)
             .contains("Began another history")
     );
+    for name in ["mailer", "deleted"] {
+        let (_server, client) = site.serve();
+        let path = format!("/basins/demo-basin/subscriptions/{name}");
+        client.delete(&path).send().await.is(204);
+    }
+    site.repair(&[], 0);
 }
 
 #[tokio::test]

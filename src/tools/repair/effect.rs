@@ -5,6 +5,8 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
+use crate::types::name::StreamName;
+
 /// What a step does and loses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Effect {
@@ -14,6 +16,8 @@ pub(super) struct Effect {
     /// The positions whose records are a guess.
     pub(super) guessed: Vec<Range<u64>>,
     pub(super) next_steps: BTreeSet<NextStep>,
+    /// The name under which the next plan finds the step's stream, if the step moves it.
+    pub(super) new_name: Option<StreamName>,
     /// Why placeholders stay. It is shown as a note if the step has no lines.
     pub(super) refusal: Option<String>,
 }

@@ -38,6 +38,7 @@ use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{
     catalog::{find_by_marker, list_again},
     feed::feed_at,
+    memory::REQUESTS_AT_ONCE,
     rebuild::from_remains,
     saved::append_newer,
     writer::Writer,
@@ -333,6 +334,7 @@ async fn copy_to_free_name(
     let id = entry.incarnation;
     let free = renamed(identity, id, name);
     work.does(format!("move its records to the stream {}", free.name));
+    work.effect.new_name = Some(free.name.clone());
     let store = work.store();
     if !work.may_commit()? {
         return Ok(());
@@ -344,9 +346,11 @@ async fn copy_to_free_name(
     // Without this note, the next plan would trust the numbers in a backup of a former history.
     let note = |stream: &Identity| key::history_note(&stream.hash(), id);
     store.copy(&note(identity), &note(&free)).await?;
+    let memory = work.memory;
     let former_prefixes = object_prefixes(identity, id);
     for (from, to) in former_prefixes.iter().zip(&object_prefixes(&free, id)) {
         let copy = |listed: store::Listed| async move {
+            let _memory = memory.for_object(listed.size).await;
             let new_key = listed.key.replacen(from, to, 1);
             store
                 .copy(&listed.key, &new_key)
@@ -357,7 +361,9 @@ async fn copy_to_free_name(
         // Segments of an event index have no object id, and are of no use to the rebuilt stream.
         let objects = walk::objects(store, from, None)
             .try_filter(|listed| ready(key::object_id(&listed.key).is_some()));
-        objects.try_for_each_concurrent(16, copy).await?;
+        objects
+            .try_for_each_concurrent(REQUESTS_AT_ONCE, copy)
+            .await?;
     }
     let entry = CatalogEntry {
         name: free.name,

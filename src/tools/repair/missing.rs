@@ -15,6 +15,8 @@ pub(crate) struct Missing {
     pub(crate) comparison: Comparison,
     /// Where the backup is, in the form of `--from`.
     pub(crate) url: String,
+    /// The options that name the store and the credentials of the backup. Without them, a command would use another store.
+    pub(crate) options: Vec<String>,
 }
 
 /// What brings the saved records of a stream back.
@@ -59,7 +61,19 @@ impl Missing {
         streams.any(|stream| stream.lack != Lack::FeedRebuilt)
     }
 
-    fn command(&self, stream: &LackingStream) -> String {
+    /// A command line that begins with these words, and ends with these names.
+    fn command(&self, start: &[&str], names: &[&str]) -> String {
+        let mut words = start.to_vec();
+        words.extend(self.options.iter().map(String::as_str));
+        if names.iter().any(|name| name.starts_with('-')) {
+            words.push("--");
+        }
+        words.extend(names);
+        let words: Vec<_> = words.into_iter().map(for_shell).collect();
+        words.join(" ")
+    }
+
+    fn restore_command(&self, stream: &LackingStream) -> String {
         let mut words = vec!["leat", "restore", "--from", &self.url];
         words.extend(["--at", &stream.generation]);
         if let ContainerName::Bucket(_) = stream.container {
@@ -69,11 +83,7 @@ impl Missing {
         if stream.lack != Lack::ContainerGone {
             names.extend(stream.name.as_ref().map(StreamName::as_str));
         }
-        if names.iter().any(|name| name.starts_with('-')) {
-            words.push("--");
-        }
-        let words: Vec<_> = words.into_iter().chain(names).map(for_shell).collect();
-        words.join(" ")
+        self.command(&words, &names)
     }
 
     fn write_streams(&self, f: &mut fmt::Formatter<'_>, remedy: Remedy) -> fmt::Result {
@@ -95,10 +105,10 @@ impl Missing {
             let problem = Problem::new(Some(&stream.container), name, message);
             writeln!(f, "  {problem}")?;
             // One command restores all streams of a basin or bucket that is gone.
-            let command = self.command(stream);
+            let command = self.restore_command(stream);
             if streams
                 .peek()
-                .is_none_or(|next| self.command(next) != command)
+                .is_none_or(|next| self.restore_command(next) != command)
             {
                 writeln!(f, "    {command}")?;
             }
@@ -119,6 +129,12 @@ fn for_shell(word: &str) -> String {
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let found = &self.comparison;
+        if found.lacks_generation {
+            writeln!(
+                f,
+                "note: the backup has no complete generation of these streams, so they were not compared with it"
+            )?;
+        }
         if found.is_partial {
             writeln!(
                 f,
@@ -151,11 +167,11 @@ impl fmt::Display for Missing {
             self.write_streams(f, remedy)?;
         }
         if !found.streams.is_empty() {
-            writeln!(
-                f,
-                "Add the options with which you have named the store. To give up these records instead, run `leat backup --to {} --accept-losses`.",
-                for_shell(&self.url)
-            )?;
+            let accept = self.command(
+                &["leat", "backup", "--to", &self.url, "--accept-losses"],
+                &[],
+            );
+            writeln!(f, "To give up these records instead, run `{accept}`.")?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::{fmt, ops::Range};
 use crate::tools::inspect::{Damage, Finding, Problem};
 use crate::tools::repair::effect::{Effect, Line, NextStep};
 use crate::types::display::{count, records};
-use crate::types::name::ContainerName;
+use crate::types::name::{ContainerName, StreamName};
 
 /// Ranges of positions that the summary names for one stream. Its step names all.
 const RANGES_MAX: usize = 4;
@@ -52,6 +52,11 @@ impl Plan {
     pub(crate) fn is_progress_after(&self, previous: Option<&Self>) -> bool {
         self.effects().next().is_some()
             && previous.is_none_or(|previous| previous.steps != self.steps)
+    }
+
+    /// The names to which this plan moves streams that cannot keep their own.
+    pub(crate) fn new_names(&self) -> impl Iterator<Item = &StreamName> {
+        self.effects().filter_map(|effect| effect.new_name.as_ref())
     }
 
     fn effects(&self) -> impl Iterator<Item = &Effect> {

@@ -4,6 +4,7 @@
 //! knows, because a backup has no authority over an intact ref. See `docs/design/repairs.md`.
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::SavedVersion;
 use crate::storage::format::manifest::{LogState, Manifest};
@@ -11,9 +12,9 @@ use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
 use crate::storage::format::{erased::Form, index::Ref, placeholder::is_placeholder};
 use crate::storage::{damaged::SET_ASIDE, key};
 use crate::tools::repair::chunk::{has_same_records, has_times_of, size_of_records};
-use crate::tools::repair::numbering::unbounded;
 use crate::tools::repair::piece::{Digests, Piece, Source};
 use crate::tools::repair::work::{Result, Work};
+use crate::tools::repair::{memory::REQUESTS_AT_ONCE, numbering::unbounded};
 use crate::tools::repair::{
     overlap::intersection, unreferenced::UnreferencedChunks, writer::Uploaded, writer::Writer,
 };
@@ -216,28 +217,24 @@ pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifes
     let saved_bytes = writer.work.saved_bytes();
     writer.work.reserve(saved_bytes).await;
     let start = next.log.next_seq_num;
-    for piece in pieces(writer.work, &UnreferencedChunks::default(), &unbounded()) {
-        let newer = intersection(&piece.span.seq_nums(), &(start..u64::MAX));
-        if newer.is_empty() {
-            continue;
-        }
-        let piece = Digests::default().cut(writer, &piece, newer).await?;
-        let slots = Box::pin(piece.read(writer)).await?;
-        let mut span = piece.span;
-        if !is_whole(&slots, &span)
-            || span.first_arrival_ms < next.log.last_arrival_ms
-            || span.last_timestamp < next.log.last_timestamp
-        {
+    let newer = pieces_after(writer, &next.log).await?;
+    let fitting = newer.iter().take_while(|piece| {
+        piece.span.first_arrival_ms >= next.log.last_arrival_ms
+            && piece.span.last_timestamp >= next.log.last_timestamp
+    });
+    let uploads = stream::iter(fitting).map(|piece| Box::pin(upload_if_whole(writer, piece)));
+    let uploads: Vec<_> = uploads.buffered(REQUESTS_AT_ONCE).try_collect().await?;
+    let mut uploads = uploads.into_iter();
+    for Piece { span, .. } in newer {
+        let Some(uploaded) = uploads.next().flatten() else {
             writer.work.does_with_records(format!(
                 "ignore the backup from record {} on, because it is damaged or does not fit",
                 span.base_seq
             ));
             return Ok(());
-        }
-        span.timestamp_floor = span.timestamp_floor.max(next.log.last_timestamp);
+        };
         let arrival_ms = next.log.last_arrival_ms;
         writer.append_lost(next, span.base_seq, arrival_ms).await?;
-        let uploaded = writer.upload(span, slots).await?;
         let chunks = writer.accept(uploaded);
         writer.append_chunks(next, chunks).await?;
     }
@@ -248,4 +245,31 @@ pub(super) async fn append_newer(writer: &mut Writer<'_, '_>, next: &mut Manifes
         };
     }
     Ok(())
+}
+
+/// The saved records that come after the end of a log.
+async fn pieces_after(writer: &Writer<'_, '_>, log: &LogState) -> Result<Vec<Piece>> {
+    let mut found = Vec::new();
+    let mut last_timestamp = log.last_timestamp;
+    for piece in pieces(writer.work, &UnreferencedChunks::default(), &unbounded()) {
+        let newer = intersection(&piece.span.seq_nums(), &(log.next_seq_num..u64::MAX));
+        if newer.is_empty() {
+            continue;
+        }
+        let mut piece = Digests::default().cut(writer, &piece, newer).await?;
+        piece.span.timestamp_floor = piece.span.timestamp_floor.max(last_timestamp);
+        last_timestamp = piece.span.last_timestamp;
+        found.push(piece);
+    }
+    Ok(found)
+}
+
+/// Writes the records of a piece, unless some of them are damaged.
+async fn upload_if_whole(writer: &Writer<'_, '_>, piece: &Piece) -> Result<Option<Uploaded>> {
+    let _memory = writer.work.memory.for_records(&piece.chunk).await;
+    let slots = Box::pin(piece.read(writer)).await?;
+    if !is_whole(&slots, &piece.span) {
+        return Ok(None);
+    }
+    Ok(Some(writer.upload(piece.span, slots).await?))
 }

@@ -23,7 +23,10 @@ fn large(seq_num: u64) -> String {
 
 /// A store and its backup with these streams, each of which has so many chunks.
 async fn saved(streams: &[String], chunks: u64) -> Cluster {
-    let cluster = Cluster::timed();
+    saved_in(Cluster::timed(), streams, chunks).await
+}
+
+async fn saved_in(cluster: Cluster, streams: &[String], chunks: u64) -> Cluster {
     let process = cluster.process_with_basin().await;
     for seq_num in 0..chunks {
         cluster.clock.advance_ms(10);
@@ -64,6 +67,14 @@ async fn the_chunks_of_one_stream_are_not_taken_one_by_one() {
         heal_within(&cluster, 180).await;
         assert_stream(&cluster.process(), "s0", 200, 0..0).await;
     }
+}
+
+#[apply(simulated_test!)]
+async fn the_records_of_a_lost_express_store_are_not_taken_one_by_one() {
+    let cluster = saved_in(Cluster::timed().with_express(), &streams(1), 200).await;
+    lose(&cluster, "express/").await;
+    heal_within(&cluster, 180).await;
+    assert_stream(&cluster.process(), "s0", 200, 0..0).await;
 }
 
 #[apply(simulated_test!)]
