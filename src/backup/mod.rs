@@ -28,6 +28,7 @@
 //! | `schedule` | backups at an interval, for a function |
 //! | `report` | what the commands print |
 //! | `rescue`, `saved_rows`, `saved_stream` | find and read what a repair takes from a backup |
+//! | `ownership` | whether a backup belongs to the store that is repaired |
 //! | `comparison` | what a store still lacks after its repair |
 //!
 //! `storage/format/backup.rs` has the format, `docs/backup.md` the manual.
@@ -46,6 +47,7 @@ mod job;
 mod loss;
 mod marker;
 mod opening;
+mod ownership;
 mod pass;
 mod prune;
 mod report;
@@ -67,8 +69,6 @@ mod verify;
 
 use std::sync::Arc;
 
-use futures::future::try_join;
-
 pub(crate) use comparison::{Comparison, Lack, LackingStream};
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
 pub(crate) use rescue::Rescue;
@@ -82,7 +82,6 @@ pub use selection::Selection;
 use crate::backup::archive::Archive;
 use crate::engine::Engine;
 use crate::service::Service;
-use crate::storage::format::backup::Generation;
 use crate::storage::{frame::Damaged, placement, startup::PROBE_TIMEOUT};
 use crate::store::{self, ProbeError, Store, probe_with_workarounds};
 use crate::types::{id::random_hex, name::ContainerName, time::Deadline};
@@ -197,28 +196,22 @@ impl Backup {
         Ok(probed)
     }
 
-    /// The newest readable generation, which may be unfinished.
-    async fn last_generation(&self) -> Result<Option<Generation>> {
+    /// Id and URL of the store that was saved last, if known.
+    pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
         for key in self.archive.generations().await?.iter().rev() {
             if let Some(found) = self.archive.load_readable(key).await? {
-                return Ok(Some(found.doc));
+                if found.doc.source_url.is_empty() {
+                    return Ok(None);
+                }
+                return Ok(Some((found.doc.source, found.doc.source_url)));
             }
         }
         Ok(None)
     }
 
-    /// Id and URL of the store that was saved last, if known.
-    pub(crate) async fn last_source(&self) -> Result<Option<(String, String)>> {
-        let last = self.last_generation().await?;
-        Ok(last
-            .filter(|last| !last.source_url.is_empty())
-            .map(|last| (last.source, last.source_url)))
-    }
-
     /// Fails if this is the backup of another store.
     pub(crate) async fn check_source(&self, store: &Engine) -> Result<()> {
-        let (last, record) = try_join(self.last_generation(), save::load_record(store)).await?;
-        last.map_or(Ok(()), |last| save::check_source(&last, record.as_ref()))
+        ownership::check(&self.archive, store).await
     }
 
     /// Finds what the newest complete generation has of the selection, and the store lacks. It changes nothing.

@@ -204,8 +204,10 @@ async fn streams_and_basins_that_are_gone_without_a_trace_are_named_with_their_r
 
 #[tokio::test]
 async fn deletions_trims_and_erasures_since_the_backup_are_no_loss() {
-    let site = Site::with(&["deleted", "again", "trimmed", "erased"]).await;
+    let site = Site::with(&["deleted", "again", "trimmed", "erased", "orders"]).await;
+    add_tokens_and_subscriptions(&site).await;
     site.save(0);
+    site.delete("/streams/orders").await;
     site.delete("/streams/deleted").await;
     site.delete("/streams/again").await;
     {
@@ -290,6 +292,31 @@ async fn a_comparison_that_is_not_complete_says_so() {
         let said = site.repair(&[], 0);
         assert!(said.contains(note), "{said}");
     }
+}
+
+#[tokio::test]
+async fn a_store_that_has_lost_its_id_still_gets_its_backup() {
+    for folder in ["basins", "catalog"] {
+        let site = Site::with(&["orders"]).await;
+        site.append("orders", &"x".repeat(40_000)).await;
+        site.save(0);
+        std::fs::remove_file(site.store.path().join("meta/store")).unwrap();
+        site.lose(folder);
+        site.lose("data");
+        drop(site.serve());
+        site.repair(&[], 0);
+        assert_eq!(site.read("orders").await[..2], ["0", "1"]);
+    }
+}
+
+#[tokio::test]
+async fn a_restored_store_does_not_get_the_backup_of_its_original() {
+    let mut site = Site::with(&["orders"]).await;
+    site.save(0);
+    site.store = tempfile::tempdir().unwrap();
+    let from = site.backup.path().to_str().unwrap();
+    site.run(&["restore", "--from", from, "--yes"], 0);
+    assert!(site.repair(&[], 1).contains("the store with the id"));
 }
 
 /// Adds the tokens `web` and `revoked`, and the subscriptions `mailer` and `deleted`.

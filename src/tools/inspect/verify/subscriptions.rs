@@ -72,6 +72,10 @@ pub(super) async fn check_all(
         let Ok(Some(version)) = version else {
             continue;
         };
+        // A tombstone has no records. The subscriptions of a deleted stream stay until a sweep ends them.
+        if !version.doc.header.is_live() {
+            continue;
+        }
         let identity = container.identity(&name);
         let losses: Vec<_> = subscriptions
             .iter()
