@@ -18,8 +18,10 @@ async fn a_plan_prints_each_warning_once_and_ends_with_the_streams_that_need_att
     let process = cluster.process_with_basin().await;
     for (index, stream) in streams(60).iter().enumerate() {
         process.append(stream, &[&body(0)]).await.expect("appended");
-        for _ in 0..index {
-            process.append(stream, &["x"]).await.expect("appended");
+        // Streams of the same length would be printed together.
+        if index > 0 {
+            let appended = process.append(stream, &vec!["x"; index]).await;
+            appended.expect("appended");
         }
     }
     process.append("hole", &[&body(0)]).await.expect("appended");
@@ -101,15 +103,16 @@ async fn a_damaged_subscription_or_token_is_named_with_its_cure_and_holds_up_no_
             assert!(found.contains(part), "{found}");
         }
 
-        // Unlisted streams are searched for only if all else was read, and a journal waits for the other repairs.
+        // Unlisted streams are searched for only if all else was read, and a journal waits until they are listed.
         lose(&cluster, "catalog/").await;
         let journal = keys(&cluster, "journal/").await;
         let index = journal.iter().find(|key| key.ends_with("index"));
         harm(&cluster, index.expect("an index"), Harm::Overwritten).await;
         let repairer = repairer(&cluster, cluster.store.clone());
-        for _ in 0..3 {
+        for waiting_journals in [1, 0, 0] {
             let plan = repairer.plan(None, None).await.expect("planned");
-            assert_eq!(repairer.apply(&plan).await, [], "{plan}");
+            let failures = repairer.apply(&plan).await;
+            assert_eq!(failures.len(), waiting_journals, "{failures:?}: {plan}");
         }
         assert_eq!(problems(&cluster).await.join("\n"), found);
         assert_stream(&cluster.process(), "s0", 3, 0..0).await;

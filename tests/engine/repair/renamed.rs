@@ -9,7 +9,9 @@ use crate::helpers::erasure::{
     append_later, clean_up, erase, fill, lose_manifest, note, odd, secrets, secrets_in, with_feed,
 };
 use crate::helpers::objects::lose;
-use crate::helpers::repair::{assert_stream, body, heal, manifest_of, repair, small, with_chunks};
+use crate::helpers::repair::{
+    assert_stream, body, heal, healer, manifest_of, repair, small, with_chunks,
+};
 
 /// Loses the manifest of `s`, and lets an append take its name. Returns the start of the name that a repair will give it.
 async fn take_name(cluster: &Cluster) -> String {
@@ -66,6 +68,10 @@ async fn an_erasure_under_the_former_name_reaches_a_renamed_stream() {
         }
         let lost = take_name(&cluster).await;
         if !is_before_loss {
+            // Erasures are refused until the first plan has moved the lost stream. The second one rebuilds it.
+            let repairer = healer(&cluster, cluster.store.clone());
+            let plan = repairer.plan(None, None).await.expect("planned");
+            assert_eq!(repairer.apply(&plan).await, []);
             erase(&cluster.process(), &odd()).await.expect("erased");
         }
         let shown = heal(&cluster).await;
