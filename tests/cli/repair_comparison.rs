@@ -13,6 +13,9 @@ use crate::sweep_and_inspect::{files, leat, text};
 const ROOT: &str = "the-root-token-of-this-test";
 const LACKS: &str = "the store lacks records that the backup has";
 
+/// Each file of a store begins with its version.
+const FILE_VERSION_BYTES: usize = 16;
+
 /// A store in a folder, and the place of its backup.
 struct Site {
     store: TempDir,
@@ -35,9 +38,12 @@ impl Site {
     }
 
     fn serve(&self) -> (Server, Client) {
-        let root = crate::variables([("LEAT_ROOT_TOKEN", ROOT)]);
+        let variables = crate::variables([
+            ("LEAT_ROOT_TOKEN", ROOT),
+            ("LEAT_WEBHOOK_HOSTS", "127.0.0.1"),
+        ]);
         let server = ServerOptions::on_folder(self.store.path())
-            .variables(&root)
+            .variables(&variables)
             .start();
         let client = Client::on(&server, "demo-basin").with_token(ROOT);
         (server, client)
@@ -87,7 +93,8 @@ impl Site {
 
     fn manifest_of(&self, stream: &str) -> PathBuf {
         let is_its = |path: &PathBuf| {
-            let manifest = Manifest::decode_any(&std::fs::read(path).unwrap().into());
+            let content = std::fs::read(path).unwrap().split_off(FILE_VERSION_BYTES);
+            let manifest = Manifest::decode_any(&content.into());
             let identity = manifest.ok().and_then(|manifest| manifest.identity);
             identity.is_some_and(|identity| identity.name.as_str() == stream)
         };
@@ -375,7 +382,7 @@ async fn a_damaged_subscription_fails_the_command_but_not_the_dropping_of_states
     add_tokens_and_subscriptions(&site).await;
     site.save(0);
     for document in files(site.store.path(), "subscriptions/documents") {
-        std::fs::write(document, "something else").unwrap();
+        std::fs::write(document, [b'x'; 2 * FILE_VERSION_BYTES]).unwrap();
     }
     assert!(
         site.run(&["inspect", "--verify"], 1)
