@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::{Either, select};
 
 use crate::backup::{Result, Selection};
@@ -15,6 +16,7 @@ use crate::service::Service;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{Generation, RestoreMarker};
 use crate::storage::key;
+use crate::store::{self, Store};
 
 /// Age at which a long restore writes its marker again.
 const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
@@ -87,7 +89,7 @@ impl<'a> Marker<'a> {
                 generation: generation.key(),
                 written_ms: now_ms,
             };
-            self.target.store().put(&self.key, marker.encode()).await?;
+            put_marker(&**self.target.store(), &self.key, &marker).await?;
             self.written_ms = Some(now_ms);
         }
         Ok(())
@@ -131,16 +133,49 @@ impl<'a> Marker<'a> {
         }
         let mut marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
         marker.written_ms = 0;
-        store.put(&key, marker.encode()).await?;
-        Ok(())
+        put_marker(store, &key, &marker).await
     }
 
     /// Ends the restore. The restore of a basin or bucket also completes the interrupted restores of its streams.
     pub(super) async fn remove(&self) -> Result<()> {
-        let store = self.target.store();
+        let store = &**self.target.store();
         if let Selection::Container(name) = self.selection {
-            store.delete(&RestoreMarker::key_of_streams(name)).await?;
+            delete_marker(store, &RestoreMarker::key_of_streams(name)).await?;
         }
-        Ok(store.delete(&self.key).await?)
+        delete_marker(store, &self.key).await
     }
+}
+
+pub(super) async fn put_marker(store: &dyn Store, key: &str, marker: &RestoreMarker) -> Result<()> {
+    let bytes = marker.encode();
+    match store.put(key, bytes.clone()).await {
+        Ok(_) => Ok(()),
+        Err(error) => check_effect(store, key, Some(bytes), error).await,
+    }
+}
+
+pub(super) async fn delete_marker(store: &dyn Store, key: &str) -> Result<()> {
+    match store.delete(key).await {
+        Ok(()) => Ok(()),
+        Err(error) => check_effect(store, key, None, error).await,
+    }
+}
+
+/// Succeeds if a write has only lost its response, so that the store has the `expected` content.
+///
+/// A silent write of a marker is not sent again. The first attempt could arrive after the second one, and then bring the
+/// marker back, or remove that of a later restore.
+async fn check_effect(
+    store: &dyn Store,
+    key: &str,
+    expected: Option<Bytes>,
+    error: store::Error,
+) -> Result<()> {
+    if matches!(error, store::Error::Indefinite { .. })
+        && let Ok(found) = store.get(key).await
+        && found.map(|object| object.bytes) == expected
+    {
+        return Ok(());
+    }
+    Err(error.into())
 }

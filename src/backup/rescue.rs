@@ -13,6 +13,7 @@ use std::sync::Arc;
 use futures::{TryStreamExt, future::try_join};
 use tokio::sync::{Mutex, OnceCell};
 
+use crate::backup::marker::{delete_marker, put_marker};
 use crate::backup::saved_stream::{SavedStream, SavedVersion};
 use crate::backup::{Backup, Error, Mode, Result, archive::Archive, erasures::Erasures};
 use crate::backup::{saved_rows::SavedRows, table::container_in};
@@ -157,7 +158,7 @@ impl Rescue {
             if let Some(object) = store.get(&listed.key).await?
                 && RestoreMarker::decode(&object.bytes, 0).generation == REPAIR
             {
-                store.delete(&listed.key).await?;
+                delete_marker(store, &listed.key).await?;
             }
             Ok::<_, Error>(())
         });
@@ -196,8 +197,7 @@ impl Rescue {
             generation,
             written_ms: now_ms,
         };
-        store.put(&key, marker.encode()).await?;
-        Ok(())
+        put_marker(&**store, &key, &marker).await
     }
 
     async fn load_tables(&self, name: &ContainerName, now_ms: u64) -> Result<Vec<Table>> {

@@ -37,7 +37,8 @@ pub(crate) fn is_harmless_twice(operation: Operation, key: &str) -> bool {
         // The catalog entry of a stream and the checkpoint of a feed also belong to one incarnation, which has ended.
         (Delete, ["catalog" | "feeds", ..]) => true,
 
-        // These objects only tell other processes to look at subscriptions. A sweep looks at them in any case.
+        // These objects only tell other processes to look at subscriptions. A duplicate can hide a newer announcement
+        // by restoring the former ETag, but a sweep looks at the subscriptions in any case.
         (Put, ["subscriptions", "changed" | "revised" | "handed-over", ..]) => true,
         // A scan checks the marker of a wake stream against the subscriptions, and corrects or removes it.
         (Put, ["subscriptions", "wake-streams", _]) => true,

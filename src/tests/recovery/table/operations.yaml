@@ -16,8 +16,8 @@ allowed_errors:
     faults: [Refused, Silent, ResponseLost]
     rows: [revokeAccessToken]
   # After a second attempt, the first one could bring the marker back, or remove that of a later restore.
-  - { request: PUT meta/restore, faults: [Silent, ResponseLost], rows: [command/restore] }
-  - { request: DELETE meta/restore, faults: [Silent, ResponseLost], rows: [command/restore] }
+  - { request: PUT meta/restore, faults: [Silent], rows: [command/restore] }
+  - { request: DELETE meta/restore, faults: [Silent], rows: [command/restore] }
 
 quick_rows: [
     accountMetrics, append, append/chunk, append/creating, append/foreign_journal, append/in_feed, append/old_cache,
