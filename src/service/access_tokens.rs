@@ -498,7 +498,7 @@ fn decode(key: &str, bytes: &bytes::Bytes) -> Result<StoredToken> {
 mod tests {
     use super::*;
     use crate::service::{Options, Service};
-    use crate::store::{RequestFault, Retrying, SimulatedBucket, StoreRequest};
+    use crate::store::{Fault, Retrying, SimulatedBucket, StoreRequest};
     use crate::types::access::{AccessToken, IssuedToken};
     use crate::types::time::Clock;
 
@@ -528,7 +528,7 @@ mod tests {
             kind: "PUT tokens".to_owned(),
             number: 1,
         };
-        bucket.start_recording(Some((first_put, RequestFault::Silent)));
+        bucket.start_recording(Some((first_put, Fault::Held)));
         let issued = tokens.issue_with_retries(new.into(), text).await.unwrap();
         assert_eq!(stored_key().await, key_of(&issued));
 

@@ -72,13 +72,13 @@ mod tests {
 
     use super::*;
     use crate::runtime::priority::Priority;
-    use crate::store::{Fault, RequestFault, Retrying, SimulatedBucket, Store, StoreRequest};
+    use crate::store::{Fault, Outage, Retrying, SimulatedBucket, Store, StoreRequest};
     use crate::types::time::monotonic;
 
     const CHUNK: &str = "data/inf/a4/1/2";
     const ERASURE: &str = "meta/erasures/basin-a/1";
 
-    fn store_with(kind: &str, fault: RequestFault) -> (Retrying, SimulatedBucket) {
+    fn store_with(kind: &str, fault: Fault) -> (Retrying, SimulatedBucket) {
         let bucket = SimulatedBucket::default();
         let first = StoreRequest {
             kind: kind.to_owned(),
@@ -90,7 +90,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_hedge_of_a_silent_write_follows_after_two_seconds_on_a_new_connection() {
-        let (store, bucket) = store_with("PUT data", RequestFault::Silent);
+        let (store, bucket) = store_with("PUT data", Fault::Held);
         let began = monotonic();
         store.put(CHUNK, Bytes::new()).await.unwrap();
         assert_eq!((monotonic() - began).as_secs(), 2);
@@ -101,7 +101,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_to_a_slow_store_takes_as_long_as_its_first_attempt() {
         let bucket = SimulatedBucket::default();
-        bucket.set_fault(Fault::Delays(Duration::from_secs(3)));
+        bucket.set_outage(Outage::delays(Duration::from_secs(3)));
         for key in [CHUNK, ERASURE, "tokens/a", "meta/restore"] {
             let store = Retrying::new(bucket.store());
             let began = monotonic();
@@ -115,7 +115,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_conflict_of_the_hedge_does_not_hide_that_the_first_attempt_may_have_written() {
-        let (store, _) = store_with("PUT meta/erasures", RequestFault::ResponseLost);
+        let (store, _) = store_with("PUT meta/erasures", Fault::HangAfterApply);
         let error = store.create(ERASURE, Bytes::new()).await.unwrap_err();
         assert!(matches!(error, Error::Indefinite { .. }), "{error}");
     }
@@ -124,7 +124,7 @@ mod tests {
     async fn an_unlisted_write_gets_one_attempt_whose_limit_depends_on_who_waits() {
         for (priority, limit_secs) in [(Priority::New, 7), (Priority::Background, 30)] {
             let bucket = SimulatedBucket::default();
-            bucket.set_fault(Fault::Delays(Duration::from_secs(60)));
+            bucket.set_outage(Outage::delays(Duration::from_secs(60)));
             let store = Retrying::new(bucket.store());
             let writes = async {
                 let began = monotonic();

@@ -57,6 +57,8 @@ mod delegate;
 mod encryption;
 mod explain;
 mod express;
+#[cfg(test)]
+mod fault;
 mod file_url;
 mod harmless;
 mod hedging;
@@ -108,6 +110,8 @@ pub(crate) use explain::{
 };
 pub use express::WithExpress;
 #[cfg(test)]
+pub(crate) use fault::Fault;
+#[cfg(test)]
 pub(crate) use harmless::is_harmless_twice;
 pub(crate) use hedging::resent_by_caller;
 pub(crate) use limiter::send_by;
@@ -132,7 +136,7 @@ pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
 pub(crate) use shared_work::SharedWork;
 #[cfg(test)]
-pub(crate) use simulated_bucket::{Fault, RequestFault, SimulatedBucket, StoreRequest, Traffic};
+pub(crate) use simulated_bucket::{Outage, SimulatedBucket, StoreRequest, Traffic};
 pub(crate) use trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 

@@ -152,19 +152,19 @@ impl<S: Store> Store for Sessions<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{Fault, SimulatedBucket};
+    use crate::store::{Outage, SimulatedBucket};
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_request_discards_the_connections_unless_others_get_responses() {
         for (responses, pools) in [(1, 2), (SIGNS_OF_LIFE_MIN, 1)] {
             let bucket = SimulatedBucket::default();
             let store = bucket.store();
-            bucket.set_fault(Fault::Stalls);
+            bucket.set_outage(Outage::STALLS);
             let mut silent = store.get("key");
             tokio::time::timeout(SILENCE_MAX * 2, &mut silent)
                 .await
                 .unwrap_err();
-            bucket.set_fault(Fault::None);
+            bucket.set_outage(Outage::None);
             for _ in 0..responses {
                 store.get("key").await.unwrap();
             }

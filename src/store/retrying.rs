@@ -313,7 +313,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::store::{Fault, SimulatedBucket};
+    use crate::store::{Outage, SimulatedBucket};
     use crate::types::time::monotonic;
 
     fn unclear() -> Error {
@@ -372,17 +372,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_background_work_waits_for_the_end_of_throttling() {
         for (priority, fault, secs, succeeds) in [
-            (Priority::Background, Fault::RefusesPercent(100), 60, true),
-            (Priority::Background, Fault::RefusesPercent(100), 180, false),
-            (Priority::Background, Fault::Down, 10, false),
-            (Priority::New, Fault::RefusesPercent(100), 10, false),
+            (Priority::Background, Outage::RefusesPercent(100), 60, true),
+            (
+                Priority::Background,
+                Outage::RefusesPercent(100),
+                180,
+                false,
+            ),
+            (Priority::Background, Outage::DOWN, 10, false),
+            (Priority::New, Outage::RefusesPercent(100), 10, false),
         ] {
             let bucket = SimulatedBucket::default();
             let store = Retrying::new(bucket.store());
-            bucket.set_fault(fault);
+            bucket.set_outage(fault);
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(secs)).await;
-                bucket.set_fault(Fault::None);
+                bucket.set_outage(Outage::None);
             });
             let (get, put, copy, delete, create) = tokio::join!(
                 priority.scope(store.get("a")),

@@ -19,7 +19,7 @@ use percent_encoding::percent_decode_str;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::sleep;
 
-use crate::store::{S3Options, Store, s3::s3_over};
+use crate::store::{Fault, S3Options, Store, s3::s3_over};
 use crate::types::id::random_below;
 use crate::types::time::{monotonic, rfc3339, wall_ms};
 
@@ -28,12 +28,9 @@ const BURST: Duration = Duration::from_millis(200);
 /// Time after which a connection without a response breaks.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Delay of a request with [`RequestFault::Slow`]. It causes a hedge, but fits into the time of an append.
-const SLOW_REQUEST_TIME: Duration = Duration::from_millis(3_500);
-
-/// What is wrong with the bucket.
+/// What is wrong with the whole bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum Outage {
     #[default]
     None,
     /// It answers this many requests with 503.
@@ -42,27 +39,19 @@ pub(crate) enum Fault {
     RefusesPercent(u64),
     /// It answers the requests above this number per second with 503.
     AllowsRate(u32),
-    /// It executes requests, but never answers them.
-    Stalls,
-    /// It answers after this additional time.
-    Delays(Duration),
-    /// Like `Delays`, for the requests whose [kind](StoreRequest::kind) starts with this text.
-    DelaysKind(&'static str, Duration),
-    /// It answers all requests with 500.
-    Down,
+    /// Each request has this fault.
+    Each(Fault),
+    /// Each request whose [kind](StoreRequest::kind) starts with this text has this fault.
+    EachOfKind(&'static str, Fault),
 }
 
-/// What goes wrong with a single request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
-pub(crate) enum RequestFault {
-    /// The bucket answers it with 503.
-    Refused,
-    /// It gets no response, and only [`SimulatedBucket::execute_late_request`] executes it.
-    Silent,
-    /// The bucket executes it, but it gets no response.
-    ResponseLost,
-    /// The bucket executes and answers it after 3.5 s, even if its caller has given up.
-    Slow,
+impl Outage {
+    pub(crate) const DOWN: Self = Self::Each(Fault::Answer(500));
+    pub(crate) const STALLS: Self = Self::Each(Fault::HangAfterApply);
+
+    pub(crate) fn delays(time: Duration) -> Self {
+        Self::Each(Fault::AnswerLate(time))
+    }
 }
 
 /// Identifies a request in each run of an operation, although keys are random and concurrent requests change places.
@@ -89,12 +78,12 @@ pub(crate) struct SimulatedBucket(Arc<Mutex<State>>);
 struct State {
     content: Arc<Mutex<Content>>,
     latencies: Latencies,
-    fault: Fault,
+    outage: Outage,
     /// The time until which the accepted requests have used up a limited rate.
     busy_until: Option<Instant>,
     traffic: Traffic,
     recording: Option<Recording>,
-    /// The request that [`RequestFault::Silent`] or [`RequestFault::Slow`] has held back.
+    /// The request that [`Fault::Held`] or [`Fault::Delay`] has held back.
     late_request: Option<(Parts, Bytes)>,
 }
 
@@ -117,7 +106,7 @@ impl Default for Latencies {
 #[derive(Debug)]
 struct Recording {
     requests: Vec<StoreRequest>,
-    fault: Option<(StoreRequest, RequestFault)>,
+    fault: Option<(StoreRequest, Fault)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -151,8 +140,8 @@ impl SimulatedBucket {
         state.content.lock().objects.retain(|key, _| !is_lost(key));
     }
 
-    pub(crate) fn set_fault(&self, fault: Fault) {
-        self.0.lock().fault = fault;
+    pub(crate) fn set_outage(&self, outage: Outage) {
+        self.0.lock().outage = outage;
     }
 
     /// Sets the shortest latencies of PUTs and of all other requests.
@@ -182,7 +171,7 @@ impl SimulatedBucket {
     }
 
     /// Records the requests from now on, and gives at most one of them a fault.
-    pub(crate) fn start_recording(&self, fault: Option<(StoreRequest, RequestFault)>) {
+    pub(crate) fn start_recording(&self, fault: Option<(StoreRequest, Fault)>) {
         let requests = Vec::new();
         self.0.lock().recording = Some(Recording { requests, fault });
     }
@@ -216,13 +205,13 @@ impl HttpService for SimulatedBucket {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let fault = self.0.lock().fault;
-        let own_fault = self.0.lock().record(&head);
-        let mut response = self.0.lock().respond(&head, body, own_fault);
-        if own_fault == Some(RequestFault::Slow) {
+        let fault = self.0.lock().choose_fault(&head);
+        let mut response = self.0.lock().respond(&head, body, fault);
+        if let Some(Fault::Delay(time)) = fault {
+            // The request is executed even if its caller gives up.
             let bucket = self.clone();
             let execution = tokio::spawn(async move {
-                sleep(SLOW_REQUEST_TIME).await;
+                sleep(time).await;
                 bucket.execute_late_request()
             });
             response = execution.await.unwrap();
@@ -239,20 +228,24 @@ impl HttpService for SimulatedBucket {
             let cause = std::io::Error::other("timed out");
             return Err(HttpError::new(HttpErrorKind::Timeout, cause));
         };
-        match fault {
-            Fault::Delays(time) => sleep(time).await,
-            Fault::DelaysKind(kind, time) if kind_of(&head).starts_with(kind) => sleep(time).await,
-            _ => {}
+        if let Some(Fault::AnswerLate(time)) = fault {
+            sleep(time).await;
         }
         Ok(response)
     }
 }
 
 impl State {
-    /// Counts a request, and returns its own fault.
-    fn record(&mut self, request: &Parts) -> Option<RequestFault> {
+    /// Counts and records a request, and returns its fault.
+    fn choose_fault(&mut self, request: &Parts) -> Option<Fault> {
         self.traffic.requests += 1;
-        self.recording.as_mut()?.add(request)
+        let recording = self.recording.as_mut();
+        let own_fault = recording.and_then(|recording| recording.add(request));
+        own_fault.or_else(|| match self.outage {
+            Outage::Each(fault) => Some(fault),
+            Outage::EachOfKind(kind, fault) => kind_of(request).starts_with(kind).then_some(fault),
+            _ => (!self.try_admit()).then_some(Fault::Unavailable),
+        })
     }
 
     /// Handles a request, and returns its response if it gets one now.
@@ -260,32 +253,39 @@ impl State {
         &mut self,
         request: &Parts,
         body: Bytes,
-        own_fault: Option<RequestFault>,
+        fault: Option<Fault>,
     ) -> Option<HttpResponse> {
-        if self.fault == Fault::Down {
-            return Some(error(500, "InternalError"));
+        match fault {
+            None | Some(Fault::AnswerLate(_)) => Some(self.content.lock().execute(request, body)),
+            Some(Fault::HangAfterApply) => {
+                self.content.lock().execute(request, body);
+                None
+            }
+            Some(Fault::Held | Fault::Delay(_)) => {
+                let former = self.late_request.replace((request.clone(), body));
+                assert!(
+                    former.is_none(),
+                    "the bucket can hold back only one request"
+                );
+                None
+            }
+            Some(fault @ (Fault::Unavailable | Fault::Answer(_))) => {
+                self.traffic.refused += u32::from(fault == Fault::Unavailable);
+                let (status, code) = fault.error_response().unwrap();
+                Some(error(status, code))
+            }
+            Some(fault) => panic!("the bucket cannot inject {fault:?}"),
         }
-        if own_fault == Some(RequestFault::Refused) || !self.try_admit() {
-            self.traffic.refused += 1;
-            return Some(error(503, "SlowDown"));
-        }
-        if matches!(own_fault, Some(RequestFault::Silent | RequestFault::Slow)) {
-            self.late_request = Some((request.clone(), body));
-            return None;
-        }
-        let response = self.content.lock().execute(request, body);
-        let is_lost = own_fault == Some(RequestFault::ResponseLost) || self.fault == Fault::Stalls;
-        (!is_lost).then_some(response)
     }
 
     fn try_admit(&mut self) -> bool {
-        match self.fault {
-            Fault::RefusesNext(count @ 1..) => {
-                self.fault = Fault::RefusesNext(count - 1);
+        match self.outage {
+            Outage::RefusesNext(count @ 1..) => {
+                self.outage = Outage::RefusesNext(count - 1);
                 false
             }
-            Fault::RefusesPercent(percent) => random_below(100) >= percent,
-            Fault::AllowsRate(rate) => {
+            Outage::RefusesPercent(percent) => random_below(100) >= percent,
+            Outage::AllowsRate(rate) => {
                 let now = monotonic();
                 let busy_until = self.busy_until.unwrap_or(now).max(now);
                 if busy_until > now + BURST {
@@ -301,7 +301,7 @@ impl State {
 
 impl Recording {
     /// Records a request, and returns its fault.
-    fn add(&mut self, request: &Parts) -> Option<RequestFault> {
+    fn add(&mut self, request: &Parts) -> Option<Fault> {
         let kind = kind_of(request);
         let earlier = self.requests.iter().filter(|other| other.kind == kind);
         let number = earlier.count() + 1;

@@ -2,3 +2,4 @@
 
 mod fuzz;
 mod recovery;
+mod simulated_time;

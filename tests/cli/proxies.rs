@@ -102,7 +102,7 @@ impl Network {
 #[tokio::test]
 async fn a_role_is_assumed_through_the_proxy_if_direct_requests_are_dropped() {
     let network = Network::start().await;
-    network.direct.inject_every(1, "POST", "", Fault::Swallow);
+    network.direct.inject_every(1, "POST", "", Fault::Hang);
     network.assert_signer(&WEB_IDENTITY, "role").await;
     for profile in ["from-keys", "from-container"] {
         network
@@ -113,7 +113,7 @@ async fn a_role_is_assumed_through_the_proxy_if_direct_requests_are_dropped() {
 
 #[tokio::test]
 async fn a_role_is_assumed_directly_if_the_proxy_does_not_reach_sts() {
-    for fault in [Fault::Swallow, Fault::Answer(403)] {
+    for fault in [Fault::Hang, Fault::Answer(403)] {
         let network = Network::start().await;
         network.proxy.inject_every(1, "POST", "", fault);
         network.assert_signer(&WEB_IDENTITY, "role").await;
@@ -235,5 +235,5 @@ async fn a_proxy_that_hangs_or_is_unavailable_is_named_in_a_warning() {
         }
         panic!("the log does not name the {route}");
     };
-    tokio::join!(check(Fault::Swallow), check(Fault::Answer(503)));
+    tokio::join!(check(Fault::Hang), check(Fault::Answer(503)));
 }

@@ -10,8 +10,11 @@
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
 
+// `simulated_time` is also a part of the library, so it needs this name.
+use leat::types;
+
 #[macro_use]
-#[path = "../support/simulated_time.rs"]
+#[path = "../../src/tests/simulated_time.rs"]
 mod simulated_time;
 #[path = "../support/mod.rs"]
 mod support;

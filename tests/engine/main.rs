@@ -15,11 +15,16 @@
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
 
+// `simulated_time` is also a part of the library, so it needs this name.
+use leat::types;
+
 #[macro_use]
-#[path = "../support/simulated_time.rs"]
+#[path = "../../src/tests/simulated_time.rs"]
 mod simulated_time;
 #[path = "../support/bucket_policy.rs"]
 mod bucket_policy;
+#[path = "../../src/store/fault.rs"]
+mod fault;
 mod helpers;
 
 mod appends_and_reads;

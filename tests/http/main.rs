@@ -11,20 +11,23 @@
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
 
+// `simulated_time` is also a part of the library, so it needs this name.
+use leat::types;
+
 #[macro_use]
-#[path = "../support/simulated_time.rs"]
+#[path = "../../src/tests/simulated_time.rs"]
 mod simulated_time;
 #[path = "../engine/helpers/captured_log.rs"]
 mod captured_log;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/helpers/faulty_store.rs"]
+#[path = "../engine/helpers/faulty_store/mod.rs"]
 mod faulty;
 #[path = "../support/mod.rs"]
 mod support;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
 #[path = "../engine/helpers/timed_store.rs"]
 mod timed;
-use support::bucket_policy;
+use support::{bucket_policy, fault};
 
 use support::frames;
 

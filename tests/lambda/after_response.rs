@@ -38,7 +38,7 @@ async fn an_upload_delays_the_next_event_but_not_the_response() {
     for (round, gateway) in GATEWAYS.into_iter().enumerate() {
         let stream = format!("s-{round}");
         store(&function, &stream, "first").await;
-        function.proxy.inject("PUT", "/data/", 1, Fault::Hold);
+        function.proxy.inject("PUT", "/data/", 1, Fault::Held);
         function
             .call(gateway, &append(&stream, &filler()))
             .await
@@ -57,7 +57,7 @@ async fn a_platform_may_hold_a_response_until_the_next_event_even_if_an_upload_h
     store(&function, "s", "first").await;
     function
         .proxy
-        .inject("PUT", "/data/", usize::MAX, Fault::Hold);
+        .inject("PUT", "/data/", usize::MAX, Fault::Held);
     let event = append("s", &filler()).event(Gateway::Url);
     let invocation = function.runtime.invoke(&event, Duration::from_secs(4));
     function.runtime.wait_until_idle().await;
@@ -73,7 +73,7 @@ async fn a_platform_may_freeze_the_process_at_its_response() {
     let other = Function::without_basin("frozen-early", &[PATIENT]).await;
     let filler = filler();
     store(&frozen, "s", "first").await;
-    frozen.proxy.inject("PUT", "/data/", 1, Fault::Hold);
+    frozen.proxy.inject("PUT", "/data/", 1, Fault::Held);
     store(&frozen, "s", &filler).await;
     frozen.proxy.has_met(1).await;
     frozen.environment.signal("STOP");
@@ -110,7 +110,7 @@ async fn an_append_is_announced_before_its_response_and_a_late_commit_before_the
     }
 
     let messages = queue.seen("POST", "");
-    function.proxy.inject("PUT", "/data/", 1, Fault::Hold);
+    function.proxy.inject("PUT", "/data/", 1, Fault::Held);
     store(&function, "s", &filler()).await;
     assert!(queue.seen("POST", "") > messages);
     function.proxy.release();
@@ -120,7 +120,7 @@ async fn an_append_is_announced_before_its_response_and_a_late_commit_before_the
     let messages = queue.seen("POST", "");
     function
         .proxy
-        .inject("PUT", "/manifest/", usize::MAX, Fault::Hold);
+        .inject("PUT", "/manifest/", usize::MAX, Fault::Held);
     let event = append("late", "x").event(Gateway::Url);
     let invocation = function.runtime.invoke(&event, Duration::from_secs(2));
     reply(invocation, Gateway::Url).await.is(500);
@@ -151,7 +151,7 @@ async fn usage_that_loses_a_race_is_written_once_before_the_next_event() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let mut log = first.proxy.log().into_iter();
     let (_, minutes) = log.rfind(|(method, _)| method == "PUT").unwrap();
-    loser.proxy.inject("PUT", &minutes, usize::MAX, Fault::Hold);
+    loser.proxy.inject("PUT", &minutes, usize::MAX, Fault::Held);
     store(&loser, "s", "x").await;
     loser.proxy.has_met(1).await;
     store(&winner, "s", "x").await;

@@ -47,7 +47,7 @@ async fn a_generation_continues_across_invocations_and_failures_are_errors_of_th
     let proxy = FaultProxy::before(&server.address).await;
     let (runtime, _backup) = start(&function, &server, &proxy).await;
 
-    proxy.inject("PUT", "/objects/", usize::MAX, Fault::Hold);
+    proxy.inject("PUT", "/objects/", usize::MAX, Fault::Held);
     while proxy.met() == 0 {
         assert_eq!(
             invoke(&runtime, Duration::from_secs(2)).await,

@@ -36,7 +36,7 @@ async fn hold_requests(gateway: Gateway, prefix: &str) {
     send(&runtime, Gateway::Url, &append("s", "zero"))
         .await
         .is(200);
-    proxy.inject(ANY, "", usize::MAX, Fault::Hold);
+    proxy.inject(ANY, "", usize::MAX, Fault::Held);
     let held = runtime.invoke(&append("s", "maybe").event(gateway), LONGER);
     reply(held, gateway)
         .await

@@ -78,7 +78,7 @@ async fn requests_that_reach_the_deadline_say_how_to_continue() {
     send(&runtime, Gateway::Url, &append("b", "before"))
         .await
         .is(200);
-    proxy.inject("GET", "catalog", usize::MAX, Fault::Hold);
+    proxy.inject("GET", "catalog", usize::MAX, Fault::Held);
     hurried(enable())
         .await
         .refused(503, "unavailable", "repeat the request");

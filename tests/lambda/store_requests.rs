@@ -185,7 +185,7 @@ async fn a_repeated_delete_continues_a_basin_deletion_that_ran_out_of_time() {
     // The deletion does not get past its first streams.
     function
         .proxy
-        .inject("DELETE", "/catalog/", usize::MAX, Fault::Hold);
+        .inject("DELETE", "/catalog/", usize::MAX, Fault::Held);
     let delete = Call::new("DELETE", &format!("/v1/basins/{BASIN}"));
     reply(
         function.runtime.invoke(&delete.event(Gateway::Url), SHORT),

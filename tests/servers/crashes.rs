@@ -20,9 +20,9 @@ async fn a_kill_during_a_commit_loses_no_acknowledged_record() {
     for kill in 0..KILLS {
         // The server has written the chunk. It dies before or after the bucket stores the manifest.
         let fault = if kill % 2 == 0 {
-            Fault::Swallow
+            Fault::Hang
         } else {
-            Fault::ApplyAndSwallow
+            Fault::HangAfterApply
         };
         let proxy = bucket.proxy().await;
         let mut victim = join(bucket.server_behind(&proxy)).await;
@@ -48,7 +48,7 @@ async fn a_kill_during_a_commit_loses_no_acknowledged_record() {
             !append.await.expect("no panic"),
             "the append has no response"
         );
-        if fault == Fault::ApplyAndSwallow {
+        if fault == Fault::HangAfterApply {
             expected.push(large);
         }
         assert!(reader.read_all("s").await == expected, "after kill {kill}");

@@ -589,7 +589,7 @@ async fn a_server_gets_no_requests_while_it_cannot_use_the_store() {
     for (method, fault) in [
         ("PUT", Fault::Answer(403)),
         (ANY, Fault::Answer(500)),
-        (ANY, Fault::Swallow),
+        (ANY, Fault::Hang),
     ] {
         let forwards = async || {
             tokio::join!(append_to_all(&healthy), append_to_all(&other))

@@ -12,7 +12,7 @@ use crate::support::fault_proxy::{ANY, Fault, FaultProxy};
 const DURABLE: &str = "/v1/stream/d";
 
 /// How a store fails: with errors, and without any answer.
-const OUTAGES: [Fault; 2] = [Fault::Answer(500), Fault::Swallow];
+const OUTAGES: [Fault; 2] = [Fault::Answer(500), Fault::Hang];
 
 /// A server behind a proxy, with an S2 stream `s` and a Durable Stream that have one record each.
 async fn server() -> (FaultProxy, SharedStore, Process) {

@@ -115,7 +115,7 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
         // The server that committed last writes without reading first.
         a.append_bodies(&stream, &["old"]).await;
         let before = proxy.met();
-        proxy.inject("PUT", MANIFESTS, usize::MAX, Fault::Hold);
+        proxy.inject("PUT", MANIFESTS, usize::MAX, Fault::Held);
         let client = a.client.clone();
         let name = stream.clone();
         let input = json!({"records": [{"body": "late"}], "match_seq_num": match_seq_num});

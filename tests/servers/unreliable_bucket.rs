@@ -73,7 +73,7 @@ async fn a_commit_with_a_lost_response_is_found_after_other_commits() {
         a.append_bodies("s", &["warm"]).await;
         let before = proxy.met();
         proxy.inject("PUT", MANIFESTS, 1, lost);
-        proxy.inject("GET", MANIFESTS, usize::MAX, Fault::Hold);
+        proxy.inject("GET", MANIFESTS, usize::MAX, Fault::Held);
         let client = a.client.clone();
         let mine = tokio::spawn(async move { client.append_bodies("s", &["mine"]).await });
         // The bucket has executed the PUT, and the read that would find it is held.
@@ -118,7 +118,7 @@ async fn a_late_write_is_reported_as_unknown_and_not_as_failed() {
     .await;
     a.stream("s").await;
     a.append_bodies("s", &["first"]).await;
-    proxy.inject("PUT", MANIFESTS, usize::MAX, Fault::Hold);
+    proxy.inject("PUT", MANIFESTS, usize::MAX, Fault::Held);
     let large = "x".repeat(LARGE);
     let answer = a.append("s", json!({"records": [{"body": large}]})).await;
     assert!(
@@ -192,11 +192,11 @@ async fn append_under_faults(
         Fault::DropAfterApply,
         Fault::AnswerAfterApply(500),
         Fault::AnswerAfterApply(503),
-        Fault::ApplyAndSwallow,
+        Fault::HangAfterApply,
         Fault::Answer(500),
         Fault::Answer(503),
         Fault::Answer(409),
-        Fault::Swallow,
+        Fault::Hang,
         Fault::Delay(LATE),
     ];
     let mut attempts = Vec::new();

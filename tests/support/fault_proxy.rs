@@ -16,26 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// A fault to inject.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// The server executes the request, and the connection closes without a response.
-    DropAfterApply,
-    /// The server executes the request, and the response has this status.
-    AnswerAfterApply(u16),
-    /// The request does not reach the server, and the response has this status.
-    Answer(u16),
-    /// The request does not reach the server, and the response has this status and this error code of S3.
-    Refuse(u16, &'static str),
-    /// The request reaches the server after this time, even if the client has gone.
-    Delay(Duration),
-    /// The request does not reach the server, and there is no response.
-    Swallow,
-    /// The server executes the request, and there is no response.
-    ApplyAndSwallow,
-    /// The request waits for [`FaultProxy::release`].
-    Hold,
-}
+pub(crate) use super::fault::Fault;
 
 /// Matches requests of every method.
 pub const ANY: &str = "ANY";
@@ -114,8 +95,13 @@ impl FaultProxy {
     }
 
     fn add(&self, method: &str, part: &str, (every, times): (usize, usize), fault: Fault) {
+        // A panic in the task of a request would only close its connection.
+        let is_supported = follows_execution(fault)
+            || fault.error_response().is_some()
+            || matches!(fault, Fault::Delay(_) | Fault::Held | Fault::Hang);
+        assert!(is_supported, "the proxy cannot inject {fault:?}");
         let mut state = self.state();
-        if fault == Fault::Hold {
+        if fault == Fault::Held {
             state.released.send_replace(false);
         }
         let method = method.to_owned();
@@ -217,30 +203,25 @@ impl FaultProxy {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
         let request = Request::from_parts(head, Full::new(body));
-        let lost = || io::Error::other("the answer is lost");
-        match self.meets(&request) {
-            None => {}
-            Some(Fault::Delay(by)) => tokio::time::sleep(by).await,
-            Some(Fault::Hold) => {
+        let Some(fault) = self.meets(&request) else {
+            return self.forward(request, &backend).await;
+        };
+        if follows_execution(fault) {
+            let status = self.forward(request.clone(), &backend).await?.status();
+            self.applied(fault, status);
+        }
+        if let Some((status, code)) = fault.error_response() {
+            return Ok(refusal(status, code));
+        }
+        match fault {
+            Fault::Delay(by) => tokio::time::sleep(by).await,
+            Fault::Held => {
                 let mut released = self.state().released.subscribe();
                 drop(released.wait_for(|released| *released).await);
             }
-            Some(Fault::Answer(status)) => return Ok(refusal(status)),
-            Some(Fault::Refuse(status, code)) => return Ok(refusal_with_code(status, code)),
-            Some(Fault::Swallow) => return std::future::pending().await,
-            Some(
-                fault @ (Fault::DropAfterApply
-                | Fault::AnswerAfterApply(_)
-                | Fault::ApplyAndSwallow),
-            ) => {
-                let applied = self.forward(request, &backend).await?.status();
-                self.applied(fault, applied);
-                return match fault {
-                    Fault::AnswerAfterApply(status) => Ok(refusal(status)),
-                    Fault::DropAfterApply => Err(lost()),
-                    _ => std::future::pending().await,
-                };
-            }
+            Fault::Hang | Fault::HangAfterApply => return std::future::pending().await,
+            Fault::DropAfterApply => return Err(io::Error::other("the answer is lost")),
+            _ => unreachable!("no rule has {fault:?}"),
         }
         self.forward(request, &backend).await
     }
@@ -274,7 +255,7 @@ impl FaultProxy {
             Some(rule.fault)
         });
         // A fault after the execution of the request counts once the server has executed it.
-        if let Some(fault) = fault.filter(|fault| !fault.applies()) {
+        if let Some(fault) = fault.filter(|fault| !follows_execution(*fault)) {
             met.push(fault);
         }
         log.push((request.method().clone(), target));
@@ -318,14 +299,12 @@ impl FaultProxy {
 type Sender = hyper::client::conn::http1::SendRequest<Full<Bytes>>;
 type Backend = Arc<tokio::sync::Mutex<Option<Sender>>>;
 
-impl Fault {
-    /// Whether the server executes the request before the fault.
-    fn applies(self) -> bool {
-        matches!(
-            self,
-            Self::DropAfterApply | Self::AnswerAfterApply(_) | Self::ApplyAndSwallow
-        )
-    }
+/// Whether the server executes the request before the fault.
+fn follows_execution(fault: Fault) -> bool {
+    matches!(
+        fault,
+        Fault::DropAfterApply | Fault::AnswerAfterApply(_) | Fault::HangAfterApply
+    )
 }
 
 /// The id of the access key that signed a request.
@@ -349,18 +328,7 @@ fn strip(headers: &mut HeaderMap) {
 }
 
 /// An error response of S3.
-fn refusal(status: u16) -> Response<Full<Bytes>> {
-    let code = match status {
-        403 => "AccessDenied",
-        501 => "NotImplemented",
-        409 => "ConditionalRequestConflict",
-        503 => "SlowDown",
-        _ => "InternalError",
-    };
-    refusal_with_code(status, code)
-}
-
-fn refusal_with_code(status: u16, code: &str) -> Response<Full<Bytes>> {
+fn refusal(status: u16, code: &str) -> Response<Full<Bytes>> {
     let body = format!(
         "<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>injected</Message></Error>"
     );

@@ -15,6 +15,8 @@
 pub mod bucket_policy;
 pub mod client;
 pub mod collector;
+#[path = "../../src/store/fault.rs"]
+pub mod fault;
 pub mod fault_proxy;
 pub mod frames;
 pub mod lambda;

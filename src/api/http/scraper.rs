@@ -57,7 +57,7 @@ mod tests {
     use crate::api::{ApiOptions, Auth, RootToken, router};
     use crate::service::{Options, Service};
     use crate::storage::key;
-    use crate::store::{Fault, Retrying, SimulatedBucket};
+    use crate::store::{Outage, Retrying, SimulatedBucket};
     use crate::types::time::{Clock, monotonic, rfc3339};
 
     const ROOT: &str = "0123456789abcdef";
@@ -144,9 +144,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_known_token_gets_only_the_metrics_for_the_first_hour_of_an_outage() {
-        for fault in [Fault::Down, Fault::Stalls, Fault::RefusesPercent(100)] {
+        for fault in [Outage::DOWN, Outage::STALLS, Outage::RefusesPercent(100)] {
             let server = Scraped::with_token_for(DAY_MS).await;
-            server.bucket.set_fault(fault);
+            server.bucket.set_outage(fault);
             let began = monotonic();
             assert_eq!(server.scrape().await, 200);
             assert!(monotonic() - began < Duration::from_secs(5));
@@ -166,7 +166,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_token_expires_during_an_outage() {
         let server = Scraped::with_token_for(60_000).await;
-        server.bucket.set_fault(Fault::Down);
+        server.bucket.set_outage(Outage::DOWN);
         server.clock.advance_ms(61_000);
         assert_eq!(server.scrape().await, 503);
     }
@@ -174,7 +174,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn even_a_failed_revocation_ends_the_exception() {
         let server = Scraped::with_token_for(DAY_MS).await;
-        server.bucket.set_fault(Fault::Down);
+        server.bucket.set_outage(Outage::DOWN);
         assert_eq!(server.revoke().await, 503);
         assert_eq!(server.scrape().await, 503);
     }
@@ -184,26 +184,26 @@ mod tests {
         let server = Scraped::with_token_for(DAY_MS).await;
         server
             .bucket
-            .set_fault(Fault::Delays(Duration::from_millis(1_500)));
+            .set_outage(Outage::delays(Duration::from_millis(1_500)));
         let revocation = async {
             sleep(Duration::from_millis(1_000)).await;
-            server.bucket.set_fault(Fault::None);
+            server.bucket.set_outage(Outage::None);
             assert_eq!(server.revoke().await, 204);
         };
         tokio::join!(server.scrape(), revocation);
-        server.bucket.set_fault(Fault::Down);
+        server.bucket.set_outage(Outage::DOWN);
         assert_ne!(server.scrape().await, 200);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_revocation_by_another_process_counts_as_soon_as_the_store_reports_it() {
-        for fault in [Fault::None, Fault::Delays(Duration::from_secs(3))] {
+        for fault in [Outage::None, Outage::delays(Duration::from_secs(3))] {
             let server = Scraped::with_token_for(DAY_MS).await;
             server.bucket.store().delete(&token_key()).await.unwrap();
-            server.bucket.set_fault(fault);
+            server.bucket.set_outage(fault);
             assert_eq!(server.scrape().await, 401);
             sleep(Duration::from_secs(10)).await;
-            server.bucket.set_fault(Fault::Down);
+            server.bucket.set_outage(Outage::DOWN);
             assert_eq!(server.scrape().await, 503);
         }
     }

@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
     use crate::store::Retrying;
-    use crate::store::{Fault, SimulatedBucket};
+    use crate::store::{Outage, SimulatedBucket};
 
     #[tokio::test(start_paused = true)]
     async fn only_patient_background_work_sends_a_slow_download_once() {
@@ -109,12 +109,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_read_without_any_response_is_hedged() {
         for (fault, expected) in [
-            (Fault::Stalls, 2),
-            (Fault::Down, 1),
-            (Fault::RefusesPercent(100), 1),
+            (Outage::STALLS, 2),
+            (Outage::DOWN, 1),
+            (Outage::RefusesPercent(100), 1),
         ] {
             let bucket = SimulatedBucket::default();
-            bucket.set_fault(fault);
+            bucket.set_outage(fault);
             let store = Retrying::new(bucket.store());
             let reads = Cell::new(0);
             let read = || {

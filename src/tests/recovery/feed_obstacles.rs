@@ -10,8 +10,8 @@ use tower::ServiceExt;
 use crate::api::{ApiOptions, router};
 use crate::service::feed::recheck_obstacles;
 use crate::service::{Options, Service};
-use crate::store::{Fault, SimulatedBucket, list_all};
-use crate::tests::recovery::simulated_time;
+use crate::store::{Outage, SimulatedBucket, list_all};
+use crate::tests::simulated_time;
 use crate::types::time::Clock;
 
 const FEED: &str = "/v1/basins/test-basin/feed";
@@ -67,7 +67,7 @@ fn obstacles(recorder: &PrometheusRecorder) -> usize {
 
 #[test]
 fn an_obstacle_stays_while_the_damage_lasts_and_ends_with_it_or_with_the_feed() {
-    simulated_time::run(1, async {
+    simulated_time::run(async {
         for is_repaired in [true, false] {
             let recorder = PrometheusBuilder::new().build_recorder();
             let _recording = metrics::set_default_local_recorder(&recorder);
@@ -93,22 +93,22 @@ fn an_obstacle_stays_while_the_damage_lasts_and_ends_with_it_or_with_the_feed() 
 
 #[test]
 fn an_obstacle_ends_after_an_outage_and_the_rechecks_end_with_it() {
-    simulated_time::run(1, async {
+    simulated_time::run(async {
         let recorder = PrometheusBuilder::new().build_recorder();
         let _recording = metrics::set_default_local_recorder(&recorder);
         let bucket = SimulatedBucket::default();
         let ([first, _], _) = servers(&bucket).await;
         // The read has loaded the feed's manifest when the outage begins.
-        bucket.set_fault(Fault::Delays(Duration::from_millis(500)));
+        bucket.set_outage(Outage::delays(Duration::from_millis(500)));
         let outage = async {
             sleep(Duration::from_millis(800)).await;
-            bucket.set_fault(Fault::Down);
+            bucket.set_outage(Outage::DOWN);
         };
         assert_eq!(tokio::join!(first.send("GET", TAIL, ""), outage).0, 503);
         sleep(10 * TWO_MINUTES).await;
         assert_eq!(obstacles(&recorder), 1);
 
-        bucket.set_fault(Fault::None);
+        bucket.set_outage(Outage::None);
         sleep(TWO_MINUTES).await;
         assert_eq!(obstacles(&recorder), 0);
         bucket.start_recording(None);

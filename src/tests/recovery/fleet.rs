@@ -4,9 +4,10 @@
 
 use crate::api::Auth;
 use crate::library::Process;
-use crate::store::{Fault, SimulatedBucket};
+use crate::store::{Outage, SimulatedBucket};
 use crate::tests::recovery::clients::{Clients, Kind, Responses};
-use crate::tests::recovery::{scenario::assert_truthful, server::Server, simulated_time};
+use crate::tests::recovery::{scenario::assert_truthful, server::Server};
+use crate::tests::simulated_time;
 
 /// Percentage of the usual store requests that the bucket allows.
 const ALLOWED_PERCENT: u32 = 70;
@@ -46,7 +47,7 @@ impl Phase {
 
 impl Fleet {
     fn run(self) {
-        simulated_time::run(self.seed, Box::pin(self.run_phases()));
+        simulated_time::run_with_seed(self.seed, Box::pin(self.run_phases()));
     }
 
     async fn run_phases(self) {
@@ -63,9 +64,9 @@ impl Fleet {
         };
         let before = Phase::run(&bucket, &mut clients, 20).await;
         let usual_rate = before.store_requests_per_sec;
-        bucket.set_fault(Fault::AllowsRate(usual_rate * ALLOWED_PERCENT / 100));
+        bucket.set_outage(Outage::AllowsRate(usual_rate * ALLOWED_PERCENT / 100));
         let during = Phase::run(&bucket, &mut clients, 40).await;
-        bucket.set_fault(Fault::None);
+        bucket.set_outage(Outage::None);
         let after = Phase::run(&bucket, &mut clients, 10).await;
 
         let multiple = f64::from(during.store_requests_per_sec) / f64::from(usual_rate);

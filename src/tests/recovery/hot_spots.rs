@@ -6,10 +6,11 @@
 
 use crate::api::Auth;
 use crate::engine::JournalOptions;
-use crate::store::{Fault, SimulatedBucket};
+use crate::store::{Outage, SimulatedBucket};
 use crate::tests::recovery::clients::{Clients, Kind, Responses};
+use crate::tests::recovery::scenario::assert_truthful;
 use crate::tests::recovery::server::{SERVER, Server};
-use crate::tests::recovery::{scenario::assert_truthful, simulated_time};
+use crate::tests::simulated_time;
 use crate::types::id::random_below;
 
 const HEALTHY_SECS: u32 = 3;
@@ -23,14 +24,14 @@ struct HotSpot {
     requests_per_sec: u32,
     /// The shortest latency of a GET.
     get_ms: u64,
-    fault: Fault,
+    fault: Outage,
 }
 
 const SHORT: HotSpot = HotSpot {
     seed: 1,
     requests_per_sec: 40,
     get_ms: 270,
-    fault: Fault::RefusesPercent(100),
+    fault: Outage::RefusesPercent(100),
 };
 
 /// A read of another process's journal needs several GETs in a row.
@@ -59,12 +60,12 @@ impl HotSpot {
             println!("{self:?}\n{phases:#?}");
             phases.assert_recovery(&server).await;
         });
-        simulated_time::run(self.seed, test);
+        simulated_time::run_with_seed(self.seed, test);
     }
 
     /// One process appends through its journal, and a second one reads those streams. If the writer has no fault,
     /// its journal survives, and the reader must catch up with it.
-    fn run_journal(self, writer_fault: Fault) {
+    fn run_journal(self, writer_fault: Outage) {
         let test = Box::pin(async {
             let bucket = SimulatedBucket::default();
             let writer = Server::open(&bucket, SERVER, Some(JournalOptions::default()), Auth::Open);
@@ -86,7 +87,7 @@ impl HotSpot {
             reads.assert_recovery(&reader).await;
             appends.assert_recovery(&reader).await;
         });
-        simulated_time::run(self.seed, test);
+        simulated_time::run_with_seed(self.seed, test);
     }
 
     fn clients(self, server: &Server, streams: u32, mix: fn() -> Kind) -> Clients {
@@ -109,12 +110,12 @@ struct Phases {
     after: Responses,
 }
 
-async fn run_outage(bucket: &SimulatedBucket, mut clients: Clients, fault: Fault) -> Phases {
+async fn run_outage(bucket: &SimulatedBucket, mut clients: Clients, fault: Outage) -> Phases {
     let before = clients.send_for(2 * HEALTHY_SECS).await;
     let mut during = clients.send_for(HEALTHY_SECS).await;
-    bucket.set_fault(fault);
+    bucket.set_outage(fault);
     during.extend(clients.send_for(OUTAGE_SECS).await);
-    bucket.set_fault(Fault::None);
+    bucket.set_outage(Outage::None);
     let recovering = clients.send_for(RECOVERY_SECS).await;
     let after = clients.send_for(HEALTHY_SECS).await;
     Phases {
@@ -147,7 +148,7 @@ fn a_hot_journal_and_its_reader_come_back_after_an_outage() {
 
 #[test]
 fn the_reader_of_a_hot_journal_catches_up_after_its_own_outage() {
-    SHORT_JOURNAL.run_journal(Fault::None);
+    SHORT_JOURNAL.run_journal(Outage::None);
 }
 
 /// Shows that a failure of the other tests comes from the outage, and not from their load.
@@ -155,16 +156,16 @@ fn the_reader_of_a_hot_journal_catches_up_after_its_own_outage() {
 #[ignore = "only checks the other tests"]
 fn the_loads_are_served_without_an_outage() {
     let healthy = |hot_spot| HotSpot {
-        fault: Fault::None,
+        fault: Outage::None,
         ..hot_spot
     };
     healthy(SHORT).run_stream();
-    healthy(SHORT_JOURNAL).run_journal(Fault::None);
+    healthy(SHORT_JOURNAL).run_journal(Outage::None);
 }
 
 /// Each kind of outage with a new seed, at the latency of S3.
 fn at_full_size() -> [HotSpot; 3] {
-    [Fault::RefusesPercent(100), Fault::Down, Fault::Stalls].map(|fault| HotSpot {
+    [Outage::RefusesPercent(100), Outage::DOWN, Outage::STALLS].map(|fault| HotSpot {
         seed: fastrand::u64(..),
         requests_per_sec: 640,
         get_ms: 17,
@@ -185,6 +186,6 @@ fn at_full_size_a_hot_stream_comes_back_after_outages() {
 fn at_full_size_a_hot_journal_comes_back_after_outages() {
     for hot_spot in at_full_size() {
         hot_spot.run_journal(hot_spot.fault);
-        hot_spot.run_journal(Fault::None);
+        hot_spot.run_journal(Outage::None);
     }
 }

@@ -10,13 +10,12 @@ mod fleet;
 mod hot_spots;
 mod scenario;
 mod server;
-mod simulated_time;
 mod slow_store;
 mod table;
 
 use std::time::Duration;
 
-use crate::store::Fault;
+use crate::store::Outage;
 use crate::tests::recovery::{clients::Kind, scenario::Scenario};
 
 /// A short scenario. It allows less time for the recovery than the 30 s of the manual, which saves CPU time.
@@ -32,7 +31,7 @@ const SHORT: Scenario = Scenario {
 };
 
 fn three_refusals(scenario: Scenario) {
-    let outcome = scenario.run(|_| Fault::RefusesNext(3));
+    let outcome = scenario.run(|_| Outage::RefusesNext(3));
     assert_eq!(outcome.traffic.refused, 3);
     assert_eq!(outcome.responses.failures(), 0);
     assert_eq!(outcome.later_responses.failures(), 0);
@@ -40,14 +39,14 @@ fn three_refusals(scenario: Scenario) {
 }
 
 fn random_refusals(scenario: Scenario) {
-    let outcome = scenario.run(|_| Fault::RefusesPercent(5));
+    let outcome = scenario.run(|_| Outage::RefusesPercent(5));
     assert!(outcome.responses.failures() * 1_000 <= outcome.responses.0.len());
     assert!(outcome.has_sweep_ended);
     outcome.assert_complete_sweep();
 }
 
 fn half_the_rate(scenario: Scenario) {
-    let outcome = scenario.run(|needed| Fault::AllowsRate(needed / 2));
+    let outcome = scenario.run(|needed| Outage::AllowsRate(needed / 2));
     let useful = outcome.responses.useful_store_requests();
     let useful_percent = useful * 100 / (outcome.usual_requests / 2);
     println!("{useful_percent} % of the allowed rate was useful");
@@ -67,7 +66,7 @@ fn half_the_rate(scenario: Scenario) {
 }
 
 fn little_spare_rate(scenario: Scenario) {
-    let outcome = scenario.run(|needed| Fault::AllowsRate(needed * 3 / 2));
+    let outcome = scenario.run(|needed| Outage::AllowsRate(needed * 3 / 2));
     assert_eq!(outcome.responses.failures(), 0);
     assert!(outcome.responses.median(Kind::SmallAppend) < Duration::from_millis(300));
     outcome.assert_complete_sweep();
@@ -78,7 +77,7 @@ fn half_the_rate_with_a_feed(scenario: Scenario) {
         has_feed: true,
         ..scenario
     };
-    let outcome = scenario.run(|needed| Fault::AllowsRate(needed / 2));
+    let outcome = scenario.run(|needed| Outage::AllowsRate(needed / 2));
     assert!(outcome.responses.success_share(Kind::SmallAppend) >= 0.35);
     assert!(
         outcome.delivered_events > 2 * u64::from(scenario.requests_per_sec),
@@ -96,7 +95,7 @@ fn with_a_feed_reader(scenario: Scenario) -> Scenario {
 }
 
 fn half_the_rate_with_a_feed_reader(scenario: Scenario) {
-    let outcome = with_a_feed_reader(scenario).run(|needed| Fault::AllowsRate(needed / 2));
+    let outcome = with_a_feed_reader(scenario).run(|needed| Outage::AllowsRate(needed / 2));
     let appends = outcome.responses.success_share(Kind::SmallAppend);
     let reads = outcome.responses.success_share(Kind::FeedTail);
     println!(
@@ -109,7 +108,7 @@ fn half_the_rate_with_a_feed_reader(scenario: Scenario) {
     assert!(outcome.delivered_events > 0, "the feed has stopped");
 }
 
-fn outage(scenario: Scenario, fault: Fault) {
+fn outage(scenario: Scenario, fault: Outage) {
     let outcome = scenario.run(|_| fault);
     assert!(outcome.traffic.requests < 14 * outcome.usual_requests);
 }
@@ -175,7 +174,7 @@ fn a_sweep_gets_only_the_rate_that_clients_leave() {
 
 #[test]
 fn a_server_comes_back_after_the_store_has_stalled() {
-    outage(SHORT, Fault::Stalls);
+    outage(SHORT, Outage::STALLS);
 }
 
 #[test]
@@ -186,7 +185,7 @@ fn a_server_comes_back_after_the_store_was_down() {
         has_journal: false,
         ..SHORT
     };
-    outage(scenario, Fault::Down);
+    outage(scenario, Outage::DOWN);
 }
 
 /// Runs each test for longer with a new seed, with and without a journal.
@@ -235,8 +234,8 @@ fn at_full_size_a_feed_can_be_read_at_a_limited_rate() {
 #[test]
 #[ignore = "takes minutes"]
 fn at_full_size_a_feed_comes_back_after_outages() {
-    let stalls = |scenario| outage(with_a_feed_reader(scenario), Fault::Stalls);
-    let down = |scenario| outage(with_a_feed_reader(scenario), Fault::Down);
+    let stalls = |scenario| outage(with_a_feed_reader(scenario), Outage::STALLS);
+    let down = |scenario| outage(with_a_feed_reader(scenario), Outage::DOWN);
     at_full_size(60, 10, &[stalls, down]);
 }
 
@@ -249,9 +248,9 @@ fn at_full_size_a_busy_server_uses_a_limited_rate_well() {
 #[test]
 #[ignore = "takes minutes"]
 fn at_full_size_a_server_comes_back_after_outages() {
-    let stalls = |scenario| outage(scenario, Fault::Stalls);
-    let down = |scenario| outage(scenario, Fault::Down);
-    let refuses_all = |scenario| outage(scenario, Fault::RefusesPercent(100));
-    let slow = |scenario| outage(scenario, Fault::Delays(Duration::from_millis(1_500)));
+    let stalls = |scenario| outage(scenario, Outage::STALLS);
+    let down = |scenario| outage(scenario, Outage::DOWN);
+    let refuses_all = |scenario| outage(scenario, Outage::RefusesPercent(100));
+    let slow = |scenario| outage(scenario, Outage::delays(Duration::from_millis(1_500)));
     at_full_size(150, 40, &[stalls, slow, down, refuses_all]);
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::engine::JournalOptions;
-use crate::store::{Fault, SimulatedBucket, Traffic};
+use crate::store::{Outage, SimulatedBucket, Traffic};
 use crate::sweeper::{self, Report};
 use crate::tests::recovery::clients::{Clients, Kind, Response, Responses};
 use crate::tests::recovery::server::{
     CHUNKS_PER_SWEPT_STREAM, FEED_RECEIVER, ORDERS_RECEIVER, SWEPT_STREAMS, Server,
 };
-use crate::tests::recovery::simulated_time;
+use crate::tests::simulated_time;
 
 /// Length of the warm-up, and of the measurements before and after the fault.
 const MEASURED_SECS: u32 = 2;
@@ -57,11 +57,11 @@ impl Outcome {
 impl Scenario {
     /// Runs the scenario in simulated time, and checks that the server recovers. `fault` gets the store requests per
     /// second that the load needs.
-    pub(super) fn run(self, fault: impl Fn(u32) -> Fault) -> Outcome {
-        simulated_time::run(self.seed, Box::pin(self.run_phases(&fault)))
+    pub(super) fn run(self, fault: impl Fn(u32) -> Outage) -> Outcome {
+        simulated_time::run_with_seed(self.seed, Box::pin(self.run_phases(&fault)))
     }
 
-    async fn run_phases(self, fault: &dyn Fn(u32) -> Fault) -> Outcome {
+    async fn run_phases(self, fault: &dyn Fn(u32) -> Outage) -> Outcome {
         let bucket = SimulatedBucket::default();
         let journal = self.has_journal.then(JournalOptions::default);
         let server = Box::pin(Server::start(&bucket, journal, self.streams)).await;
@@ -84,7 +84,7 @@ impl Scenario {
         let usual_rate = bucket.take_traffic().requests / MEASURED_SECS;
 
         let fault = fault(usual_rate);
-        bucket.set_fault(fault);
+        bucket.set_outage(fault);
         let sweep = server.start_sweep();
         let delivered_before = server.delivered(receiver);
         let during = clients.send_for(self.fault_secs).await;
@@ -92,7 +92,7 @@ impl Scenario {
         let delivered_events = server.delivered(receiver) - delivered_before;
         let has_sweep_ended = sweep.is_finished();
 
-        bucket.set_fault(Fault::None);
+        bucket.set_outage(Outage::None);
         let recovering = clients.send_for(self.recovery_secs).await;
         let after = Responses::of(clients.send_for(MEASURED_SECS).await).await;
         let warm_up = Responses::of(warm_up).await;

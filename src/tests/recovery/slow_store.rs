@@ -10,19 +10,19 @@ use tokio::time::sleep;
 use crate::api::{Auth, RootToken};
 use crate::library::Process;
 use crate::storage::startup::{self, OpenMode};
-use crate::store::{Fault, Retrying, SimulatedBucket};
+use crate::store::{Fault, Outage, Retrying, SimulatedBucket};
 use crate::tests::recovery::server::{BASIN, Server};
-use crate::tests::recovery::simulated_time;
+use crate::tests::simulated_time;
 use crate::types::time::Clock;
 
 const ROOT_TOKEN: &str = "root-token-of-the-slow-store";
 
-fn delay(kind: &'static str, ms: u64) -> Fault {
-    Fault::DelaysKind(kind, Duration::from_millis(ms))
+fn delay(kind: &'static str, ms: u64) -> Outage {
+    Outage::EachOfKind(kind, Fault::AnswerLate(Duration::from_millis(ms)))
 }
 
 /// Sends a request to a quiet function, in a basin with a feed and the stream `0`. Returns the status of the response.
-fn status_with(fault: Fault, method: &str, path: &str, body: &Value) -> u16 {
+fn status_with(fault: Outage, method: &str, path: &str, body: &Value) -> u16 {
     let test = Box::pin(async {
         let bucket = SimulatedBucket::default();
         let server = Server::open(&bucket, Process::Function, None, Auth::Open);
@@ -32,7 +32,7 @@ fn status_with(fault: Fault, method: &str, path: &str, body: &Value) -> u16 {
         assert_eq!(server.request("PUT", &feed, history).await.0, 200);
         sleep(Duration::from_secs(60)).await;
 
-        bucket.set_fault(fault);
+        bucket.set_outage(fault);
         let auth = Auth::Token(RootToken::new(ROOT_TOKEN).unwrap());
         let server = Server::open(&bucket, Process::Function, None, auth);
         let request = http::Request::builder()
@@ -44,21 +44,21 @@ fn status_with(fault: Fault, method: &str, path: &str, body: &Value) -> u16 {
             .body(body.to_string().into());
         server.respond(request.unwrap()).await.status().as_u16()
     });
-    simulated_time::run(1, test)
+    simulated_time::run(test)
 }
 
 #[test]
 fn a_server_starts_on_a_store_with_slow_writes() {
     let test = Box::pin(async {
         let bucket = SimulatedBucket::default();
-        bucket.set_fault(delay("PUT", 3_200));
+        bucket.set_outage(delay("PUT", 3_200));
         let store = Retrying::new(bucket.store());
         let clock = Clock::system();
         startup::open(&store, "simulated", OpenMode::Probe, &clock)
             .await
             .unwrap();
     });
-    simulated_time::run(1, test);
+    simulated_time::run(test);
 }
 
 #[test]

@@ -19,9 +19,10 @@ use crate::helpers::fast_sessions::{
     FAST, INPUT_BYTES, cluster, grown, input, session, start, try_session, try_session_of,
 };
 use crate::helpers::faulty_store::Fault;
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::OF_COSTS;
 use crate::helpers::feeds::container;
 use crate::helpers::objects::assert_tidy;
-use crate::helpers::simulated_s3::{OF_COSTS, Simulated};
 use crate::helpers::sweeps;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -171,7 +172,9 @@ async fn a_full_window_loses_nothing_beside_the_work_of_another_process() {
         };
         let class = OF_COSTS.without_jitter().with_uplink(FAST);
         let cluster = Cluster {
-            store: Simulated::over(plain.store.clone(), class, Duration::ZERO),
+            store: Faulty::over(plain.store.clone())
+                .with_latencies(class, Duration::ZERO)
+                .into_store(),
             clock: plain.clock.clone(),
             options: plain.options.clone(),
         };

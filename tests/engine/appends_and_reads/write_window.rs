@@ -13,7 +13,7 @@ use crate::helpers::fast_sessions::{
     try_session_of,
 };
 use crate::helpers::faulty_store::Fault;
-use crate::helpers::simulated_s3::Uplink;
+use crate::helpers::faulty_store::latencies::Uplink;
 
 /// A budget that is too small for the window to grow.
 const SMALL_BUDGET_BYTES: usize = 60 * MIB;

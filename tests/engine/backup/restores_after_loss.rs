@@ -9,9 +9,9 @@ use leat::store::Operation;
 use crate::helpers::backups::{DAY, keeping, restore, small, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::faulty_store::Fault;
+use crate::helpers::faulty_store::mount::{self, Mount};
 use crate::helpers::fixtures::frozen;
 use crate::helpers::journals::{self, with_journal};
-use crate::helpers::mounted_folder::{self, Mount};
 use crate::helpers::objects::lose;
 use crate::helpers::repair::repair;
 
@@ -208,7 +208,7 @@ async fn a_restore_refuses_a_basin_that_has_lost_only_its_record() {
 async fn a_repair_gives_up_nothing_of_an_express_store_that_is_not_mounted() {
     let (cluster, _server) = busy_server(true).await;
     let express = Mount::default();
-    let store = mounted_folder::with_express(cluster.store.clone(), &express);
+    let store = mount::with_express(cluster.store.clone(), &express);
     let repairer = Repairer::new(
         Arc::clone(&store),
         cluster.clock.clone(),

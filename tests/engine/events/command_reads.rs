@@ -8,8 +8,9 @@ use leat::{NewEvent, engine};
 use serde_json::{Value, json};
 
 use crate::helpers::cluster::{Cluster, Process, target};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::requests::call_path;
-use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 /// They need an index page and the first shards. The last 200 have no segment, and lie in a chunk.
 const EVENTS: u64 = 65_536 + 200;
@@ -55,7 +56,9 @@ async fn read(process: &Process, body: Value) -> Value {
 fn new_slow_process(cluster: &Cluster) -> Process {
     let class = STANDARD.with_get_ms(GET_MS.into());
     let slow = Cluster {
-        store: Simulated::over(cluster.store.clone(), class, Duration::ZERO),
+        store: Faulty::over(cluster.store.clone())
+            .with_latencies(class, Duration::ZERO)
+            .into_store(),
         clock: cluster.clock.clone(),
         options: cluster.options.clone(),
     };

@@ -5,15 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use leat::service::Error;
 use leat::service::durable::Creation;
 use leat::storage::key;
 use leat::storage::startup::{self, OpenMode};
-use leat::store::{
-    ETag, Fetched, ListQuery, Listed, LocalStore, Object, Operation, Result, Store, memory,
-};
+use leat::store::{LocalStore, Operation, Store, memory};
 use leat::types::durable::Lifetime;
 use leat::types::feed::FeedConfig;
 use leat::types::machine::{Machine, simulate};
@@ -74,6 +71,11 @@ impl Host {
         START_MS + self.started.elapsed().as_millis() as u64
     }
 
+    fn date_ms(&self) -> u64 {
+        self.true_ms()
+            .saturating_add_signed(self.date_error_ms.load(Ordering::SeqCst))
+    }
+
     fn step(&self, by_ms: i64) {
         self.error_ms.fetch_add(by_ms, Ordering::SeqCst);
     }
@@ -85,83 +87,15 @@ impl Host {
 
     async fn cluster(self: &Arc<Self>, store: &Faulty) -> Cluster {
         let clock = Clock::system();
-        let store = Arc::new(Dated {
-            inner: store.clone(),
-            host: self.clone(),
-            clock: clock.clone(),
-        });
+        let host = self.clone();
+        let store = store.clone().with_dates(&clock, move || host.date_ms());
+        let store = store.into_store();
         store.get(key::STORE).await.expect("answered");
         Cluster {
             store,
             clock,
             ..Cluster::new()
         }
-    }
-}
-
-/// A store whose responses have a header `Date`, except those of its express store.
-#[derive(Debug)]
-struct Dated {
-    inner: Faulty,
-    host: Arc<Host>,
-    clock: Clock,
-}
-
-impl Dated {
-    async fn send<T>(&self, key: &str, request: impl Future<Output = Result<T>>) -> Result<T> {
-        let observe = self.clock.expect_date();
-        sleep(Duration::from_millis(3)).await;
-        let date_ms = self
-            .host
-            .true_ms()
-            .saturating_add_signed(self.host.date_error_ms.load(Ordering::SeqCst))
-            / 1_000
-            * 1_000;
-        let response = request.await?;
-        if !key.starts_with(key::EXPRESS) {
-            observe(date_ms);
-        }
-        Ok(response)
-    }
-}
-
-#[async_trait]
-impl Store for Dated {
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.send(key, self.inner.get(key)).await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.send(key, self.inner.get_if_changed(key, etag)).await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.send(key, self.inner.get_range(key, range)).await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.send(key, self.inner.put(key, bytes)).await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.send(key, self.inner.create(key, bytes)).await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.send(key, self.inner.replace(key, bytes, etag)).await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.send(to, self.inner.copy(from, to)).await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.send(key, self.inner.delete(key)).await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.send(&query.prefix.clone(), self.inner.list(query))
-            .await
     }
 }
 

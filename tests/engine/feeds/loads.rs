@@ -12,10 +12,10 @@ use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::feeds::{container, with_feed};
 use crate::helpers::journals::{append_to_all, streams};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, median, simulate};
-use crate::helpers::simulated_s3::STANDARD;
 
 /// Follows the feed for some events. Yields the time from the arrival of each change, which is before its acknowledgement.
 async fn follow(process: Arc<Process>, from: u64, count: usize) -> Vec<u64> {

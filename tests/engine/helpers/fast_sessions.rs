@@ -17,7 +17,8 @@ use tower::ServiceExt;
 
 use crate::helpers::backups::keeping;
 use crate::helpers::cluster::{Cluster, Process, basin, target};
-use crate::helpers::simulated_s3::{OF_COSTS, Simulated, Uplink};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::{OF_COSTS, Uplink};
 
 pub(crate) const MIB: usize = 1024 * 1024;
 pub(crate) const INPUT_BYTES: usize = 1_000 * 1024;
@@ -29,7 +30,9 @@ pub(crate) const GROWN: Duration = Duration::from_millis(600);
 pub(crate) fn cluster(uplink: Uplink) -> Cluster {
     let class = OF_COSTS.without_jitter().with_uplink(uplink);
     Cluster {
-        store: Simulated::over(memory(), class, Duration::ZERO),
+        store: Faulty::over(memory())
+            .with_latencies(class, Duration::ZERO)
+            .into_store(),
         ..Cluster::new()
     }
 }

@@ -8,8 +8,9 @@ use leat::types::time::monotonic;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::{Class, EXPRESS};
 use crate::helpers::journals::append_to_all;
-use crate::helpers::simulated_s3::{Class, EXPRESS, Simulated};
 
 /// Runs a test in simulated time, on a store with latencies.
 pub(crate) fn simulate<T>(class: Class, test: impl AsyncFnOnce(Cluster) -> T) -> T {
@@ -37,7 +38,9 @@ pub(crate) fn simulate_with_seed<T>(
                 clock.advance_ms(1);
             }
         });
-        let store = Simulated::over(cluster.store.clone(), class, Duration::ZERO);
+        let store = Faulty::over(cluster.store.clone())
+            .with_latencies(class, Duration::ZERO)
+            .into_store();
         test(Cluster { store, ..cluster }).await
     })
 }

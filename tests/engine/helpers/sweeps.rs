@@ -12,7 +12,8 @@ use leat::types::time::{Clock, Deadline};
 use tokio::time::{Instant, sleep_until};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, record};
-use crate::helpers::simulated_s3::{OF_COSTS, Simulated};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::OF_COSTS;
 use crate::helpers::timed_store::Timed;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -48,7 +49,9 @@ pub(crate) fn cluster() -> Cluster {
 /// A cluster on the store of `cluster`, whose requests have the latencies of S3.
 pub(crate) fn on_s3(cluster: &Cluster) -> Cluster {
     Cluster {
-        store: Simulated::over(cluster.store.clone(), OF_COSTS, Duration::ZERO),
+        store: Faulty::over(cluster.store.clone())
+            .with_latencies(OF_COSTS, Duration::ZERO)
+            .into_store(),
         clock: cluster.clock.clone(),
         options: cluster.options.clone(),
     }

@@ -9,10 +9,10 @@ use leat::store::Operation;
 use tokio::time::{interval, sleep};
 
 use crate::helpers::cluster::{Cluster, Process};
+use crate::helpers::faulty_store::latencies::{OF_COSTS, STANDARD};
 use crate::helpers::journals::{append_to_all, cluster, eager, function, streams, with_journal};
 use crate::helpers::objects::{count, keys, manifest};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, simulate};
-use crate::helpers::simulated_s3::{OF_COSTS, STANDARD};
 use crate::helpers::sweeps::{SECOND, create, kept_for, sweep};
 
 fn using(journal: Option<JournalOptions>, cluster: Cluster) -> Cluster {

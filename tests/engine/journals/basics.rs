@@ -18,11 +18,11 @@ use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, from_seq, impatient, name, target};
 use crate::helpers::faulty_store::Fault;
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::journals::{
     append_to_all, cluster, cluster_with_interval, eager, streams, with_journal,
 };
 use crate::helpers::simulated_loads::simulate;
-use crate::helpers::simulated_s3::STANDARD;
 use crate::helpers::sweeps::LONG;
 
 #[apply(simulated_test!)]

@@ -12,9 +12,9 @@ use leat::store::{Listed, Store};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process};
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::journals::{append_to_all, eager, with_journal};
 use crate::helpers::simulated_loads::simulate;
-use crate::helpers::simulated_s3::STANDARD;
 
 /// What two sessions on one stream get.
 #[derive(Debug)]

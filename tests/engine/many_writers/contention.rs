@@ -15,8 +15,9 @@ use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, from_seq, name, target};
 use crate::helpers::durable_streams::{at, new, post, text};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::{Class, EXPRESS, STANDARD};
 use crate::helpers::simulated_loads::simulate;
-use crate::helpers::simulated_s3::{Class, EXPRESS, STANDARD, Simulated};
 
 /// Clients of a busy process.
 const BUSY_CLIENTS: usize = 8;
@@ -247,7 +248,9 @@ fn a_far_server_gets_its_appends_committed() {
     simulate(STANDARD, async |cluster| {
         let near = Arc::new(cluster.process_with_basin().await);
         near.append("s", &["first"]).await.expect("created");
-        let far = Simulated::over(cluster.store.clone(), STANDARD, Duration::from_millis(60));
+        let far = Faulty::over(cluster.store.clone())
+            .with_latencies(STANDARD, Duration::from_millis(60))
+            .into_store();
         let far = Cluster {
             store: far,
             clock: cluster.clock.clone(),
@@ -379,7 +382,9 @@ fn changes_of_a_busy_stream_take_less_than_a_second() {
                 .map(|_| tokio::spawn(client(busy.clone(), Load { class, ..LOAD }, end, end)))
                 .collect();
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let far = Simulated::over(cluster.store.clone(), class, Duration::from_millis(60));
+            let far = Faulty::over(cluster.store.clone())
+                .with_latencies(class, Duration::from_millis(60))
+                .into_store();
             let far = Cluster {
                 store: far,
                 clock: cluster.clock.clone(),

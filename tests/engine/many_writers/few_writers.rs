@@ -15,8 +15,9 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name, target};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::simulated_loads::{simulate, simulate_with_seed};
-use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 /// Time in which the processes find each other, before a measurement begins.
 const WARM_UP: Duration = Duration::from_secs(4);
@@ -187,7 +188,9 @@ fn measure(load: Load) -> Measured {
 /// A process whose requests take twice as long as those of the others, and `distance` on top.
 fn far_process(cluster: &Cluster, distance: Duration) -> Process {
     let far = Cluster {
-        store: Simulated::over(cluster.store.clone(), STANDARD, distance),
+        store: Faulty::over(cluster.store.clone())
+            .with_latencies(STANDARD, distance)
+            .into_store(),
         clock: cluster.clock.clone(),
         options: cluster.options.clone(),
     };

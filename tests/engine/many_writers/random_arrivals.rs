@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::helpers::cluster::{Process, target};
+use crate::helpers::faulty_store::latencies::{OF_COSTS, STANDARD};
 use crate::helpers::simulated_loads::simulate;
-use crate::helpers::simulated_s3::{OF_COSTS, STANDARD};
 
 /// Prices of a function of 512 MB.
 const DOLLARS_PER_CALL: f64 = 0.2e-6;

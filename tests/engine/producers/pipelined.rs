@@ -18,9 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, impatient};
 use crate::helpers::durable_streams::{new, post};
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::journals::eager;
 use crate::helpers::simulated_loads::simulate;
-use crate::helpers::simulated_s3::STANDARD;
 
 const APPENDED: Result<Outcome, Refusal> = Ok(Outcome::Appended);
 

@@ -6,6 +6,7 @@ use leat::storage::format::manifest::Manifest;
 use leat::store::Operation;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
+use crate::helpers::faulty_store::Faulty;
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
 use crate::helpers::repair::{
     Harm, assert_loss, assert_stream, copy, drill, harm, keys, repair, repair_through,
@@ -118,11 +119,12 @@ async fn sequence_numbers_that_are_used_again_are_named() {
 async fn a_server_loses_no_append_while_its_journal_is_repaired() {
     let (cluster, owner, keys) = journal().await;
     harm(&cluster, &keys[1], Harm::Overwritten).await;
-    let slow = crate::helpers::simulated_s3::Simulated::over(
-        cluster.store.clone(),
-        crate::helpers::simulated_s3::STANDARD,
-        Duration::ZERO,
-    );
+    let slow = Faulty::over(cluster.store.clone())
+        .with_latencies(
+            crate::helpers::faulty_store::latencies::STANDARD,
+            Duration::ZERO,
+        )
+        .into_store();
     tokio::join!(repair_through(&cluster, slow), async {
         for n in 5..300 {
             assert_eq!(

@@ -12,9 +12,9 @@ use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::journals::{append_to_all, eager, streams};
 use crate::helpers::repair::{body, copy_keys, empty_like, keys, repair, repairer, small};
-use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 fn with_journals() -> Cluster {
     Cluster {
@@ -100,7 +100,11 @@ async fn a_store_that_was_copied_key_by_key_during_writes_becomes_readable() {
 async fn a_verification_beside_writers_and_sweepers_finds_nothing() {
     let cluster = with_journals();
     let streams = streams(3);
-    let far = |ms| Simulated::over(cluster.store.clone(), STANDARD, Duration::from_millis(ms));
+    let far = |ms| {
+        Faulty::over(cluster.store.clone())
+            .with_latencies(STANDARD, Duration::from_millis(ms))
+            .into_store()
+    };
     let server = cluster.process_with_basin().await;
     let slow = Cluster {
         store: far(0),
@@ -141,11 +145,11 @@ async fn a_verification_beside_writers_and_sweepers_finds_nothing() {
 async fn a_small_stream_is_verified_with_one_request_and_within_a_millisecond_on_s3() {
     let cluster = Cluster::timed();
     append_to_all(&cluster.process_with_basin().await, &streams(1_100), "x").await;
-    let store = Faulty::over(Simulated::over(
-        cluster.store.clone(),
-        STANDARD,
-        Duration::ZERO,
-    ));
+    let store = Faulty::over(
+        Faulty::over(cluster.store.clone())
+            .with_latencies(STANDARD, Duration::ZERO)
+            .into_store(),
+    );
     let inspector = Inspector::new(
         Arc::new(store.clone()),
         StoreRecord::new(Incarnation::fresh(), 0, None),

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
+use crate::fault::Fault;
 use crate::helpers::cluster::Cluster;
 use crate::helpers::read_models::Payments;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, paid, shop_in};
@@ -27,34 +28,17 @@ use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, paid, shop_in};
 const SECOND: Duration = Duration::from_secs(1);
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What the gateway does with one request.
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    None,
-    /// Leat does not get the request. A redirect leads to the same URL.
-    Refuse(u16),
-    /// Leat does not get the request, and the response has the status 200 and this body.
-    Respond(&'static str),
-    /// Leat runs the request, and the response has this status and no body.
-    Lose(u16),
-    /// Leat runs the request, and the response lacks its last byte.
-    Truncate,
-    /// Leat runs the request, and no response comes.
-    Swallow,
-    /// The request reaches Leat after this time.
-    Delay(Duration),
-}
-
-/// Passes requests to two servers in turn.
+/// Passes requests to two servers in turn. A redirect leads to the same URL.
 struct Gateway {
     servers: [Router; 2],
-    faults: Mutex<VecDeque<Fault>>,
+    faults: Mutex<VecDeque<Option<Fault>>>,
     requests: Mutex<Vec<String>>,
 }
 
 impl Gateway {
-    fn plan(&self, faults: impl IntoIterator<Item = Fault>) {
-        *self.faults.lock() = faults.into_iter().collect();
+    /// Sets the faults of the next requests. A request with `None` passes.
+    fn plan(&self, faults: impl IntoIterator<Item = impl Into<Option<Fault>>>) {
+        *self.faults.lock() = faults.into_iter().map(Into::into).collect();
     }
 
     fn take_requests(&self) -> Vec<String> {
@@ -69,27 +53,30 @@ async fn pass(State(gateway): State<Arc<Gateway>>, request: Request) -> Response
         .requests
         .lock()
         .push(format!("{} {url}", request.method()));
-    let fault = gateway.faults.lock().pop_front().unwrap_or(Fault::None);
+    let fault = gateway.faults.lock().pop_front().flatten();
     let status_of = |status: u16| StatusCode::from_u16(status).expect("a status");
     match fault {
-        Fault::Refuse(status) => return (status_of(status), [("location", url)]).into_response(),
-        Fault::Respond(body) => return body.into_response(),
-        Fault::Delay(time) => sleep(time).await,
+        Some(Fault::Answer(status)) => {
+            return (status_of(status), [("location", url)]).into_response();
+        }
+        Some(Fault::AnswerBody(body)) => return body.into_response(),
+        Some(Fault::Delay(time)) => sleep(time).await,
         _ => {}
     }
     let Ok(Ok(response)) = timeout(GATEWAY_TIMEOUT, server.oneshot(request)).await else {
         return StatusCode::GATEWAY_TIMEOUT.into_response();
     };
     match fault {
-        Fault::Lose(status) => status_of(status).into_response(),
-        Fault::Swallow => std::future::pending().await,
-        Fault::Truncate => {
+        Some(Fault::AnswerAfterApply(status)) => status_of(status).into_response(),
+        Some(Fault::HangAfterApply) => std::future::pending().await,
+        Some(Fault::TruncateAfterApply) => {
             let body = to_bytes(response.into_body(), usize::MAX)
                 .await
                 .expect("a body");
             body.slice(..body.len() - 1).into_response()
         }
-        _ => response,
+        None | Some(Fault::Delay(_)) => response,
+        Some(fault) => panic!("the gateway cannot inject {fault:?}"),
     }
 }
 
@@ -149,7 +136,7 @@ async fn a_command_searches_its_id_again_if_a_fold_has_read_further() {
         embedded.append(vec![paid(1); 600]).await.unwrap();
     }
     let stock = stock_of(1, 9_000);
-    gateway.plan([Fault::None, Fault::Delay(2 * SECOND)]);
+    gateway.plan([None, Some(Fault::Delay(2 * SECOND))]);
     let rival = async {
         sleep(SECOND).await;
         embedded.decide_once("twice", &stock, pay).await.unwrap()
@@ -161,12 +148,12 @@ async fn a_command_searches_its_id_again_if_a_fold_has_read_further() {
 #[apply(simulated_test!)]
 async fn appends_and_commands_are_stored_once_whatever_happens_to_a_response() {
     let (shop, gateway, embedded) = connect().await;
-    let lost = [200, 204, 499, 502].map(Fault::Lose);
-    let refused = [307, 308, 408, 409, 429, 503].map(Fault::Refuse);
+    let lost = [200, 204, 499, 502].map(Fault::AnswerAfterApply);
+    let refused = [307, 308, 408, 409, 429, 503].map(Fault::Answer);
     let faults = [
         &lost[..],
         &refused[..],
-        &[Fault::Truncate, Fault::Swallow][..],
+        &[Fault::TruncateAfterApply, Fault::HangAfterApply][..],
     ]
     .concat();
     let stock = stock_of(1, 99).without_saved_state();
@@ -176,7 +163,7 @@ async fn appends_and_commands_are_stored_once_whatever_happens_to_a_response() {
             !shop.append([paid(1)]).await.unwrap().is_repeat,
             "{fault:?}"
         );
-        gateway.plan([fault, Fault::None, fault]);
+        gateway.plan([Some(fault), None, Some(fault)]);
         assert!(
             !shop.decide(&stock, pay).await.unwrap().unwrap().is_repeat,
             "{fault:?}"
@@ -192,13 +179,13 @@ async fn appends_and_commands_are_stored_once_whatever_happens_to_a_response() {
 async fn an_append_stays_indefinite_unless_its_condition_settles_it() {
     let (shop, gateway, embedded) = connect().await;
     for (faults, is_indefinite) in [
-        (vec![Fault::Lose(502), Fault::Refuse(403)], true),
-        (vec![Fault::Lose(200); 999], true),
-        (vec![Fault::Refuse(501)], true),
-        (vec![Fault::Refuse(429); 999], false),
-        (vec![Fault::Refuse(301)], false),
-        (vec![Fault::Refuse(303)], false),
-        (vec![Fault::Refuse(307); 9], false),
+        (vec![Fault::AnswerAfterApply(502), Fault::Answer(403)], true),
+        (vec![Fault::AnswerAfterApply(200); 999], true),
+        (vec![Fault::Answer(501)], true),
+        (vec![Fault::Answer(429); 999], false),
+        (vec![Fault::Answer(301)], false),
+        (vec![Fault::Answer(303)], false),
+        (vec![Fault::Answer(307); 9], false),
     ] {
         gateway.plan(faults);
         let error = shop.append([paid(1)]).await.unwrap_err();
@@ -206,7 +193,7 @@ async fn an_append_stays_indefinite_unless_its_condition_settles_it() {
     }
     assert_eq!(events_of(&embedded, Query::tag("order:1")).await.len(), 2);
 
-    gateway.plan([Fault::Refuse(502)]);
+    gateway.plan([Fault::Answer(502)]);
     let declined = shop
         .append_if(Condition::no_match(Query::all()), [paid(1)])
         .await;
@@ -218,7 +205,7 @@ async fn an_append_stays_indefinite_unless_its_condition_settles_it() {
     ));
 
     // The command must not decide again in a new history, which may be a backup with its first attempt.
-    gateway.plan([Fault::None, Fault::Swallow]);
+    gateway.plan([None, Some(Fault::HangAfterApply)]);
     let stock = stock_of(1, 9);
     let delete = async {
         sleep(SECOND).await;
@@ -236,9 +223,9 @@ async fn a_failed_read_is_an_outage_that_parks_nothing_and_quotes_no_event() {
         .await
         .unwrap();
     for (fault, secs) in [
-        (Fault::Truncate, 30),
-        (Fault::Refuse(401), 0),
-        (Fault::Refuse(404), 0),
+        (Fault::TruncateAfterApply, 30),
+        (Fault::Answer(401), 0),
+        (Fault::Answer(404), 0),
     ] {
         gateway.plan(vec![fault; 999]);
         let began = Instant::now();
@@ -255,7 +242,7 @@ async fn a_failed_read_is_an_outage_that_parks_nothing_and_quotes_no_event() {
 #[apply(simulated_test!)]
 async fn reads_follow_redirects_and_go_alone_if_a_gateway_refuses_their_combination() {
     let (shop, gateway, _) = connect().await;
-    gateway.plan([403, 301, 302].map(Fault::Refuse));
+    gateway.plan([403, 301, 302].map(Fault::Answer));
     assert_eq!(
         shop.state(&stock_of(1, 5).and(stock_of(2, 6)))
             .await
@@ -268,13 +255,13 @@ async fn reads_follow_redirects_and_go_alone_if_a_gateway_refuses_their_combinat
 async fn a_combined_read_is_retried_only_after_a_429() {
     let (shop, gateway, _) = connect().await;
     let stock = stock_of(1, 9).without_saved_state();
-    let not_from_leat = Fault::Respond("<html>");
+    let not_from_leat = Fault::AnswerBody("<html>");
     for (id, fault, expected) in [
-        ("outage", Fault::Refuse(503), 1),
-        ("silence", Fault::Swallow, 1),
-        ("cut", Fault::Truncate, 1),
+        ("outage", Fault::Answer(503), 1),
+        ("silence", Fault::HangAfterApply, 1),
+        ("cut", Fault::TruncateAfterApply, 1),
         ("page", not_from_leat, 1),
-        ("throttled", Fault::Refuse(429), 2),
+        ("throttled", Fault::Answer(429), 2),
     ] {
         gateway.plan([fault]);
         shop.decide_once(id, &stock, pay).await.unwrap().unwrap();
@@ -283,7 +270,7 @@ async fn a_combined_read_is_retried_only_after_a_429() {
         assert_eq!(combined.count(), expected, "{requests:?}");
     }
 
-    gateway.plan([Fault::Refuse(429); 999]);
+    gateway.plan([Fault::Answer(429); 999]);
     let error = shop.state(&stock.and(stock_of(2, 9))).await.unwrap_err();
     assert!(matches!(error, EventError::Store(Error::RateLimited(_))));
     let requests = gateway.take_requests();
@@ -301,7 +288,7 @@ async fn a_follower_fits_its_wait_to_a_gateway_and_outlasts_a_restart() {
         "{requests:?}"
     );
 
-    gateway.plan([Fault::Refuse(502); 20]);
+    gateway.plan([Fault::Answer(502); 20]);
     sleep(GATEWAY_TIMEOUT).await;
     embedded.append([paid(2), paid(1)]).await.unwrap();
     assert_eq!(events.try_next().await.unwrap().unwrap().position, 2);
@@ -342,11 +329,11 @@ async fn long_reads_continue_if_the_end_of_the_stream_is_unknown() {
     for _ in 0..2 {
         embedded.append(vec![paid(1); 600]).await.unwrap();
     }
-    gateway.plan([Fault::None, Fault::Swallow]);
+    gateway.plan([None, Some(Fault::HangAfterApply)]);
     assert_eq!(events_of(&shop, Query::tag("order:1")).await.len(), 1_200);
     assert_eq!(gateway.take_requests().len(), 3);
 
-    gateway.plan([Fault::None, Fault::Swallow]);
+    gateway.plan([None, Some(Fault::HangAfterApply)]);
     assert_eq!(Payments::new().select(&shop).await.unwrap().len(), 1_200);
     assert_eq!(gateway.take_requests().len(), 3);
 }
@@ -384,10 +371,11 @@ async fn an_erasure_may_be_slow_but_is_indefinite_if_it_stalls_or_fails_halfway(
     let (shop, gateway, embedded) = connect().await;
     embedded.append([paid(1)]).await.unwrap();
     let request = || Erase::matching(Query::tag("order:1"));
-    let incomplete = Fault::Respond(r#"{"records":0,"copies":0,"searched":1,"is_complete":false}"#);
+    let incomplete =
+        Fault::AnswerBody(r#"{"records":0,"copies":0,"searched":1,"is_complete":false}"#);
     for (faults, is_indefinite) in [
-        (vec![Fault::Refuse(403)], false),
-        (vec![incomplete, Fault::Refuse(403)], true),
+        (vec![Fault::Answer(403)], false),
+        (vec![incomplete, Fault::Answer(403)], true),
         (vec![incomplete; 999], true),
     ] {
         gateway.plan(faults);

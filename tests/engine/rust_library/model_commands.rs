@@ -21,10 +21,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::helpers::cluster::Cluster;
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::faulty_store::{Fault, Faulty};
 use crate::helpers::seeds::seeds_or;
 use crate::helpers::sides::Side;
-use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 const PROCESSES: usize = 3;
 const CALLS: usize = 70;
@@ -451,7 +451,9 @@ impl History {
 async fn run(side: Side, seed: u64) -> Vec<String> {
     let mut random = Rng::with_seed(seed);
     let cluster = Cluster {
-        store: Simulated::over(memory(), STANDARD, Duration::ZERO),
+        store: Faulty::over(memory())
+            .with_latencies(STANDARD, Duration::ZERO)
+            .into_store(),
         ..Cluster::new()
     };
     let basin = Leat::over(cluster.process().service).basin("random-commands");

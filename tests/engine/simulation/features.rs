@@ -6,9 +6,10 @@ use leat::types::feed::FeedConfig;
 use super::events::{EventHarm, EventJob, Release};
 use super::plan::Action::{self, *};
 use super::plan::Incident::*;
-use super::plan::{Fault, FirstPause, Kind, Plan, RETENTIONS, Role};
+use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
 use super::subscriptions::SubscriptionJob;
 use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset, tool_races};
+use crate::fault::Fault;
 use crate::helpers::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
@@ -398,7 +399,7 @@ pub(super) fn pipelining() -> Plan {
     plan.incidents.retain(|incident| *incident != Backup);
     plan.incidents.extend([Freeze, Freeze, CutOff]);
     plan.calls_per_incident = pick(&[2, 4]);
-    plan.faults.push(Fault::ResponseLost);
+    plan.faults.push(Fault::DropAfterApply);
     plan.requests_per_fault = pick(&[30, 100, 300]);
     plan.weak_keys = pick(&["manifest/", "manifest/", "data/"]);
     if one_in(4) {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,14 +18,22 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::coverage::CommitLog;
-use super::plan::{Fault, Plan, Role, millis};
+use super::plan::{Plan, Role, millis};
 use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
-use crate::helpers::simulated_s3::EXPRESS;
+use crate::fault::Fault;
+use crate::helpers::faulty_store::latencies::EXPRESS;
 use crate::helpers::timed_store::Timed;
 
 /// Longest time after which a request takes effect. Leat cleans up after those that take less than a day.
 pub(super) const LATE_MS_MAX: u64 = 20 * HOUR;
+/// Longest additional time of a slow request or response.
+const SLOW_MS_MAX: u64 = 30 * SECOND;
+
+// These faults name their longest time. Each request draws a time of its own.
+pub(super) const DELAY: Fault = Fault::Delay(Duration::from_millis(SLOW_MS_MAX));
+pub(super) const ANSWER_LATE: Fault = Fault::AnswerLate(Duration::from_millis(SLOW_MS_MAX));
+pub(super) const APPLY_LATE: Fault = Fault::ApplyLate(Duration::from_millis(LATE_MS_MAX));
 
 type Execute = Box<dyn FnOnce(&Trace) + Send>;
 
@@ -122,18 +131,19 @@ fn delays_ms(operation: Operation, key: &str, fault: Option<Fault>) -> (u64, u64
     let Some(fault) = fault else {
         return (arrival_ms, response_ms);
     };
-    let slow_ms = fastrand::u64(..pick(&[300, 4 * SECOND, 4 * SECOND, 30 * SECOND]));
+    let slow_ms = fastrand::u64(..pick(&[300, 4 * SECOND, 4 * SECOND, SLOW_MS_MAX]));
     match fault {
-        Fault::SlowRequest => (arrival_ms + slow_ms, response_ms + slow_ms),
-        Fault::SlowResponse => (arrival_ms, response_ms + slow_ms),
-        Fault::RequestLost | Fault::ResponseLost => {
+        DELAY => (arrival_ms + slow_ms, response_ms + slow_ms),
+        ANSWER_LATE => (arrival_ms, response_ms + slow_ms),
+        Fault::Unavailable | Fault::DropAfterApply => {
             (arrival_ms, response_ms + pick(&[0, 0, slow_ms]))
         }
-        Fault::Late => (
+        APPLY_LATE => (
             fastrand::u64(1..pick(&[300, 10 * SECOND, 5 * MINUTE, LATE_MS_MAX])),
             response_ms,
         ),
         Fault::Conflict | Fault::SentTwice => (arrival_ms, response_ms),
+        _ => panic!("the simulation cannot inject {fault:?}"),
     }
 }
 
@@ -146,11 +156,11 @@ impl Connection {
         let (prefix, until_ms) = self.host.state.lock().cut_off;
         if now_ms < until_ms && key.starts_with(prefix) {
             // A late write matters most if its repetitions fail, too.
-            let is_late = plan.faults.contains(&Fault::Late) && one_in(4);
+            let is_late = plan.faults.contains(&APPLY_LATE) && one_in(4);
             return Some(if is_late {
-                Fault::Late
+                APPLY_LATE
             } else {
-                Fault::RequestLost
+                Fault::Unavailable
             });
         }
         let requests = plan.requests_per_fault / if key.contains(plan.weak_keys) { 5 } else { 1 };
@@ -208,7 +218,7 @@ impl Connection {
         let host = self.host.clone();
         let own_key = key.to_owned();
         let execute = move |trace: &Trace| {
-            let is_executed = !matches!(fault, Some(Fault::RequestLost | Fault::Conflict));
+            let is_executed = !matches!(fault, Some(Fault::Unavailable | Fault::Conflict));
             let outcome = is_executed.then(|| {
                 request(store, own_key.clone())
                     .now_or_never()
@@ -242,7 +252,7 @@ impl Connection {
         }
         if matches!(
             fault,
-            Some(Fault::RequestLost | Fault::ResponseLost | Fault::Late)
+            Some(Fault::Unavailable | Fault::DropAfterApply | APPLY_LATE)
         ) {
             return Err(Error::Indefinite {
                 operation,

@@ -15,8 +15,10 @@ use leat::types::feed::FeedConfig;
 use leat::types::name::ContainerName;
 
 use super::events::{EventHarm, EventJob};
+use super::network::{ANSWER_LATE, APPLY_LATE, DELAY};
 use super::subscriptions::SubscriptionJob;
 use super::{DAY, HOUR, MINUTE, SECOND, durable, one_in, pick, subset};
+use crate::fault::Fault;
 use crate::helpers::cluster::{SMALL, basin};
 use crate::helpers::journals::eager;
 
@@ -153,21 +155,6 @@ pub(super) enum FirstPause {
     UntilRemoval,
     /// It ends a moment before the lifetime of a stream does.
     UntilExpiry,
-}
-
-/// What happens to a request.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Fault {
-    RequestLost,
-    ResponseLost,
-    SlowRequest,
-    SlowResponse,
-    /// It fails, and takes effect up to 20 hours later.
-    Late,
-    /// A conditional write is answered with 409, and not executed.
-    Conflict,
-    /// A proxy sends a conditional write twice, and returns the second response.
-    SentTwice,
 }
 
 #[derive(Debug)]
@@ -340,7 +327,7 @@ impl Plan {
     }
 
     pub(super) fn mixed() -> Self {
-        use {Action::*, Fault::*, Incident::*};
+        use {Action::*, Incident::*};
         let durable_percent = pick(&[0, 0, 50, 100]);
         let is_json = !one_in(3);
         let kind = |_| match fastrand::u32(..100) < durable_percent {
@@ -391,13 +378,13 @@ impl Plan {
         let cut_off = pick(&[CutOff, CutOff, PartlyCutOff]);
         let delay = pick(&[Congestion, HeldResponses]);
         let faults = [
-            RequestLost,
-            ResponseLost,
-            SlowRequest,
-            SlowResponse,
-            Late,
-            Conflict,
-            SentTwice,
+            Fault::Unavailable,
+            Fault::DropAfterApply,
+            DELAY,
+            ANSWER_LATE,
+            APPLY_LATE,
+            Fault::Conflict,
+            Fault::SentTwice,
         ];
         Self {
             roles: (0..pick(&[2, 2, 3, 4])).map(role).collect(),

@@ -6,11 +6,12 @@ use leat::types::config::RetentionPolicy;
 use leat::types::feed::FeedConfig;
 
 use super::events::EventJob::{Crowd, Decide, DropStates, Fold, Index, SaveState, Watch};
+use super::network::{ANSWER_LATE, APPLY_LATE, DELAY};
 use super::plan::Action::*;
-use super::plan::Fault::*;
 use super::plan::Incident::*;
 use super::plan::{FirstPause, Incident, Kind, Plan, RETENTIONS, Role};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
+use crate::fault::Fault;
 use crate::helpers::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
@@ -193,7 +194,7 @@ fn deleted_streams(plan: Plan) -> Plan {
         gap_ms_max: 150,
         incidents: vec![Congestion],
         calls_per_incident: 10,
-        faults: vec![ResponseLost, SlowResponse, SlowRequest],
+        faults: vec![Fault::DropAfterApply, ANSWER_LATE, DELAY],
         requests_per_fault: 50,
         weak_keys: "manifest/",
         ..plan
@@ -208,7 +209,7 @@ fn deleted_containers(plan: Plan) -> Plan {
         record_sizes: &[20],
         calls: 30..60,
         gap_ms_max: pick(&[300, 600]),
-        faults: pick(&[&[SlowRequest, SlowResponse][..], &[SlowResponse]]).to_vec(),
+        faults: pick(&[&[DELAY, ANSWER_LATE][..], &[ANSWER_LATE]]).to_vec(),
         requests_per_fault: 15,
         weak_keys: pick(&["catalog/", "catalog/", "manifest/"]),
         ..plan
@@ -223,7 +224,7 @@ fn deleted_sources(plan: Plan) -> Plan {
         record_sizes: &[20],
         calls: 30..60,
         gap_ms_max: 150,
-        faults: vec![SlowRequest, SlowResponse],
+        faults: vec![DELAY, ANSWER_LATE],
         requests_per_fault: 50,
         weak_keys: "due/",
         ..plan
@@ -238,7 +239,7 @@ fn late_entries(plan: Plan) -> Plan {
         actions: vec![Append, Delete, Delete],
         record_sizes: &[1_200],
         gap_ms_max: 600,
-        faults: vec![Late],
+        faults: vec![APPLY_LATE],
         requests_per_fault: 15,
         weak_keys: "catalog/",
         ..plan
@@ -262,7 +263,7 @@ fn late_commits(mut plan: Plan) -> Plan {
         incidents: vec![PartlyCutOff],
         calls_per_incident: 12,
         incident_ms: Some(6 * SECOND..8 * SECOND),
-        faults: vec![Late],
+        faults: vec![APPLY_LATE],
         weak_keys: "manifest/",
         ..plan
     }

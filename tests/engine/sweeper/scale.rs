@@ -10,8 +10,9 @@ use leat::types::config::{Patch, RetentionPolicy, StreamConfigLayer, StreamConfi
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, basin, batch, from_seq, name, record, target};
+use crate::helpers::faulty_store::Faulty;
+use crate::helpers::faulty_store::latencies::STANDARD;
 use crate::helpers::simulated_loads::simulate;
-use crate::helpers::simulated_s3::{STANDARD, Simulated};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -104,7 +105,9 @@ fn sweep_all(streams: usize) -> (Duration, f64) {
                 .expect("appended");
         }
         clock.advance_ms(10 * DAY_MS);
-        let store = Simulated::over(store, STANDARD, Duration::ZERO);
+        let store = Faulty::over(store)
+            .with_latencies(STANDARD, Duration::ZERO)
+            .into_store();
         let sweeper = Cluster {
             store,
             clock,
@@ -162,7 +165,9 @@ fn delete_basin(streams: usize) -> (Duration, Vec<Duration>) {
             store.list(query).await.expect("listed").len()
         };
         assert_eq!(chunks().await, 1);
-        let slow = Simulated::over(store.clone(), STANDARD, Duration::ZERO);
+        let slow = Faulty::over(store.clone())
+            .with_latencies(STANDARD, Duration::ZERO)
+            .into_store();
         let process = Cluster {
             store: slow,
             clock: clock.clone(),

@@ -115,7 +115,7 @@ async fn an_append_during_a_conditional_deletion_keeps_the_stream() {
         .map(|server| Client::on(server, "unused-basin"));
     let (path, created) = create(&writer).await;
     // The due marker is written between the check and the tombstone.
-    proxy.inject("PUT", "due/", 1, Fault::Hold);
+    proxy.inject("PUT", "due/", 1, Fault::Held);
     let deletion = deleter
         .root("DELETE", &path)
         .header("if-match", &created.header("etag"))

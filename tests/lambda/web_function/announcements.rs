@@ -155,7 +155,7 @@ async fn a_message_survives_a_connection_that_is_closed_or_hangs() {
 
 /// Sends an append, and disconnects while its commit waits in the proxy.
 async fn abandon_append(bucket: &Bucket, environment: &Environment) {
-    bucket.proxy.inject("PUT", "/manifest/", 1, Fault::Hold);
+    bucket.proxy.inject("PUT", "/manifest/", 1, Fault::Held);
     tokio::select! {
         answer = environment.client.append("s", one_record("late")) => panic!("{answer:?}"),
         () = bucket.proxy.has_met(1) => {}

@@ -83,7 +83,7 @@ async fn a_request_without_an_outcome_gets_an_indefinite_error() {
     let environment = bucket.start(&[SHORT, ("LEAT_APPEND_TIMEOUT_MS", "60000")]);
     let client = &environment.client;
     let reader = client.with_token(issued["access_token"].as_str().unwrap());
-    bucket.proxy.inject(ANY, "", usize::MAX, Fault::Hold);
+    bucket.proxy.inject(ANY, "", usize::MAX, Fault::Held);
     let (append, token_check) = tokio::join!(
         client.append("s", one_record("maybe")),
         reader.get("/basins").send()

@@ -58,7 +58,7 @@ async fn after_sigterm_it_does_not_wait_for_a_store_that_hangs() {
     ];
     let mut environment = bucket.start_with_stream(&variables).await;
     environment.metrics();
-    bucket.proxy.inject(ANY, "", usize::MAX, Fault::Hold);
+    bucket.proxy.inject(ANY, "", usize::MAX, Fault::Held);
     let append = environment
         .client
         .post("/streams/s/records")

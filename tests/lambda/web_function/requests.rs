@@ -24,7 +24,7 @@ async fn many_requests_with_many_loads_each_stay_within_the_file_descriptors() {
     // Each list loads all basins at once, which would take 1,152 connections.
     bucket
         .proxy
-        .inject("GET", "/basins/listed-", usize::MAX, Fault::Hold);
+        .inject("GET", "/basins/listed-", usize::MAX, Fault::Held);
     let lists = join_all((0..128).map(|_| client.get("/basins").send()));
     let descriptors = format!("/proc/{}/fd", environment.process.id());
     let watch = async {

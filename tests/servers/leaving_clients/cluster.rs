@@ -129,7 +129,7 @@ impl Cluster {
             }
             Trouble::Stall => {
                 proxy.heal();
-                proxy.inject_every(1, ANY, "", Fault::Hold);
+                proxy.inject_every(1, ANY, "", Fault::Held);
                 sleep(APPEND_TIMEOUT + Duration::from_millis(400)).await;
                 proxy.release();
             }

@@ -10,16 +10,18 @@ mod rows;
 mod trial;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use crate::store::RequestFault;
+use crate::store::Fault;
 use crate::tests::recovery::table::rows::{Row, TABLE, operation_of};
 use crate::tests::recovery::table::trial::{Caches, Fixture, Reference};
 
-const FAULTS: [RequestFault; 4] = [
-    RequestFault::Refused,
-    RequestFault::Silent,
-    RequestFault::ResponseLost,
-    RequestFault::Slow,
+const FAULTS: [Fault; 4] = [
+    Fault::Unavailable,
+    Fault::Held,
+    Fault::HangAfterApply,
+    // This delay causes a hedge, but fits into the time of an append.
+    Fault::Delay(Duration::from_millis(3_500)),
 ];
 
 #[derive(Default)]
@@ -60,7 +62,7 @@ impl Report {
             let is_write = request.kind.starts_with("PUT") || request.kind.starts_with("DELETE");
             for fault in FAULTS {
                 // A read changes nothing, so this trial would equal the silent one.
-                if fault == RequestFault::ResponseLost && !is_write {
+                if fault == Fault::HangAfterApply && !is_write {
                     continue;
                 }
                 let trial = format!(

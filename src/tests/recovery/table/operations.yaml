@@ -13,11 +13,11 @@
 allowed_errors:
   # A second DELETE could arrive late, and remove a newer token with the same id.
   - request: DELETE tokens
-    faults: [Refused, Silent, ResponseLost]
+    faults: [Unavailable, Held, HangAfterApply]
     rows: [revokeAccessToken]
   # After a second attempt, the first one could bring the marker back, or remove that of a later restore.
-  - { request: PUT meta/restore, faults: [Silent], rows: [command/restore] }
-  - { request: DELETE meta/restore, faults: [Silent], rows: [command/restore] }
+  - { request: PUT meta/restore, faults: [Held], rows: [command/restore] }
+  - { request: DELETE meta/restore, faults: [Held], rows: [command/restore] }
 
 quick_rows: [
     accountMetrics, append, append/chunk, append/creating, append/foreign_journal, append/in_feed, append/old_cache,

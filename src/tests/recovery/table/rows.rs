@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use serde::Deserialize;
 
-use crate::store::{RequestFault, StoreRequest};
+use crate::store::{Fault, StoreRequest};
 
 /// The file is read at run time, so that a new row needs no build.
 pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
@@ -34,20 +34,16 @@ pub(super) struct Table {
 struct AllowedError {
     rows: Vec<String>,
     request: String,
-    faults: Vec<RequestFault>,
+    /// Names of variants of [`Fault`].
+    faults: Vec<String>,
 }
 
 impl Table {
-    pub(super) fn allows_error(
-        &self,
-        row: &str,
-        request: &StoreRequest,
-        fault: RequestFault,
-    ) -> bool {
+    pub(super) fn allows_error(&self, row: &str, request: &StoreRequest, fault: Fault) -> bool {
         self.allowed_errors.iter().any(|allowed| {
             allowed.rows.iter().any(|name| name == row)
                 && allowed.request == request.kind
-                && allowed.faults.contains(&fault)
+                && allowed.faults.contains(&format!("{fault:?}"))
         })
     }
 }

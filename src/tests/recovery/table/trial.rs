@@ -6,10 +6,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::library::Process;
-use crate::store::{RequestFault, SimulatedBucket, StoreRequest};
+use crate::store::{Fault, SimulatedBucket, StoreRequest};
+use crate::tests::recovery::server::SERVER;
 use crate::tests::recovery::table::client::{Client, Variables, require_success};
 use crate::tests::recovery::table::{commands, reply::Reply, rows::Row};
-use crate::tests::recovery::{server::SERVER, simulated_time};
+use crate::tests::simulated_time;
 use crate::types::time::{monotonic, wall_ms};
 
 const OPERATION_TIME_MAX: Duration = Duration::from_secs(10);
@@ -94,7 +95,7 @@ impl Fixture {
                 wall_ms: wall_ms(),
             })
         });
-        simulated_time::run(GIVEN_SEED, set_up)
+        simulated_time::run_with_seed(GIVEN_SEED, set_up)
     }
 
     pub(super) fn reference(&self, caches: Caches) -> Result<Reference, String> {
@@ -107,7 +108,7 @@ impl Fixture {
         caches: Caches,
         reference: &Reference,
         request: &StoreRequest,
-        fault: RequestFault,
+        fault: Fault,
     ) -> Result<Verdict, String> {
         let run = Box::pin(async {
             self.start(caches)
@@ -191,7 +192,7 @@ impl Run<'_> {
         mut self,
         reference: &Reference,
         request: &StoreRequest,
-        fault: RequestFault,
+        fault: Fault,
     ) -> Result<Verdict, String> {
         let row = self.fixture.row;
         self.bucket.start_recording(Some((request.clone(), fault)));

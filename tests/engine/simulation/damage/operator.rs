@@ -10,7 +10,7 @@ use leat::types::time::{Clock, rfc3339_ms};
 
 use super::audit::inspector;
 use crate::helpers::cluster::name;
-use crate::helpers::mounted_folder::{self, Mount};
+use crate::helpers::faulty_store::mount::{self, Mount};
 use crate::simulation::client::Client;
 use crate::simulation::history::Request;
 use crate::simulation::plan::Role;
@@ -103,7 +103,7 @@ impl Operator {
         let backup = Backup::new(self.backup.of(self.store.clone()));
         let has_express_store = client.plan.has_express_store;
         let store = if has_express_store {
-            mounted_folder::with_express(self.store, &self.express)
+            mount::with_express(self.store, &self.express)
         } else {
             self.store
         };

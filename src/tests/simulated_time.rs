@@ -1,48 +1,62 @@
 //! Tests in simulated time: both clocks stand still while a task runs, and jump to the next timer when all tasks wait.
 //!
 //! So durations are exact, however busy the machine is. Such a test must not wait for sockets or other processes.
+//! The test binaries in the top-level folder `tests` include this file, too.
 #![allow(clippy::disallowed_methods, reason = "replaces the clock")]
+#![allow(dead_code, unused_macros, reason = "each test binary uses a part")]
 
 use std::sync::Arc;
 
-use leat::types::machine::{Machine, simulate};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::types::machine::{Machine, simulate};
 
 /// A time in 2026.
 const START_MS: u64 = 1_790_000_000_000;
 
 /// A machine whose wall clock follows the clock of tokio, and whose random numbers are the same in each run.
-struct Paused(Instant, Mutex<fastrand::Rng>);
+struct PausedMachine {
+    started: Instant,
+    started_ms: u64,
+    random: Mutex<fastrand::Rng>,
+}
 
-impl Machine for Paused {
+impl Machine for PausedMachine {
     fn wall_ms(&self) -> u64 {
-        START_MS + u64::try_from(self.0.elapsed().as_millis()).expect("a test is shorter")
+        let elapsed_ms = self.started.elapsed().as_millis();
+        self.started_ms + u64::try_from(elapsed_ms).expect("a test is shorter")
     }
 
     fn fill(&self, bytes: &mut [u8]) {
-        self.1.lock().fill(bytes);
+        self.random.lock().fill(bytes);
     }
 }
 
-/// Runs a test in simulated time.
+/// Runs a test in simulated time. It gets a runtime of its own, so all tasks end with the test.
 pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
     run_with_seed(1, test)
 }
 
-/// Runs a test in simulated time, with the random choices that follow from a seed.
+/// Like [`run`], with the random choices that follow from a seed.
 pub(crate) fn run_with_seed<T>(seed: u64, test: impl Future<Output = T>) -> T {
+    run_from(START_MS, seed, test)
+}
+
+/// Like [`run_with_seed`], with a wall clock that begins at `started_ms`.
+pub(crate) fn run_from<T>(started_ms: u64, seed: u64, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     // Otherwise, `select!` and `watch` choose another order in each run.
     #[cfg(tokio_unstable)]
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
     let runtime = builder.enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime");
-    let start = runtime.block_on(async { Instant::now() });
-    simulate(
-        Arc::new(Paused(start, Mutex::new(fastrand::Rng::with_seed(seed)))),
-        || runtime.block_on(test),
-    )
+    let machine = PausedMachine {
+        started: runtime.block_on(async { Instant::now() }),
+        started_ms,
+        random: Mutex::new(fastrand::Rng::with_seed(seed)),
+    };
+    simulate(Arc::new(machine), || runtime.block_on(test))
 }
 
 /// Write `#[apply(simulated_test!)]` instead of `#[tokio::test]`.

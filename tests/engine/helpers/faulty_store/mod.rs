@@ -1,4 +1,8 @@
-//! A store that injects faults by operation and key, like those of a network or a bucket.
+//! The store of the tests: it adds faults, latencies and the dates of responses to another store, and counts the requests.
+
+mod dates;
+pub(crate) mod latencies;
+pub(crate) mod mount;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -7,36 +11,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use leat::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use leat::storage::key::EXPRESS;
+use leat::store::{
+    ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store, memory,
+};
+use leat::types::time::Clock;
 
-/// A fault to inject.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// The request is executed, and its response is lost.
-    DropAfterApply,
-    /// The request is not executed, and the error does not say so, like a 503.
-    Unavailable,
-    /// The request is refused, like a 403.
-    Refused,
-    /// A conflict. The request is not executed.
-    Conflict,
-    /// A proxy sends the request twice and returns the second response, which is a conflict with the first.
-    SentTwice,
-    /// Like `SentTwice`, and later GETs of that key wait for [`Faulty::release`].
-    SentTwiceBeforeHeldGet,
-    /// The response is lost at once, and the request is executed after this time.
-    ApplyLate(Duration),
-    /// The request is executed after this time.
-    Delay(Duration),
-    /// The request is executed at once, and its response arrives after this time.
-    AnswerLate(Duration),
-    /// There is no response, and the request is not executed.
-    Hang,
-    /// The request waits for [`Faulty::release`].
-    Held,
-    /// The task that sends the request panics after this time.
-    Panic(Duration),
-}
+use self::dates::Dates;
+use self::latencies::{Class, Latencies};
+use self::mount::Mount;
+pub(crate) use crate::fault::Fault;
 
 /// The requests for which a fault is injected.
 #[derive(Clone, Debug)]
@@ -48,7 +32,7 @@ pub(crate) struct Rule {
     fault: Fault,
 }
 
-/// A store with faults.
+/// A store with faults, which are chosen by operation and key. Clones share the faults and the counts.
 #[derive(Clone, Debug)]
 pub(crate) struct Faulty {
     inner: Arc<dyn Store>,
@@ -61,6 +45,9 @@ pub(crate) struct Faulty {
     /// Random state for pauses; 0 for none.
     pauses: Arc<AtomicU64>,
     released: Arc<tokio::sync::watch::Sender<bool>>,
+    latencies: Option<Arc<Latencies>>,
+    dates: Option<Arc<Dates>>,
+    mount: Mount,
 }
 
 impl Faulty {
@@ -76,7 +63,33 @@ impl Faulty {
             dying: Arc::default(),
             pauses: Arc::default(),
             released: Arc::default(),
+            latencies: None,
+            dates: None,
+            mount: Mount::default(),
         }
+    }
+
+    /// Adds the latencies of a storage class. `distance` comes on top, for a process that is far away.
+    pub(crate) fn with_latencies(self, class: Class, distance: Duration) -> Self {
+        let latencies = Some(Arc::new(Latencies::new(class, distance)));
+        Self { latencies, ..self }
+    }
+
+    /// Gives the responses a header `Date` with this time, except those of the express store.
+    pub(crate) fn with_dates(
+        self,
+        observer: &Clock,
+        store_ms: impl Fn() -> u64 + Send + Sync + 'static,
+    ) -> Self {
+        let dates = Some(Arc::new(Dates {
+            observer: observer.clone(),
+            store_ms: Box::new(store_ms),
+        }));
+        Self { dates, ..self }
+    }
+
+    pub(crate) fn into_store(self) -> Arc<dyn Store> {
+        Arc::new(self)
     }
 
     /// Holds every such request until [`Faulty::release`].
@@ -200,6 +213,13 @@ impl Faulty {
             Some((skip, _)) => *skip -= 1,
             None => {}
         }
+        let is_read = matches!(
+            operation,
+            Operation::Get | Operation::GetRange | Operation::List
+        );
+        if !is_read && !self.mount.is_mounted() {
+            return Some(Fault::Refused);
+        }
         let mut rules = self.rules.lock().expect("no panic");
         let rule = rules
             .iter_mut()
@@ -212,7 +232,40 @@ impl Faulty {
         Some(rule.fault)
     }
 
+    /// The store that executes a request. An unmounted folder looks empty.
+    fn target(&self) -> Arc<dyn Store> {
+        if self.mount.is_mounted() {
+            self.inner.clone()
+        } else {
+            memory()
+        }
+    }
+
+    /// Sends a request, which meets its fault in the middle of its latency.
     async fn run<T: Send + 'static>(
+        &self,
+        operation: Operation,
+        key: &str,
+        request: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let show_date = match &self.dates {
+            Some(dates) => Some(dates.begin_request().await),
+            None => None,
+        };
+        let execution = self.execute(operation, key, request);
+        let response = match &self.latencies {
+            Some(latencies) => latencies.around(operation, key, execution).await?,
+            None => execution.await?,
+        };
+        if let Some(show_date) = show_date
+            && !key.starts_with(EXPRESS)
+        {
+            show_date();
+        }
+        Ok(response)
+    }
+
+    async fn execute<T: Send + 'static>(
         &self,
         operation: Operation,
         key: &str,
@@ -283,6 +336,7 @@ impl Faulty {
                     .await;
                 request.await
             }
+            Some(fault) => panic!("this store cannot inject {fault:?}"),
         }
     }
 }
@@ -290,7 +344,7 @@ impl Faulty {
 #[async_trait]
 impl Store for Faulty {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
-        let inner = self.inner.clone();
+        let inner = self.target();
         let k = key.to_owned();
         let found = self
             .run(Operation::Get, key, async move { inner.get(&k).await })
@@ -300,7 +354,7 @@ impl Store for Faulty {
     }
 
     async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        let inner = self.inner.clone();
+        let inner = self.target();
         let k = key.to_owned();
         let etag = etag.clone();
         let request = async move { inner.get_if_changed(&k, &etag).await };
@@ -312,7 +366,7 @@ impl Store for Faulty {
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let inner = self.inner.clone();
+        let inner = self.target();
         let k = key.to_owned();
         self.range_bytes
             .fetch_add(range.end.saturating_sub(range.start), Ordering::Relaxed);
@@ -325,7 +379,10 @@ impl Store for Faulty {
     async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         self.count_bytes(bytes.len());
         crate::bucket_policy::assert_allows_put(key);
-        let inner = self.inner.clone();
+        if let Some(latencies) = &self.latencies {
+            latencies.upload(&bytes).await;
+        }
+        let inner = self.target();
         let k = key.to_owned();
         self.run(
             Operation::Put,
@@ -337,7 +394,7 @@ impl Store for Faulty {
 
     async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
         self.count_bytes(bytes.len());
-        let inner = self.inner.clone();
+        let inner = self.target();
         let k = key.to_owned();
         self.run(Operation::Create, key, async move {
             inner.create(&k, bytes).await
@@ -347,7 +404,7 @@ impl Store for Faulty {
 
     async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
         self.count_bytes(bytes.len());
-        let inner = self.inner.clone();
+        let inner = self.target();
         let k = key.to_owned();
         let etag = etag.clone();
         self.run(Operation::Replace, key, async move {
@@ -358,7 +415,7 @@ impl Store for Faulty {
 
     async fn copy(&self, from: &str, to: &str) -> Result<bool> {
         crate::bucket_policy::assert_allows_put(to);
-        let inner = self.inner.clone();
+        let inner = self.target();
         let source = from.to_owned();
         let target = to.to_owned();
         self.run(Operation::Copy, to, async move {
@@ -368,7 +425,7 @@ impl Store for Faulty {
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        let inner = self.inner.clone();
+        let inner = self.target();
         let k = key.to_owned();
         self.run(
             Operation::Delete,
@@ -379,7 +436,7 @@ impl Store for Faulty {
     }
 
     async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        let inner = self.inner.clone();
+        let inner = self.target();
         let prefix = query.prefix.clone();
         let listed = self
             .run(

@@ -1,16 +1,13 @@
-//! A store in memory with the latencies and prices of S3.
+//! The latencies, bandwidths and prices of S3.
 //!
 //! With the clock of tokio paused, a minute of requests takes a second, and a busy machine does not change the result.
 
-use std::ops::Range;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use leat::storage::key;
-use leat::store::{Counts, ETag, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use leat::store::{Counts, Operation};
 
 /// Median and 99th percentile of the latencies of a storage class, in milliseconds, and its prices.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -122,10 +119,9 @@ impl Class {
     }
 }
 
-/// A store with these latencies. A request takes effect in the middle of its time.
+/// The way between a process and its store.
 #[derive(Debug)]
-pub(crate) struct Simulated {
-    inner: Arc<dyn Store>,
+pub(super) struct Latencies {
     class: Class,
     random: Mutex<u64>,
     /// Extra time of each request.
@@ -135,17 +131,15 @@ pub(crate) struct Simulated {
     sent_bytes: AtomicUsize,
 }
 
-impl Simulated {
-    /// Adds the latencies to a store. `distance` comes on top, for a process that is far away.
-    pub(crate) fn over(inner: Arc<dyn Store>, class: Class, distance: Duration) -> Arc<dyn Store> {
-        Arc::new(Self {
-            inner,
+impl Latencies {
+    pub(super) fn new(class: Class, distance: Duration) -> Self {
+        Self {
             class,
             random: Mutex::new(7),
             distance,
             sending: tokio::sync::Mutex::default(),
             sent_bytes: AtomicUsize::new(0),
-        })
+        }
     }
 
     /// A random number above 0 and at most 1.
@@ -158,7 +152,7 @@ impl Simulated {
     }
 
     /// Waits until a body has passed the uplink. Uploads that share it take turns with their pieces.
-    async fn send(&self, body: &[u8]) {
+    pub(super) async fn upload(&self, body: &[u8]) {
         let time = |bytes: &[u8], rate: u32| Duration::from_secs(bytes.len() as u64) / (rate << 20);
         match self.class.uplink {
             Uplink::Unlimited => {}
@@ -183,68 +177,17 @@ impl Simulated {
     }
 
     /// Waits before and after a request.
-    async fn run<T>(&self, operation: Operation, key: &str, request: impl Future<Output = T>) -> T {
+    pub(super) async fn around<T>(
+        &self,
+        operation: Operation,
+        key: &str,
+        request: impl Future<Output = T>,
+    ) -> T {
         let ms = self.class.latency_ms(operation, key, || self.random());
         let half = Duration::from_secs_f64(ms / 2_000.0) + self.distance / 2;
         tokio::time::sleep(half).await;
         let answer = request.await;
         tokio::time::sleep(half).await;
         answer
-    }
-}
-
-#[async_trait]
-impl Store for Simulated {
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        self.run(Operation::Get, key, self.inner.get(key)).await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        self.run(Operation::Get, key, self.inner.get_if_changed(key, etag))
-            .await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        self.run(Operation::GetRange, key, self.inner.get_range(key, range))
-            .await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.send(&bytes).await;
-        self.run(Operation::Put, key, self.inner.put(key, bytes))
-            .await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        self.run(Operation::Create, key, self.inner.create(key, bytes))
-            .await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        self.run(
-            Operation::Replace,
-            key,
-            self.inner.replace(key, bytes, etag),
-        )
-        .await
-    }
-
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        self.run(Operation::Copy, to, self.inner.copy(from, to))
-            .await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.run(Operation::Delete, key, self.inner.delete(key))
-            .await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        self.run(
-            Operation::List,
-            &query.prefix,
-            self.inner.list(query.clone()),
-        )
-        .await
     }
 }
