@@ -26,6 +26,7 @@ const FAULTS: [Fault; 4] = [
 
 #[derive(Default)]
 struct Report {
+    is_quick: bool,
     trials: u32,
     /// Trials whose request was not sent, because it depends on timing.
     missed: u32,
@@ -65,6 +66,10 @@ impl Report {
                 if fault == Fault::HangAfterApply && !is_write {
                     continue;
                 }
+                // The hedge overtakes a slow read as it does a silent one, so the quick run saves this trial.
+                if matches!(fault, Fault::Delay(_)) && !is_write && self.is_quick {
+                    continue;
+                }
                 let trial = format!(
                     "{name}, {caches:?}, {} #{}, {fault:?}",
                     request.kind, request.number
@@ -101,10 +106,20 @@ fn selection() -> Option<String> {
     std::env::var("LEAT_OPERATIONS").ok()
 }
 
-fn run_rows(is_default: fn(&str) -> bool) {
-    let mut report = Report::default();
+#[derive(Clone, Copy, PartialEq)]
+enum Size {
+    Quick,
+    Full,
+}
+
+fn run_rows(size: Size) {
+    let mut report = Report {
+        is_quick: size == Size::Quick && selection().is_none(),
+        ..Report::default()
+    };
     for (name, row) in &TABLE.rows {
-        let is_selected = selection().map_or(is_default(name), |names| {
+        let is_default = size == Size::Full || TABLE.quick_rows.contains(name);
+        let is_selected = selection().map_or(is_default, |names| {
             names
                 .split(',')
                 .any(|selected| selected == name || selected == operation_of(name))
@@ -120,6 +135,7 @@ fn run_rows(is_default: fn(&str) -> bool) {
         missed,
         errors,
         violations,
+        ..
     } = report;
     for violation in &violations {
         println!("violation: {violation}");
@@ -135,13 +151,13 @@ fn run_rows(is_default: fn(&str) -> bool) {
 
 #[test]
 fn one_bad_store_request_costs_little() {
-    run_rows(|name| TABLE.quick_rows.iter().any(|quick| quick == name));
+    run_rows(Size::Quick);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn at_full_size_one_bad_store_request_costs_little() {
-    run_rows(|_| true);
+    run_rows(Size::Full);
 }
 
 #[test]

@@ -23,7 +23,7 @@ quick_rows: [
     accountMetrics, append, append/chunk, append/creating, append/foreign_journal, append/in_feed, append/old_cache,
     append/outdated_cache, append/own_journal, append/session, appendEvents, appendEvents/conditional,
     appendEvents/delivered, appendToDurableStream/producer, checkTail, checkTail/feed, checkTail/token, claimWake,
-    command/repair, command/restore, command/serve,
+    command/serve,
     createBasin, createBasinSubscription, createDurableStream, createStream, deleteBasin, deleteStream,
     enableBasinFeed, eraseRecords, getBasinSubscription, issueAccessToken, listAccessTokens, listBasins, listStreams,
     putSnapshot, read, read/feed_long_poll, read/foreign_journal, read/session, readDurableStream/sse, readEvents,
