@@ -69,7 +69,7 @@ info:
     | 409 | `basin_deletion_pending` | the basin is being deleted |
     | 409 | `resource_already_exists` | the name is in use |
     | 409 | `transaction_conflict` | a concurrent change was committed first; send the request again |
-    | 409 | `id_in_use` | an event has the id of the first event, but the request is no repeat |
+    | 409 | `id_in_use` | an event has the id of the first event, but the request is no repeat. With `skip_stored`, the event at `index` has the id of a different event |
     | 409 | `beyond_end` | `after` of the condition is a position that the stream does not have |
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
@@ -814,6 +814,9 @@ paths:
         a condition in the stream, the request is a repeat and gets the earlier positions. All its events must then have the stored
         ids, types, tags and data, or it gets 409. Unknown fields and parameters are refused.
 
+        With `skip_stored`, each event needs an `id`. The events whose id the stream or this request already has are left out, and
+        the others are stored atomically, in the order of the request.
+
         The first append gives the stream an index, and infinite retention unless somebody has chosen one. From then on, a `PUT` of the
         stream without a `retention_policy` keeps the retention. A condition needs the permission to read.
 
@@ -822,6 +825,8 @@ paths:
         - A repeat keeps the stored `due_at`. If its own differs, the response has a `warning`. The warning is left out if the timer still
           waits and the new time could be the same computation from a later clock: from a minute before the stored time, to a minute plus
           the age of the stored event after it.
+        - With `skip_stored`, an event is compared in the same way with the oldest event that has its id. Only the events that the stream
+          still keeps count, and for a token with `only_events` only those of that query. The limits of size include the skipped events.
         - For `tolerate`, an event counts once for each item that it matches, and the placeholder of a lost event for every item. The
           412 names the first event that is one too many.
         - The names in `metadata` must not be `type`, `tag` or `id`, or begin with `leat-`.
@@ -849,7 +854,7 @@ paths:
               description: The history to which the positions belong. It may be missing if that has just changed
               schema: { type: string }
             leat-repeat:
-              description: Is `true` if an earlier request has stored them
+              description: Is `true` if earlier requests have stored all of them
               schema: { type: string }
           content:
             application/json:
@@ -3283,6 +3288,11 @@ components:
             fail_if_events_match: { $ref: '#/components/schemas/EventQuery' }
             after: { $ref: '#/components/schemas/PositionOrStart' }
             history: { type: [string, 'null'], description: The `history` of the read }
+        skip_stored:
+          type: [boolean, 'null']
+          description: >-
+            Leaves out the events whose `id` the stream or this request already has. If such an event has another type, tags or data,
+            the request gets 409 `id_in_use`. It cannot be combined with a `condition`. Releases before 0.1.12 refuse the field
     Erase:
       type: object
       description: It has either `positions` or a `query`
@@ -3315,10 +3325,19 @@ components:
         has_more_tags: { type: boolean, description: True if `other_tags` leaves some out }
     EventsAppended:
       type: object
+      description: '`first` and `last` are the lowest and the highest position of the events of the request'
       required: [first, last]
       properties:
         first: { $ref: '#/components/schemas/Number' }
         last: { $ref: '#/components/schemas/Number' }
+        positions:
+          type: array
+          description: Only with `skip_stored`. The position of each event. A skipped event has that of the earlier event with its id
+          items: { $ref: '#/components/schemas/Number' }
+        skipped:
+          type: array
+          description: Only with `skip_stored`. The indexes of the events that this request has not stored, in ascending order
+          items: { type: integer }
         warning: { type: string, description: 'Present if the stream deletes events by age, or if a retry has asked for a `due_at` that was not stored' }
     EventsDeclined:
       type: object
@@ -3326,7 +3345,8 @@ components:
       properties:
         code: { type: string }
         message: { type: string }
-        position: { type: integer, format: int64, description: With `condition_failed` and `id_in_use` }
+        position: { type: integer, format: int64, description: 'With `condition_failed`, and with `id_in_use` unless both events are in the request' }
+        index: { type: integer, description: Index of the event in the request. With `id_in_use` and `skip_stored` }
         after: { type: integer, format: int64, description: With `beyond_end` }
         events: { type: integer, format: int64, description: Number of positions of the stream. With `beyond_end` }
         oldest: { type: integer, format: int64, description: With `events_gone` }

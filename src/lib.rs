@@ -152,8 +152,8 @@ pub use types::{
     encryption::Cipher,
     erasure::{Erase, Erased},
     event::{
-        Appended, Condition, Declined, Direction, EventRead, History, IndexStatus, NewEvent,
-        StoredEvent,
+        Appended, AppendedBatch, Condition, Declined, Direction, EventRead, History, IndexStatus,
+        NewEvent, StoredEvent,
     },
     feed::{EventKind, FeedConfig, FeedEvent, FeedFilter, FeedInfo, FeedState},
     id::Incarnation,

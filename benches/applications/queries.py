@@ -12,6 +12,7 @@ from collections import Counter
 from functools import partial
 from itertools import count
 
+from benches.applications.batches import batches
 from benches.applications.erasure import erasure
 from benches.harness.history import LIKE_A_FUNCTION, history
 from benches.harness.loads import Figures, Latencies, Layout, StreamForEachOrder, place_orders
@@ -128,6 +129,7 @@ def loads(events: int) -> dict[str, Load]:
         "functions": Load("S3", partial(processes, flags=LIKE_A_FUNCTION), needs_leat=True),
         "servers": Load("S3", partial(processes, flags=()), needs_leat=True),
         "history": Load("S3", partial(history, events=events), needs_leat=True, seconds_max=120 + events // 20_000),
+        "batches": Load("S3", partial(batches, events=events), needs_leat=True, seconds_max=300 + events // 20_000),
         "erasure": Load("S3", partial(erasure, events=events), needs_leat=True, seconds_max=240 + events // 20_000),
         "history-x10": Load(
             "S3", partial(history, events=10 * events), needs_leat=True, seconds_max=120 + events // 2_000
@@ -142,7 +144,7 @@ def main() -> None:
         "--events",
         type=positive,
         default=EVENTS_DEFAULT,
-        help="events of `history`; `history-x10` has ten times as many",
+        help="events of `history` and `batches`; `history-x10` has ten times as many",
     )
     arguments = parser.parse_args()
     if arguments.events < EVENTS_MIN:

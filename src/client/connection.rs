@@ -21,6 +21,7 @@ use crate::client::{address::Address, failure::Failure, request::Request};
 use crate::runtime::{crypto::install_tls_provider, freeze::RenewableClient, task::spawned};
 use crate::storage::cas::backoff::Backoff;
 use crate::types::error::Invalid;
+use crate::types::event::History;
 use crate::types::time::{Clock, Deadline, http_date_ms, monotonic};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +99,12 @@ impl<T> Response<T> {
         self.headers.contains_key("leat-repeat")
     }
 
-    pub(super) fn header(&self, name: &str) -> Option<&str> {
+    /// The history to which the positions of an append belong.
+    pub(super) fn history(&self) -> Option<History> {
+        self.header("leat-history")?.parse().ok()
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }

@@ -31,6 +31,7 @@ struct ErrorBody {
     code: String,
     message: String,
     position: Option<u64>,
+    index: Option<usize>,
     oldest: Option<u64>,
     after: Option<u64>,
     events: Option<u64>,
@@ -86,6 +87,8 @@ impl Failure {
             address.with_route(format!(
                 "{address} has answered {status}, but not as Leat does: `{quote}`"
             ))
+        } else if body.message.contains("unknown field `skip_stored`") {
+            format!("{address} cannot skip stored events: upgrade it to Leat 0.1.12 or later")
         } else {
             format!("{} ({} {})", body.message, status.as_u16(), body.code)
         };
@@ -131,8 +134,14 @@ impl Failure {
             "condition_failed" => Declined::ConditionFailed {
                 position: body.position?,
             },
-            "id_in_use" => Declined::IdInUse {
-                position: body.position?,
+            "id_in_use" => match body.index {
+                Some(index) => Declined::IdInUseInBatch {
+                    index,
+                    position: body.position,
+                },
+                None => Declined::IdInUse {
+                    position: body.position?,
+                },
             },
             "beyond_end" => Declined::BeyondEnd {
                 after: body.after?,

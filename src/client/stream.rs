@@ -17,10 +17,14 @@ use crate::client::connection::{ATTEMPT_TIMEOUT, Connection, RETRY_UNIT, Respons
 use crate::client::failure::Failure;
 use crate::client::request::{Request, encode, stream_path};
 use crate::client::wait::WaitLimit;
-use crate::client::wire::{Page, Receipt, append_json, reads_json, state_json};
+use crate::client::wire::{
+    BatchReceipt, Page, Receipt, append_json, reads_json, skip_stored_json, state_json,
+};
 use crate::storage::cas::backoff::Backoff;
 use crate::types::erasure::{Erase, Erased, Selector};
-use crate::types::event::{Appended, Condition, EventPage, EventRead, IndexStatus, NewEvent};
+use crate::types::event::{
+    Appended, AppendedBatch, Condition, EventPage, EventRead, IndexStatus, NewEvent,
+};
 use crate::types::feed::UNCOLLECTED_CHANGES;
 use crate::types::id::random_hex;
 use crate::types::limits::READS_MAX;
@@ -81,21 +85,8 @@ impl RemoteStream {
             first.id.get_or_insert_with(random_hex);
         }
         let json = append_json(&events, condition.as_ref())?;
-        let sent = self
-            .send::<Receipt>(Request::new(self.path("events"), Some(json)))
-            .await;
-        let response = sent.map_err(|mut failure| {
-            // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
-            // No other refusal proves that an earlier attempt has stored nothing.
-            if matches!(failure.code(), "condition_failed" | "id_in_use") {
-                failure.is_indefinite = false;
-            }
-            failure
-        })?;
-        let history = response
-            .header("leat-history")
-            .and_then(|text| text.parse().ok());
-        let mut appended = response.body.to_appended(history);
+        let response = self.send_append::<Receipt>(json).await?;
+        let mut appended = response.body.to_appended(response.history());
         // Only an attempt of this call can have stored a random id.
         appended.is_repeat = has_own_id && response.is_repeat();
         if appended.has_other_due_time {
@@ -107,6 +98,37 @@ impl RemoteStream {
             );
         }
         Ok(appended)
+    }
+
+    /// Appends the events whose ids are new. A retry skips what an earlier attempt has stored.
+    pub(crate) async fn append_skipping_stored(
+        &self,
+        events: &[NewEvent],
+    ) -> Result<AppendedBatch, Failure> {
+        let json = skip_stored_json(events)?;
+        let response = self.send_append::<BatchReceipt>(json).await?;
+        let history = response.history();
+        let batch = response.body.into_batch(history);
+        if batch.summary.has_other_due_time {
+            tracing::warn!(
+                basin = %self.basin,
+                stream = %self.name,
+                "a skipped event has another due time than the stored one, so the stored time stays"
+            );
+        }
+        Ok(batch)
+    }
+
+    async fn send_append<T: DeserializeOwned>(&self, json: String) -> Result<Response<T>, Failure> {
+        let request = Request::new(self.path("events"), Some(json));
+        self.send(request).await.map_err(|mut failure| {
+            // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
+            // No other refusal proves that an earlier attempt has stored nothing.
+            if matches!(failure.code(), "condition_failed" | "id_in_use") {
+                failure.is_indefinite = false;
+            }
+            failure
+        })
     }
 
     /// The first pages of forward reads without an end, with one request for up to eight. A read that gets `None` must

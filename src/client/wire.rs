@@ -11,7 +11,9 @@ use serde_json::{Value, json, value::RawValue};
 
 use crate::types::display::size;
 use crate::types::error::Invalid;
-use crate::types::event::{Appended, Condition, EventPage, EventRead, History, NewEvent};
+use crate::types::event::{
+    Appended, AppendedBatch, Condition, EventPage, EventRead, History, NewEvent,
+};
 use crate::types::feed::INCOMPLETE_FEED;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::query::{Query, QueryItem};
@@ -70,10 +72,21 @@ pub(super) fn append_json(
     events: &[NewEvent],
     condition: Option<&Condition>,
 ) -> Result<String, Invalid> {
+    json_with_events(events, json!({"condition": condition.map(condition_json)}))
+}
+
+/// The body of an append that skips stored events. A server that lacks the field refuses the request.
+pub(super) fn skip_stored_json(events: &[NewEvent]) -> Result<String, Invalid> {
+    json_with_events(events, json!({"skip_stored": true}))
+}
+
+/// The body of an append, with the fields of the object `others` after its events.
+fn json_with_events(events: &[NewEvent], others: Value) -> Result<String, Invalid> {
     #[derive(Serialize)]
     struct Body<'a> {
         events: Vec<NewEventJson<'a>>,
-        condition: Option<Value>,
+        #[serde(flatten)]
+        others: Value,
     }
 
     let body = Body {
@@ -81,7 +94,7 @@ pub(super) fn append_json(
             .iter()
             .map(NewEventJson::new)
             .collect::<Result<_, _>>()?,
-        condition: condition.map(condition_json),
+        others,
     };
     let json = serde_json::to_string(&body).expect("texts and numbers are JSON");
     // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
@@ -171,6 +184,30 @@ impl Receipt {
             has_other_due_time: warning.contains("`due_at`"),
             history,
             retention_secs: retention_secs_in(warning),
+        }
+    }
+}
+
+/// The body of the response to an append that skips stored events.
+#[derive(Deserialize)]
+pub(super) struct BatchReceipt {
+    #[serde(flatten)]
+    summary: Receipt,
+    positions: Vec<u64>,
+    skipped: Vec<usize>,
+}
+
+impl BatchReceipt {
+    pub(super) fn into_batch(self, history: Option<History>) -> AppendedBatch {
+        let summary = Appended {
+            is_repeat: self.skipped.len() == self.positions.len(),
+            ..self.summary.to_appended(history)
+        };
+        AppendedBatch {
+            positions: self.positions,
+            skipped: self.skipped,
+            summary,
+            other_due_time: None,
         }
     }
 }

@@ -216,7 +216,7 @@ fn describe_declined(declined: &Declined) -> String {
             why_gone(*oldest),
             oldest.saturating_sub(1)
         ),
-        Declined::IdInUse { .. } => format!(
+        Declined::IdInUse { .. } | Declined::IdInUseInBatch { .. } => format!(
             "{declined}; if an event has a `HashSet`, use a `BTreeSet`, whose order is the same in each retry"
         ),
         _ => declined.to_string(),

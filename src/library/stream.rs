@@ -23,7 +23,7 @@ use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{
-    Appended, Condition, Declined, EventRead, IndexStatus, NewEvent, StoredEvent,
+    Appended, AppendedBatch, Condition, Declined, EventRead, IndexStatus, NewEvent, StoredEvent,
 };
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::Query;
@@ -241,17 +241,68 @@ impl Stream {
         appended.map_err(AppendError::of)
     }
 
+    /// Appends the events whose id neither the stream nor an earlier event of the batch has, all or none of them. Each
+    /// event needs an id. Use it for a source that delivers at least once, and forms other batches each time.
+    ///
+    /// The call is always safe to retry. If an id belongs to an event with another type, tags or data, the call fails
+    /// with [`Declined::IdInUseInBatch`]. Events that were trimmed or have expired no longer count.
+    ///
+    /// ```
+    /// # use leat::{BasinConfig, Leat, NewEvent};
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let basin = Leat::open("memory:").await?.basin("my-meters")?;
+    /// # basin.ensure(BasinConfig::event_store()).await?;
+    /// let readings = basin.stream("readings")?;
+    /// let reading = |id: &str| NewEvent::new("read", "{}").with_id(id);
+    /// readings.append_skipping_stored(["a", "b"].map(reading)).await?;
+    ///
+    /// let batch = readings.append_skipping_stored(["c", "b"].map(reading)).await?;
+    /// assert_eq!(batch.positions, [2, 1]);
+    /// assert_eq!(batch.skipped, [1]);
+    /// # Ok(()) }
+    /// ```
+    pub async fn append_skipping_stored(
+        &self,
+        events: impl IntoIterator<Item = NewEvent>,
+    ) -> std::result::Result<AppendedBatch, AppendError> {
+        let events = events
+            .into_iter()
+            .map(|event| without_copied_tags(event, &[]))
+            .collect();
+        let batch = self.append_new_as_given(events).await;
+        batch.map_err(AppendError::of)
+    }
+
+    /// Like [`Self::append_skipping_stored`], without removing the tags of commands.
+    pub(super) async fn append_new_as_given(
+        &self,
+        events: Vec<NewEvent>,
+    ) -> EventResult<AppendedBatch> {
+        self.check_no_fencing_token()?;
+        let batch = self
+            .backend
+            .append_skipping_stored(&self.target, events)
+            .await;
+        self.backend.announce_appends().await;
+        batch
+    }
+
     /// Appends events as they are, without removing the tags of commands. The caller announces the append.
     pub(super) async fn append_as_given(
         &self,
         events: Vec<NewEvent>,
         condition: Option<Condition>,
     ) -> EventResult<Appended> {
+        self.check_no_fencing_token()?;
+        self.backend.append(&self.target, events, condition).await
+    }
+
+    fn check_no_fencing_token(&self) -> Result<()> {
         if self.fencing_token.is_some() {
             let why = "appends of events cannot check a fencing token: use a handle without one, and a condition";
-            return Err(Error::Invalid(why.to_owned()).into());
+            return Err(Error::Invalid(why.to_owned()));
         }
-        self.backend.append(&self.target, events, condition).await
+        Ok(())
     }
 
     /// Reads the events that match a query, including all that were acknowledged before. A stream that the first append would

@@ -39,6 +39,7 @@ pub const FORMAT: u8 = 6;
 /// | 7 | the event index in manifests, conditions on events in submissions, followed streams, and the newer settings and parked events of subscriptions. Only those with one have this version |
 /// | 8 | `format` and `delay_ms` of subscriptions. Only those with one have this version |
 /// | 9 | the clock of subscriptions of timers. Only those have this version |
+/// | 10 | guards with several ids in submissions. Only those with one have this version |
 pub const WRITER: u8 = 5;
 /// Writer version of protected records. Older processes read them, but can neither change nor delete them.
 pub(crate) const PROTECTED_WRITER: u8 = 6;
@@ -48,6 +49,8 @@ pub(crate) const INDEXED_WRITER: u8 = 7;
 pub(crate) const DELAYING_WRITER: u8 = 8;
 /// Writer version of subscriptions of timers. Older processes read them, but would send each timer at once.
 pub(crate) const TIMERS_WRITER: u8 = 9;
+/// Writer version of submissions in which a guard has several ids. Older processes would check only one of the ids.
+pub(crate) const SEVERAL_IDS_WRITER: u8 = 10;
 
 const MAGIC: &[u8; 4] = b"LEAT";
 pub(super) const HEADER_BYTES: usize = 12;

@@ -359,6 +359,45 @@ pub struct Appended {
     pub retention_secs: Option<u64>,
 }
 
+/// Positions of the events of an append that skips stored events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppendedBatch {
+    /// The position of each event, in the order of the batch. A skipped event has that of the earlier event with its id.
+    pub positions: Vec<u64>,
+    /// The indexes of the events that were skipped, in ascending order. After a retry, they include the events that an
+    /// earlier attempt has stored.
+    pub skipped: Vec<usize>,
+    /// Its `first` and `last` are the lowest and the highest position, and `is_repeat` means that all events were skipped.
+    pub summary: Appended,
+    /// Index of an event for which `summary` reports another due time. Only the service knows it.
+    pub(crate) other_due_time: Option<usize>,
+}
+
+impl AppendedBatch {
+    /// The index and the position of an event for which `summary` reports another due time.
+    pub(crate) fn event_with_other_due_time(&self) -> Option<(usize, u64)> {
+        let index = self.other_due_time?;
+        Some((index, *self.positions.get(index)?))
+    }
+
+    /// The batch of an ordinary append, which stores all its events in a row, or skips them all.
+    pub(crate) fn in_a_row(summary: Appended) -> Self {
+        let positions = Vec::from_iter(summary.first..=summary.last);
+        let skipped = if summary.is_repeat {
+            positions.len()
+        } else {
+            0
+        };
+        Self {
+            positions,
+            skipped: (0..skipped).collect(),
+            summary,
+            other_due_time: summary.has_other_due_time.then_some(0),
+        }
+    }
+}
+
 /// Why events were not appended, or cannot be read. Nothing was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -378,6 +417,18 @@ pub enum Declined {
     IdInUse {
         /// Position of the event with that id.
         position: u64,
+    },
+    /// In an append that skips stored events, an event has the id of an earlier one, but another type, tags or data.
+    #[error(
+        "event {index} has the `id` of {}, but another type, other tags or other data, so nothing was stored: give it its own id, or leave it out",
+        position.map_or("an earlier event of this request".to_owned(), |position| format!("the event at position {position}"))
+    )]
+    #[non_exhaustive]
+    IdInUseInBatch {
+        /// Index of the event in its batch.
+        index: usize,
+        /// Position of the stored event with that id; `None` if the earlier event is in the same batch.
+        position: Option<u64>,
     },
     /// Only Leat 0.1.8 returns this, for equal events with another due time. Such an append is a duplicate, with
     /// [`Appended::has_other_due_time`].

@@ -431,7 +431,8 @@ impl<'a> Terms<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pattern<'a> {
     Query(&'a Query),
-    Id(&'a str),
+    /// Events with one of these ids, which must ascend.
+    Ids(&'a [Bytes]),
     /// References of a feed that no type or tag finds.
     BareReference,
     /// Matches of the query that have one of these tags of a due time, and placeholders.
@@ -445,7 +446,9 @@ impl Pattern<'_> {
     pub(crate) fn matches(self, terms: &Terms<'_>) -> bool {
         match self {
             Self::Query(query) => query.matches(terms),
-            Self::Id(id) => terms.id == Some(id.as_bytes()),
+            Self::Ids(ids) => terms
+                .id
+                .is_some_and(|id| ids.binary_search_by(|own| (**own).cmp(id)).is_ok()),
             Self::BareReference => terms.is_bare_reference,
             Self::Timers { query, tags } => {
                 let has_tag = |tag: &Bytes| terms.tags.contains(&&**tag);
@@ -459,7 +462,7 @@ impl Pattern<'_> {
     }
 }
 
-/// What is left of a condition after its search: no later event may have the id, or match an item beyond its tolerance.
+/// What is left of a condition after its search: no later event may have one of the ids, or match an item beyond its tolerance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Guard {
     /// Id of the index on which the search ran.
@@ -468,10 +471,12 @@ pub(crate) struct Guard {
     pub(crate) searched_from: u64,
     /// Position of the first record that the search has not seen.
     pub(crate) searched_to: u64,
+    /// The retention of the searched version, if the search may have left out events as expired.
+    pub(crate) expired_after_secs: Option<u64>,
     /// The query of the condition. Its tolerances are reduced by the matches that the search has found.
     pub(crate) query: Option<Query>,
-    /// Id of the first event of the batch.
-    pub(crate) id: Option<String>,
+    /// The id of the batch's first event if it has one, or with `skip_stored` the ids of all its events.
+    pub(crate) ids: Vec<Bytes>,
 }
 
 impl Guard {

@@ -343,10 +343,10 @@ impl AppendInput {
         }
     }
 
-    pub(crate) fn with_guard(&self, guard: Option<Guard>) -> Self {
+    pub(crate) fn with_guard(self, guard: Guard) -> Self {
         Self {
-            guard: guard.map(Box::new),
-            ..self.clone()
+            guard: Some(Box::new(guard)),
+            ..self
         }
     }
 

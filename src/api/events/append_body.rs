@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::api::events::input::parse_append;
+use crate::api::events::input::{AppendMode, parse_append};
 use crate::api::state::Api;
 use crate::api::v1::{error::Result, room::Room};
 use crate::runtime::cpu;
 use crate::types::capped::{CappedList, Count};
-use crate::types::event::{Condition, NewEvent};
+use crate::types::event::NewEvent;
 use crate::types::limits::{BATCH_RECORDS_MAX, EVENT_TAGS_MAX};
 use crate::types::record::Header;
 use crate::types::text::without_bom;
@@ -25,7 +25,7 @@ const UNCOUNTED_VALUES_MAX: usize = 32_768;
 
 pub(super) struct AppendBody {
     pub(super) events: Vec<NewEvent>,
-    pub(super) condition: Option<Condition>,
+    pub(super) mode: AppendMode,
     /// The memory that is reserved for the events. Keep it until the append is decided.
     pub(super) room: Room,
 }
@@ -53,12 +53,8 @@ impl AppendBody {
     }
 
     async fn parse_in(room: Room, json: Bytes) -> Result<Self> {
-        let (events, condition) = cpu::run(json.len(), move || parse_append(&json)).await?;
-        Ok(Self {
-            events,
-            condition,
-            room,
-        })
+        let (events, mode) = cpu::run(json.len(), move || parse_append(&json)).await?;
+        Ok(Self { events, mode, room })
     }
 }
 

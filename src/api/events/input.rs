@@ -30,6 +30,15 @@ struct GivenAppend<'a> {
     #[serde(borrow)]
     events: CappedList<Object<GivenEvent<'a>>, BATCH_RECORDS_MAX>,
     condition: Option<Object<GivenCondition>>,
+    skip_stored: Option<bool>,
+}
+
+/// Which events of an append are stored.
+pub(super) enum AppendMode {
+    /// All events or none, if the condition holds.
+    Whole(Option<Condition>),
+    /// The events whose ids are new.
+    SkipStored,
 }
 
 #[derive(Debug, Deserialize)]
@@ -140,18 +149,28 @@ fn elements<T, const MAX: usize>(
 }
 
 /// Parses the body of an append. The data of its events shares the memory of the body.
-pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, Option<Condition>)> {
-    let GivenAppend { events, condition } = parse(json)?;
+pub(super) fn parse_append(json: &Bytes) -> Result<(Vec<NewEvent>, AppendMode)> {
+    let GivenAppend {
+        events,
+        condition,
+        skip_stored,
+    } = parse(json)?;
     let events = elements(Some(events), "an append", "events")?
         .into_iter()
         .enumerate();
     let events = events.map(|(index, Object(event))| event.decode(json, &format!("event {index}")));
-    Ok((
-        events.collect::<Result<_>>()?,
-        condition
-            .map(|Object(given)| given.try_into())
-            .transpose()?,
-    ))
+    let events = events.collect::<Result<_>>()?;
+    let mode = match (condition, skip_stored == Some(true)) {
+        (None, false) => AppendMode::Whole(None),
+        (Some(Object(given)), false) => AppendMode::Whole(Some(given.try_into()?)),
+        (None, true) => AppendMode::SkipStored,
+        (Some(_), true) => {
+            return Err(Error::invalid(
+                "`skip_stored` cannot be combined with a `condition`, which is a decision about all events of the append: leave out one of them",
+            ));
+        }
+    };
+    Ok((events, mode))
 }
 
 /// Parses the parameter `query`.

@@ -31,7 +31,7 @@ use http::{HeaderMap, StatusCode, request::Parts};
 
 use crate::api::events::append_body::AppendBody;
 use crate::api::events::follow::Follow;
-use crate::api::events::input::ReadBody;
+use crate::api::events::input::{AppendMode, ReadBody};
 use crate::api::events::last_position::last_position;
 use crate::api::events::pages::PagesRequest;
 use crate::api::events::params::{FEED_FILTER, Params};
@@ -93,17 +93,21 @@ async fn append(
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
     let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-    let AppendBody {
-        events,
-        mut condition,
-        room,
-    } = AppendBody::parse(body, &api).await?;
+    let AppendBody { events, mode, room } = AppendBody::parse(body, &api).await?;
     room.keep_with_body();
+    let ids_among = permitted.only_events();
+    let AppendMode::Whole(mut condition) = mode else {
+        permitted.limit_append(&events, None, &stream.config)?;
+        let append = service
+            .events()
+            .append_new_among(&stream, events, ids_among);
+        let outcome = Box::pin(append).await;
+        return Ok(output::appended_batch(&outcome.map_err(Error::of_append)??));
+    };
     if condition.is_some() {
         check_may_have_condition(&access, &stream.basin, &name)?;
     }
     permitted.limit_append(&events, condition.as_mut(), &stream.config)?;
-    let ids_among = permitted.only_events();
     let append = service
         .events()
         .append_among(&stream, events, condition, ids_among);

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use crate::api::events::after::After;
 use crate::api::http::respond::{json, write_json};
 use crate::types::display::duration;
-use crate::types::event::{Appended, EventPage, IndexStatus, StoredEvent};
+use crate::types::event::{Appended, AppendedBatch, EventPage, IndexStatus, StoredEvent};
 use crate::types::event_json::{EventJson, join_lines};
 use crate::types::feed::{INCOMPLETE_FEED, UNCOLLECTED_CHANGES};
 use crate::types::mark::Positions;
@@ -160,29 +160,62 @@ pub(super) fn page_event(page: &EventPage, requested: Option<After>) -> Vec<u8> 
 }
 
 /// The response to an append that was stored, now or earlier. A retry gets the same positions.
-pub(super) fn appended(
+pub(super) fn appended(appended: Appended) -> Response {
+    let due_warning = appended
+        .has_other_due_time
+        .then(|| other_due_time_warning(appended.first));
+    receipt(appended, None, due_warning)
+}
+
+/// The response to an append with `skip_stored`.
+pub(super) fn appended_batch(batch: &AppendedBatch) -> Response {
+    let due_warning = batch.event_with_other_due_time().map(|(index, position)| {
+        format!(
+            "event {index} was skipped, but has another `due_at` than the event with its id at position {position}, \
+             so the stored time stays: to set another timer, use another id"
+        )
+    });
+    let each = EachEvent {
+        positions: &batch.positions,
+        skipped: &batch.skipped,
+    };
+    receipt(batch.summary, Some(each), due_warning)
+}
+
+/// The fields that only the response to an append with `skip_stored` has.
+#[derive(Serialize)]
+struct EachEvent<'a> {
+    positions: &'a [u64],
+    skipped: &'a [usize],
+}
+
+fn receipt(
     Appended {
         first,
         last,
         is_repeat,
-        has_other_due_time,
         history,
         retention_secs,
+        ..
     }: Appended,
+    each: Option<EachEvent<'_>>,
+    due_warning: Option<String>,
 ) -> Response {
     #[derive(Serialize)]
-    struct Body {
+    struct Body<'a> {
         first: u64,
         last: u64,
+        #[serde(flatten)]
+        each: Option<EachEvent<'a>>,
         #[serde(skip_serializing_if = "Option::is_none")]
         warning: Option<String>,
     }
-    let due_warning = has_other_due_time.then(|| other_due_time_warning(first));
     let mut response = json(
         StatusCode::OK,
         &Body {
             first,
             last,
+            each,
             warning: joined([due_warning, retention_secs.map(expiry_warning)]),
         },
     );

@@ -67,6 +67,11 @@ impl From<Declined> for DeclinedBody {
             Declined::IdInUse { position } | Declined::OtherTimer { position } => {
                 ("id_in_use", [("position", position)].into())
             }
+            Declined::IdInUseInBatch { index, position } => {
+                let mut numbers = BTreeMap::from([("index", index as u64)]);
+                numbers.extend(position.map(|position| ("position", position)));
+                ("id_in_use", numbers)
+            }
             Declined::BeyondEnd { after, events } => {
                 ("beyond_end", [("after", after), ("events", events)].into())
             }

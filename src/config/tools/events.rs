@@ -163,6 +163,10 @@ pub(crate) struct AppendArgs {
     /// Condition of the append, an object with fail_if_events_match and after
     #[arg(long, value_name = "JSON", value_parser = parse_condition)]
     pub(crate) condition: Option<Box<RawValue>>,
+
+    /// Leave out the events whose id the stream already has, and store the others. Each event needs an id
+    #[arg(long, conflicts_with = "condition")]
+    pub(crate) skip_stored: bool,
 }
 
 /// The value of `--data`.

@@ -49,9 +49,9 @@ impl Hashes {
         };
         match pattern {
             Pattern::Query(query) => query.items().iter().map(of_item).collect(),
-            Pattern::Id(id) => vec![Self {
-                all: vec![Term::Id.hash(id.as_bytes())],
-                any: Vec::new(),
+            Pattern::Ids(ids) => vec![Self {
+                all: Vec::new(),
+                any: ids.iter().map(|id| Term::Id.hash(id)).collect(),
             }],
             Pattern::Timers { tags, .. } => vec![Self {
                 all: Vec::new(),

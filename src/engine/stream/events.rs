@@ -11,12 +11,18 @@
 //! If a racing append makes the guard fail, the batch is searched again. Only a search of a current version refuses a
 //! batch (I-7), so a refusal never names an event whose commit may still fail. If the id exists with equal events, the
 //! append is an idempotent retry, and gets their positions. That is how a client recovers from a crash or a lost
-//! response. See `docs/design/events.md`.
+//! response.
+//!
+//! An append with `skip_stored` takes the same steps for the ids of all its events. Its search leaves out the events that
+//! it finds, and its guard holds the ids of the others. See `docs/design/events.md`.
 
 use std::ops::Range;
 use std::pin::pin;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, Error, Result};
@@ -26,22 +32,36 @@ use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::read::waiting::wait_with_records;
 use crate::engine::stream::Stream;
-use crate::engine::stream::repeat::compare_events;
+use crate::engine::stream::repeat::{compare_events, id_of};
+use crate::engine::stream::selection::Selection;
 use crate::engine::versions::ManifestVersion;
 use crate::storage::format::trims::TRIM_DELAY_MS;
 use crate::types::due::DueComparison;
-use crate::types::event::{Appended, Condition, Declined, Direction, History};
+use crate::types::error::Invalid;
+use crate::types::event::{Appended, AppendedBatch, Condition, Declined, Direction, History};
 use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::query::{Guard, Pattern, Query, Source};
 use crate::types::record::{AppendInput, Header, Rejection, SequencedRecord};
 use crate::types::time::Deadline;
 
+/// A request to append events.
+#[derive(Clone, Copy)]
+pub(crate) struct EventAppend<'a> {
+    pub(crate) input: &'a AppendInput,
+    pub(crate) condition: Option<&'a Condition>,
+    /// With `skip_stored`, the events of `input` that are stored unless the stream has them. There is no condition then.
+    pub(crate) selection: Option<&'a Selection<'a>>,
+    /// The id of a stored event counts only if that event matches this query. The guard still rejects the id in any new
+    /// event, which costs one more search.
+    pub(crate) ids_among: Option<&'a Query>,
+}
+
 /// Outcome of an append of events that has not failed.
 #[derive(Debug)]
 pub(crate) enum EventOutcome {
-    /// The events are in the stream, by this append or by an earlier attempt of it.
-    Appended(Appended),
+    /// The events are in the stream, by this append or by an earlier one.
+    Appended(AppendedBatch),
     Declined(Declined),
     /// The stream has no event index yet, or still has the built-in default retention. Nothing was appended.
     NotReady,
@@ -146,14 +166,9 @@ impl StreamEvents<'_> {
     }
 
     /// Appends a batch, unless it is a duplicate or its condition fails.
-    ///
-    /// With `ids_among`, the id of a stored event counts only if that event matches this query. The guard still rejects
-    /// the id in any new event, which costs one more search.
     pub(crate) async fn append(
         self,
-        input: &AppendInput,
-        condition: Option<&Condition>,
-        ids_among: Option<&Query>,
+        request: EventAppend<'_>,
         deadline: Deadline,
     ) -> Result<EventOutcome> {
         let versions = &self.0.versions;
@@ -166,9 +181,7 @@ impl StreamEvents<'_> {
                     let check = Check {
                         stream: self.0,
                         version: &version,
-                        input,
-                        condition,
-                        ids_among,
+                        request,
                         missing,
                     };
                     in_time(deadline, check.run()).await
@@ -176,25 +189,17 @@ impl StreamEvents<'_> {
                 Err(error) => Err(error),
             };
             match checked {
-                Ok(CheckOutcome::Passed {
-                    guard,
-                    history,
-                    retention_secs,
-                }) => {
-                    let guarded = Arc::new(input.with_guard(guard));
+                // The commit checks only the new events. So a skip needs a current version, as a repeat does (I-7).
+                Ok(CheckOutcome::Passed(passed)) if !is_current && passed.skips_stored_event() => {
+                    in_time(deadline, versions.refresh()).await?;
+                }
+                Ok(CheckOutcome::Passed(passed)) => {
+                    let guarded = passed.guarded.clone();
                     match self.0.queue_and_wait(deadline, guarded, None).await {
                         Ok(ack) => {
-                            let first = ack.start.seq_num;
-                            let last = ack.end.seq_num - 1;
                             let known = versions.known().map(|known| known.doc.header.history());
-                            return Ok(EventOutcome::Appended(Appended {
-                                first,
-                                last,
-                                is_repeat: false,
-                                has_other_due_time: false,
-                                history: known.filter(|known| *known == history),
-                                retention_secs,
-                            }));
+                            let positions = ack.start.seq_num..ack.end.seq_num;
+                            return Ok(EventOutcome::Appended(passed.outcome(positions, known)));
                         }
                         // Events were committed after the search, and the guard could not rule them out. Search again.
                         Err(AppendFailure::GuardFailed { .. }) => {}
@@ -244,31 +249,65 @@ pub(super) async fn newer_version_lacking(
 }
 
 /// What a search says about a batch.
-enum CheckOutcome {
-    /// The search found no conflict. The batch needs a guard if it has a condition or an id.
-    Passed {
-        guard: Option<Guard>,
-        history: History,
-        retention_secs: Option<u64>,
-    },
+enum CheckOutcome<'a> {
+    Passed(Passed<'a>),
     NotReady,
-    /// The stream has these events already.
-    Repeat(Appended),
+    /// The stream has all these events already.
+    Repeat(AppendedBatch),
     Declined(Declined),
 }
 
+/// A batch for which the search has found no conflict.
+struct Passed<'a> {
+    /// The events to store. They have a guard if the request has a condition or an id.
+    guarded: Arc<AppendInput>,
+    /// With `skip_stored`, what becomes of each event of the request.
+    selection: Option<Selection<'a>>,
+    history: History,
+    retention_secs: Option<u64>,
+}
+
+impl Passed<'_> {
+    fn skips_stored_event(&self) -> bool {
+        self.selection
+            .as_ref()
+            .is_some_and(Selection::has_found_stored)
+    }
+
+    /// The result of the append, after a commit has stored the guarded events at these positions. `known` is the history
+    /// that the process knows now.
+    fn outcome(&self, positions: Range<u64>, known: Option<History>) -> AppendedBatch {
+        let history = known.filter(|known| *known == self.history);
+        if let Some(selection) = &self.selection {
+            return selection.outcome(positions.start, history, self.retention_secs);
+        }
+        AppendedBatch::in_a_row(Appended {
+            first: positions.start,
+            last: positions.end - 1,
+            is_repeat: false,
+            has_other_due_time: false,
+            history,
+            retention_secs: self.retention_secs,
+        })
+    }
+}
+
 /// The search for one batch in one version.
-struct Check<'a> {
-    stream: &'a Stream,
-    version: &'a Arc<ManifestVersion>,
-    input: &'a AppendInput,
-    condition: Option<&'a Condition>,
-    ids_among: Option<&'a Query>,
+struct Check<'a, 'v> {
+    stream: &'v Stream,
+    version: &'v Arc<ManifestVersion>,
+    request: EventAppend<'a>,
     missing: Option<ObjectId>,
 }
 
-impl Check<'_> {
-    async fn run(&self) -> Result<CheckOutcome> {
+impl<'a> Check<'a, '_> {
+    async fn run(&self) -> Result<CheckOutcome<'a>> {
+        let EventAppend {
+            input,
+            condition,
+            selection,
+            ..
+        } = self.request;
         let manifest = &self.version.doc;
         let declined = |why| Ok(CheckOutcome::Declined(why));
         if manifest.is_feed() {
@@ -279,20 +318,17 @@ impl Check<'_> {
         }
 
         let tail = manifest.log.next_seq_num;
-        let id = self
-            .input
-            .records()
-            .first()
-            .and_then(|first| id_of(&first.headers));
-        let from = self.condition.map_or(0, Condition::first_position);
-        if let Some(condition) = self.condition
+        let first_event = input.records().first();
+        let id = first_event.and_then(|first| id_of(&first.headers));
+        let from = condition.map_or(0, Condition::first_position);
+        if let Some(condition) = condition
             && let Some(history) = condition.history
             && history != manifest.header.history()
         {
             return declined(Declined::OtherHistory);
         }
         if from > tail {
-            let after = self.condition.and_then(|condition| condition.after);
+            let after = condition.and_then(|condition| condition.after);
             return declined(Declined::BeyondEnd {
                 after: after.unwrap_or(0),
                 events: tail,
@@ -305,16 +341,9 @@ impl Check<'_> {
             return Ok(CheckOutcome::NotReady);
         }
 
-        let retention_secs = self.retention_secs();
-        let query = self
-            .condition
-            .map(|condition| &condition.fail_if_events_match);
+        let query = condition.map(|condition| &condition.fail_if_events_match);
         if query.is_none() && id.is_none() {
-            return Ok(CheckOutcome::Passed {
-                guard: None,
-                history: manifest.header.history(),
-                retention_secs,
-            });
+            return Ok(self.passed(input.clone(), None));
         }
 
         let oldest = Records::of(&self.stream.versions)
@@ -322,6 +351,18 @@ impl Check<'_> {
             .await?;
         let range = from.max(oldest)..tail;
         let has_all_events = from >= oldest;
+        let guard = Guard {
+            index: index.id,
+            searched_from: from,
+            searched_to: tail,
+            expired_after_secs: self.retention_secs().filter(|_| !has_all_events),
+            query: None,
+            ids: Vec::new(),
+        };
+        if let Some(selection) = selection {
+            return Box::pin(self.select_new(selection.clone(), range, guard)).await;
+        }
+
         // The condition cannot be checked if events of its range were trimmed or have expired. An idempotent retry is
         // still recognised by its id.
         let judged = if has_all_events { query } else { None };
@@ -340,17 +381,48 @@ impl Check<'_> {
             return declined(Declined::ConditionFailed { position });
         }
         let guard = Guard {
-            index: index.id,
-            searched_from: from,
-            searched_to: tail,
             query: left,
-            id: id.map(str::to_owned),
+            ids: Vec::from_iter(id.cloned()),
+            ..guard
         };
-        Ok(CheckOutcome::Passed {
-            guard: Some(guard),
-            history: manifest.header.history(),
-            retention_secs,
+        Ok(self.passed(input.clone().with_guard(guard), None))
+    }
+
+    fn passed(&self, guarded: AppendInput, selection: Option<Selection<'a>>) -> CheckOutcome<'a> {
+        CheckOutcome::Passed(Passed {
+            guarded: Arc::new(guarded),
+            selection,
+            history: self.version.doc.header.history(),
+            retention_secs: self.retention_secs(),
         })
+    }
+
+    /// Leaves out the events whose ids the stream has in a range, and adds the ids of the others to the guard.
+    async fn select_new(
+        &self,
+        mut selection: Selection<'a>,
+        mut rest: Range<u64>,
+        guard: Guard,
+    ) -> Result<CheckOutcome<'a>> {
+        let now_ms = self.stream.shared().clock.now_ms();
+        let mut ids = selection.new_ids();
+        while !rest.is_empty() && !ids.is_empty() {
+            for stored in self.next_with_ids(&ids, &mut rest).await? {
+                if let Err(why) = selection.skip_stored(stored, now_ms) {
+                    return Ok(CheckOutcome::Declined(why));
+                }
+            }
+            ids = selection.new_ids();
+        }
+        if ids.is_empty() {
+            let history = Some(self.version.doc.header.history());
+            let outcome = selection.outcome(guard.searched_to, history, self.retention_secs());
+            return Ok(CheckOutcome::Repeat(outcome));
+        }
+        let new = AppendInput::new(selection.new_records(), None, None)
+            .map_err(|Invalid(why)| Error::invariant("selection", why))?;
+        let guarded = new.with_guard(Guard { ids, ..guard });
+        Ok(self.passed(guarded, Some(selection)))
     }
 
     fn retention_secs(&self) -> Option<u64> {
@@ -374,29 +446,42 @@ impl Check<'_> {
     }
 
     /// Position of the first event with an id, if there is one.
-    async fn find_id(&self, id: Option<&str>, mut rest: Range<u64>) -> Result<Option<u64>> {
+    async fn find_id(&self, id: Option<&Bytes>, mut rest: Range<u64>) -> Result<Option<u64>> {
         let Some(id) = id else {
             return Ok(None);
         };
         while !rest.is_empty() {
-            let one = Limit { count: 1, bytes: 0 };
-            let found = Box::pin(self.search(Pattern::Id(id)).run(rest, one)).await?;
-            if let Some(first) = found
-                .records
-                .iter()
-                .find(|record| self.has_id_in_use(record))
-            {
+            let found = self.next_with_ids(slice::from_ref(id), &mut rest).await?;
+            if let Some(first) = found.first() {
                 return Ok(Some(first.seq_num));
             }
-            rest = found.rest;
         }
         Ok(None)
+    }
+
+    /// Searches the beginning of `rest` for the events with these ascending ids, and removes the searched part from
+    /// `rest`. Returns only the events whose id counts for this batch, oldest first.
+    async fn next_with_ids(
+        &self,
+        ids: &[Bytes],
+        rest: &mut Range<u64>,
+    ) -> Result<Vec<SequencedRecord>> {
+        let limit = Limit {
+            count: ids.len(),
+            bytes: BATCH_METERED_BYTES_MAX,
+        };
+        let mut found = Box::pin(self.search(Pattern::Ids(ids)).run(rest.clone(), limit)).await?;
+        *rest = found.rest;
+        found.records.retain(|record| self.has_id_in_use(record));
+        Ok(found.records)
     }
 
     /// Whether the id of a stored event counts for this batch.
     fn has_id_in_use(&self, record: &SequencedRecord) -> bool {
         let terms = Header::terms(&record.headers, Source::Stream).unwrap_or_default();
-        self.ids_among.is_none_or(|query| query.matches(&terms))
+        self.request
+            .ids_among
+            .is_none_or(|query| query.matches(&terms))
     }
 
     /// Position of the first match that a query does not tolerate, if there is a query. Its items keep what is left of their
@@ -427,14 +512,15 @@ impl Check<'_> {
     }
 
     /// Compares the batch with the events from `first` on, where its id was found. Unless they are the same, the id is in use.
-    async fn compare_repeat(&self, first: u64) -> Result<CheckOutcome> {
+    async fn compare_repeat(&self, first: u64) -> Result<CheckOutcome<'a>> {
         let in_use = Ok(CheckOutcome::Declined(Declined::IdInUse {
             position: first,
         }));
         let all = Query::all();
-        let count = self.input.records().len();
+        let records = self.request.input.records();
+        let count = records.len();
         let last = first + count as u64 - 1;
-        let mut unmatched = (first..).zip(self.input.records());
+        let mut unmatched = (first..).zip(records);
         let mut timestamp = None;
         let now_ms = self.stream.shared().clock.now_ms();
         let mut due_times = DueComparison::Retry;
@@ -465,17 +551,13 @@ impl Check<'_> {
         if unmatched.next().is_some() {
             return in_use;
         }
-        Ok(CheckOutcome::Repeat(Appended {
+        Ok(CheckOutcome::Repeat(AppendedBatch::in_a_row(Appended {
             first,
             last,
             is_repeat: true,
             has_other_due_time: due_times == DueComparison::Doubtful,
             history: Some(self.version.doc.header.history()),
             retention_secs: self.retention_secs(),
-        }))
+        })))
     }
-}
-
-fn id_of(headers: &[Header]) -> Option<&str> {
-    str::from_utf8(Header::terms(headers, Source::Stream)?.id?).ok()
 }

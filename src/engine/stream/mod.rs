@@ -16,6 +16,7 @@ pub(crate) mod reader;
 pub(crate) mod registry;
 mod repeat;
 pub(super) mod rewrite;
+pub(super) mod selection;
 pub(super) mod settle;
 pub(super) mod states;
 #[cfg(test)]

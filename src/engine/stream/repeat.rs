@@ -9,12 +9,20 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use crate::types::due::{DueComparison, DueTime};
 use crate::types::event::StoredEvent;
-use crate::types::query::Source;
-use crate::types::record::{Record, SequencedRecord};
+use crate::types::query::{ID, Source};
+use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::same_json::is_same_json;
 use crate::types::text::as_json;
+
+/// The id of the event with these headers.
+pub(super) fn id_of(headers: &[Header]) -> Option<&Bytes> {
+    let id = headers.iter().find(|header| header.name == ID)?;
+    Some(&id.value)
+}
 
 /// Compares an event of a request with a stored event. Returns `None` unless both have the same id, type, set of tags and data,
 /// and otherwise how their due times relate. The data of an erased event cannot be compared.

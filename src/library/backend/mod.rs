@@ -23,7 +23,9 @@ use crate::service::{Error, Result, Service, ServiceError, s2::StreamRef};
 use crate::types::config::BasinConfig;
 use crate::types::erasure::{Erase, Erased};
 use crate::types::error::describe;
-use crate::types::event::{Appended, Condition, EventPage, EventRead, IndexStatus, NewEvent};
+use crate::types::event::{
+    Appended, AppendedBatch, Condition, EventPage, EventRead, IndexStatus, NewEvent,
+};
 use crate::types::state::{Fold, SavedState};
 
 /// Where the calls of a stream go.
@@ -129,6 +131,27 @@ impl Backend {
             Self::Remote(remote) => {
                 let appended = remote.append(events, condition).boxed().await;
                 appended.map_err(error_of(remote))
+            }
+        }
+    }
+
+    pub(super) async fn append_skipping_stored(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+    ) -> EventResult<AppendedBatch> {
+        match self {
+            Self::Embedded(leat) => {
+                let service = leat.open_service()?;
+                let append = service
+                    .events()
+                    .append_new_among(target, events, None)
+                    .boxed();
+                Ok(Priority::inherit(append).await.map_err(Error::from)??)
+            }
+            Self::Remote(remote) => {
+                let batch = remote.append_skipping_stored(&events).boxed().await;
+                batch.map_err(error_of(remote))
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::library::typed::read_model::{ReadModel, Source, Updater};
 use crate::library::typed::reader::EventReader;
 use crate::library::{CommandInput, Leat, Stream};
 use crate::types::erasure::{Erase, Erased, Selector};
-use crate::types::event::{Appended, Condition, EventRead, NewEvent};
+use crate::types::event::{Appended, AppendedBatch, Condition, EventRead, NewEvent};
 
 /// A stream whose events are the variants of the enum `E`. Clones are cheap, and share caches and commits.
 ///
@@ -243,6 +243,17 @@ impl<E: DomainEvent> EventStream<E> {
         condition.fail_if_events_match = self.codec.expand(&condition.fail_if_events_match)?;
         let events = self.encode(events)?;
         self.append_encoded(events, Some(condition)).await
+    }
+
+    /// Appends the events whose [id](EventDraft::with_id) neither the stream nor an earlier event of the batch has. Each
+    /// event needs an id. [`Stream::append_skipping_stored`] has the rules.
+    pub async fn append_skipping_stored(
+        &self,
+        events: impl IntoIterator<Item = EventDraft<E>>,
+    ) -> Result<AppendedBatch, EventError> {
+        let events = self.encode(events)?;
+        let events = events.into_iter().map(with_clear_last_tag).collect();
+        self.stream.append_new_as_given(events).await
     }
 
     async fn append_encoded(

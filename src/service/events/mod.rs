@@ -25,10 +25,11 @@ use futures::FutureExt;
 use metrics::counter;
 
 use crate::engine::{
-    self, Effort, EventOutcome, Limit, ManifestVersion, Reader, Stream, StreamIndex,
+    self, Effort, EventAppend, EventOutcome, Limit, ManifestVersion, Reader, Selection, Stream,
+    StreamIndex,
 };
 use crate::runtime::telemetry::EVENT_APPENDS;
-use crate::service::error::{Error, Result, stream_error};
+use crate::service::error::{Error, Result, public, stream_error};
 use crate::service::events::checks::{check_no_stream, check_queryable, check_time, encrypted};
 use crate::service::events::open_stream::OpenStream;
 use crate::service::events::states::SavedStates;
@@ -40,7 +41,7 @@ use crate::storage::format::basin::BasinRecord;
 use crate::types::config::{RetentionPolicy, StreamConfigLayer};
 use crate::types::error::Invalid;
 use crate::types::event::{
-    Appended, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent,
+    Appended, AppendedBatch, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent,
 };
 use crate::types::feed::FeedConfig;
 use crate::types::name::{BasinName, StreamName};
@@ -79,39 +80,62 @@ impl Events {
     ) -> Result<std::result::Result<Appended, Declined>> {
         let input =
             to_input(events, condition.as_ref()).map_err(|Invalid(why)| Error::Invalid(why))?;
-        let outcome = self
-            .append_input(target, &input, condition.as_ref(), ids_among)
-            .await;
-        let label = match &outcome {
-            Ok(Ok(Appended {
-                is_repeat: false, ..
-            })) => "stored",
-            Ok(Ok(_)) => "repeated",
-            Ok(Err(Declined::ConditionFailed { .. })) => "condition_failed",
-            Ok(Err(_)) => "conflict",
-            Err(_) => "failed",
+        let request = EventAppend {
+            input: &input,
+            condition: condition.as_ref(),
+            selection: None,
+            ids_among,
         };
-        counter!(EVENT_APPENDS, "outcome" => label).increment(1);
-        if let Ok(Ok(appended)) = &outcome
-            && appended.has_other_due_time
-        {
-            tracing::warn!(
-                basin = %target.basin,
-                stream = %target.name,
-                position = appended.first,
-                "an append with another due time counts as a retry, so the stored time stays"
-            );
+        let outcome = self.append_input(target, request).await;
+        report(target, &outcome);
+        Ok(outcome?.map(|batch| batch.summary))
+    }
+
+    /// Appends the events whose id neither the stream nor an earlier event of the batch has, atomically. With
+    /// `ids_among`, only the stored events of that query count.
+    pub(crate) async fn append_new_among(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+        ids_among: Option<&Query>,
+    ) -> Result<std::result::Result<AppendedBatch, Declined>> {
+        if let Some(index) = events.iter().position(|event| event.id.is_none()) {
+            return Err(Error::Invalid(format!(
+                "with `skip_stored`, each event needs an `id`, but event {index} has none"
+            )));
         }
+        let input = to_input(events, None).map_err(|Invalid(why)| Error::Invalid(why))?;
+        let outcome = match Selection::new(input.records(), self.0.context.now_ms()) {
+            Ok(selection) => {
+                let request = EventAppend {
+                    input: &input,
+                    condition: None,
+                    selection: Some(&selection),
+                    ids_among,
+                };
+                self.append_input(target, request).await
+            }
+            Err(why) => Ok(Err(why)),
+        };
+        report(target, &outcome);
         outcome
+    }
+
+    /// Calls [`Self::append_new_among`] for all events of the stream, and returns the released error. For the simulation.
+    #[doc(hidden)]
+    pub async fn append_skipping_stored(
+        &self,
+        target: &StreamRef,
+        events: Vec<NewEvent>,
+    ) -> public::Result<std::result::Result<AppendedBatch, Declined>> {
+        Ok(self.append_new_among(target, events, None).await?)
     }
 
     async fn append_input(
         &self,
         target: &StreamRef,
-        input: &AppendInput,
-        condition: Option<&Condition>,
-        ids_among: Option<&Query>,
-    ) -> Result<std::result::Result<Appended, Declined>> {
+        request: EventAppend<'_>,
+    ) -> Result<std::result::Result<AppendedBatch, Declined>> {
         let StreamRef {
             basin,
             name,
@@ -122,8 +146,7 @@ impl Events {
             let deadline = self.0.context.deadline();
             // The inner error has a message for the client, in place of the one that `call_stream` would choose.
             let append = |stream| async move {
-                let append =
-                    engine::StreamEvents(&stream).append(input, condition, ids_among, deadline);
+                let append = engine::StreamEvents(&stream).append(request, deadline);
                 match Box::pin(append).await {
                     Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
                         Ok(Err(encrypted(name)))
@@ -151,7 +174,7 @@ impl Events {
                 StreamCallOutcome::NoStream(record) => record,
             };
             let creatable = self.check_creatable(&record, name);
-            let declined = condition.and_then(decline_without_events);
+            let declined = request.condition.and_then(decline_without_events);
             if creatable.is_err() || declined.is_some() {
                 Box::pin(self.check_never_stored(&record, name)).await?;
             }
@@ -414,6 +437,28 @@ impl Events {
         Box::pin(work)
             .await
             .map_err(|error| stream_error(name, error))
+    }
+}
+
+/// Counts the outcome of an append, and logs if it has ignored a due time.
+fn report(target: &StreamRef, outcome: &Result<std::result::Result<AppendedBatch, Declined>>) {
+    let label = match outcome {
+        Ok(Ok(batch)) if batch.summary.is_repeat => "repeated",
+        Ok(Ok(_)) => "stored",
+        Ok(Err(Declined::ConditionFailed { .. })) => "condition_failed",
+        Ok(Err(_)) => "conflict",
+        Err(_) => "failed",
+    };
+    counter!(EVENT_APPENDS, "outcome" => label).increment(1);
+    if let Ok(Ok(batch)) = outcome
+        && let Some((_, position)) = batch.event_with_other_due_time()
+    {
+        tracing::warn!(
+            basin = %target.basin,
+            stream = %target.name,
+            position,
+            "an append with another due time counts as a retry, so the stored time stays"
+        );
     }
 }
 

@@ -12,7 +12,9 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::frame::{self, Damaged, INDEXED_WRITER, Kind, Place, WRITER};
+use crate::storage::frame::{
+    self, Damaged, INDEXED_WRITER, Kind, Place, SEVERAL_IDS_WRITER, WRITER,
+};
 use crate::storage::ranges::check_at_most;
 use crate::types::durable::{
     AppendConditions, Closing, ContentType, CreationPart, Producer, StateTag, WriterSeq,
@@ -67,13 +69,28 @@ struct GuardProto {
     /// The query of the append condition, as JSON.
     #[prost(string, optional, tag = "3")]
     query: Option<String>,
-    #[prost(string, optional, tag = "4")]
-    id: Option<String>,
+    /// Releases up to 0.1.11 read this field as one optional string.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    ids: Vec<Bytes>,
     #[prost(uint64, tag = "5")]
     searched_from: u64,
     /// What each item of the query tolerates, unless that is 0 for all. Release 0.1.3 ignores it, and rejects too much.
     #[prost(uint32, repeated, tag = "6")]
     tolerated: Vec<u32>,
+    /// Releases up to 0.1.11 ignore this field, and so accept a search that took too many events for expired.
+    #[prost(uint64, optional, tag = "7")]
+    expired_after_secs: Option<u64>,
+}
+
+impl BatchProto {
+    /// The lowest writer version that checks all conditions of the batch (I-37).
+    fn min_writer(&self) -> u8 {
+        match &self.guard {
+            Some(guard) if guard.ids.len() > 1 => SEVERAL_IDS_WRITER,
+            Some(_) => INDEXED_WRITER,
+            None => WRITER,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -134,14 +151,9 @@ pub fn encode<'a>(
         incarnation: to_bytes(incarnation),
         batches: batches.collect(),
     };
-    // An earlier release would commit the batch without its guard (I-37).
-    let min_writer = if proto.batches.iter().any(|batch| batch.guard.is_some()) {
-        INDEXED_WRITER
-    } else {
-        WRITER
-    };
+    let min_writers = proto.batches.iter().map(BatchProto::min_writer);
     frame::build_for(
-        min_writer,
+        min_writers.max().unwrap_or(WRITER),
         Kind::Submission,
         1,
         Place::Main,
@@ -159,7 +171,7 @@ pub fn decode(
     incarnation: Incarnation,
 ) -> Result<Vec<SubmittedBatch<AppendInput>>, Damaged> {
     let opened = frame::open(Kind::Submission, "submission", bytes)?;
-    if opened.min_writer > INDEXED_WRITER {
+    if opened.min_writer > SEVERAL_IDS_WRITER {
         return Err(damaged("it was written by a newer version: update Leat"));
     }
     let proto = SubmissionProto::decode(opened.payload).map_err(damaged)?;
@@ -219,8 +231,9 @@ impl From<&Guard> for GuardProto {
             index,
             searched_from,
             searched_to,
+            expired_after_secs,
             query,
-            id,
+            ids,
         }: &Guard,
     ) -> Self {
         let tolerated = match query {
@@ -237,7 +250,8 @@ impl From<&Guard> for GuardProto {
             query: query
                 .as_ref()
                 .map(|query| serde_json::to_string(query).expect("a query is JSON")),
-            id: id.clone(),
+            ids: ids.clone(),
+            expired_after_secs: *expired_after_secs,
         }
     }
 }
@@ -251,8 +265,9 @@ impl TryFrom<GuardProto> for Guard {
             searched_from,
             searched_to,
             query,
-            id,
+            ids,
             tolerated,
+            expired_after_secs,
         }: GuardProto,
     ) -> Result<Self, Damaged> {
         let index =
@@ -273,8 +288,9 @@ impl TryFrom<GuardProto> for Guard {
             index,
             searched_from,
             searched_to,
+            expired_after_secs,
             query,
-            id,
+            ids,
         })
     }
 }

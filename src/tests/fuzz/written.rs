@@ -156,8 +156,9 @@ fn batch_for(stream: &Manifest) -> AppendInput {
         index: stream.header.event_index().unwrap().id,
         searched_from: 1,
         searched_to: 2,
+        expired_after_secs: None,
         query: Some(QueryItem::of_type("b").tolerating(1).into()),
-        id: Some("submitted".to_owned()),
+        ids: vec!["submitted".into()],
     }));
     input
 }

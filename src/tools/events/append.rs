@@ -1,7 +1,8 @@
 //! `leat events append`: appends events from flags or stdin with one atomic, idempotent request.
 //!
 //! The first event always has an id, a random one if necessary, so the server recognises a retry. If the outcome stays
-//! unknown, the error names that id, with which the user can safely run the command again.
+//! unknown, the error names that id, with which the user can safely run the command again. With `--skip-stored`, each
+//! event must have its own id, because a random one would never be found in the stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -72,6 +73,9 @@ impl Event {
 pub(crate) struct Append<'a> {
     events: Vec<Event>,
     condition: Option<&'a RawValue>,
+    /// Omitted unless set, because servers before 0.1.12 refuse this field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    skip_stored: bool,
     /// The id of the first event, if this command generated it.
     #[serde(skip)]
     random_id: Option<String>,
@@ -84,6 +88,7 @@ pub(crate) struct Append<'a> {
 struct AppendResponse {
     first: u64,
     last: u64,
+    skipped: Option<Vec<usize>>,
     warning: Option<String>,
 }
 
@@ -115,6 +120,9 @@ impl<'a> Append<'a> {
             (Some(own), Some(given)) if own != given => {
                 return Err(format!("the first event has the id `{own}`: leave out --id").into());
             }
+            (None, None) if args.skip_stored => {
+                return Err("with --skip-stored, each event needs an id: use --id, or give each line an `id`".into());
+            }
             (None, None) => {
                 random_id = Some(HEXLOWER.encode(&random::<16>()));
                 first.id.clone_from(&random_id);
@@ -127,6 +135,7 @@ impl<'a> Append<'a> {
             ignores_stdin: lacks_data && may_have_input().unwrap_or(false),
             events,
             condition: args.condition.as_deref(),
+            skip_stored: args.skip_stored,
             random_id,
         })
     }
@@ -171,6 +180,7 @@ impl<'a> Append<'a> {
         let AppendResponse {
             first,
             last,
+            skipped,
             warning,
         } = answer.body;
         if let Some(warning) = warning {
@@ -180,6 +190,14 @@ impl<'a> Append<'a> {
             note(
                 "warning: stdin was not read, so the event has no data; add `--data -` to read its data from there",
             );
+        }
+        if let Some(skipped) = skipped {
+            let stored = self.events.len().saturating_sub(skipped.len());
+            let line = format!(
+                "Stored {stored} of the events, and skipped {}.",
+                skipped.len()
+            );
+            return Ok(print(&answer.json, &[line])?);
         }
         // With a random id, a duplicate can only be this command's own retry, which is not worth a note.
         if is_repeat && self.random_id.is_none() {

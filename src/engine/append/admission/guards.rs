@@ -10,6 +10,9 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use bytes::Bytes;
+
+use crate::storage::format::manifest::Manifest;
 use crate::types::id::ObjectId;
 use crate::types::query::{Guard, QueryItem, Terms};
 
@@ -18,6 +21,8 @@ use crate::types::query::{Guard, QueryItem, Terms};
 pub(crate) struct NewestEvents<'a> {
     /// Id of the version's index.
     index: Option<ObjectId>,
+    /// Age at which the version's events expire.
+    retention_secs: Option<u64>,
     /// All events from this position on are here.
     from: u64,
     /// Positions that the version holds.
@@ -32,11 +37,13 @@ pub(crate) struct NewestEvents<'a> {
 }
 
 impl<'a> NewestEvents<'a> {
-    pub(crate) fn new(index: Option<ObjectId>, from: u64, held: Range<u64>) -> Self {
+    /// Begins without events. The caller must push all those of the version from `from` on.
+    pub(crate) fn new(version: &Manifest, from: u64) -> Self {
         Self {
-            index,
+            index: version.header.event_index().map(|index| index.id),
+            retention_secs: version.config.retention_policy.age_secs(),
             from,
-            held,
+            held: version.first_held()..version.log.next_seq_num,
             events: Vec::new(),
             by_tag: HashMap::new(),
             ids: HashMap::new(),
@@ -85,15 +92,16 @@ impl<'a> NewestEvents<'a> {
         matches + lost
     }
 
-    /// Whether a guard certainly holds (I-36): no event since its search has the id of the batch's first event, and no more
+    /// Whether a guard certainly holds (I-36): no event since its search has one of its ids, and no more
     /// events match its query than the query tolerates.
     pub(crate) fn permit(&self, guard: &Guard) -> bool {
         let Guard {
             index,
             searched_from,
             searched_to,
+            expired_after_secs,
             query,
-            id,
+            ids,
         } = guard;
         let is_new = |position: &u64| position >= searched_to;
         let is_exceeded =
@@ -102,14 +110,17 @@ impl<'a> NewestEvents<'a> {
             [] => is_exceeded(&QueryItem::default()),
             items => items.iter().any(is_exceeded),
         });
-        let is_repeat = id
-            .as_ref()
-            .is_some_and(|id| self.ids.get(id.as_bytes()).is_some_and(is_new));
+        let is_in_use = |id: &Bytes| self.ids.get(&**id).is_some_and(is_new);
+        let is_repeat = ids.iter().any(is_in_use);
+        // With a longer retention, the stream still keeps events that the search has taken for expired.
+        let keeps_more = expired_after_secs
+            .is_some_and(|searched| self.retention_secs.is_none_or(|secs| secs > searched));
         // A search in an older version may have used segments that were built after its first records had been removed.
         let has_range = query.is_none() || *searched_from >= self.held.start;
         self.index == Some(*index)
             && (self.from..=self.held.end).contains(searched_to)
             && has_range
+            && !keeps_more
             && !is_matched
             && !is_repeat
     }

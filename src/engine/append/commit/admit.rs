@@ -107,13 +107,12 @@ async fn load_newest(shared: &Shared, manifest: &Manifest, from: u64) -> Vec<Run
 
 /// Parses the loaded records from `wanted_from` up to the tail as events, so that guards can be checked against them.
 fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> NewestEvents<'a> {
-    let index = base.header.event_index().map(|index| index.id);
     let tail = base.log.next_seq_num;
     let runs = || newest.iter().flat_map(|loaded| &loaded.runs);
     let from = runs()
         .last()
         .map_or(tail, |oldest| oldest.positions.start.max(wanted_from));
-    let mut events = NewestEvents::new(index, from, base.first_held()..tail);
+    let mut events = NewestEvents::new(base, from);
     let added = runs().rev().try_for_each(|run| {
         run.for_each(base, &(from..tail), |position, record| {
             if let Some(terms) = Terms::parse(record.headers(), base.source()) {
@@ -123,7 +122,7 @@ fn newest_events<'a>(base: &Manifest, newest: &'a [Runs], wanted_from: u64) -> N
     });
     if added.is_err() {
         // Some events are unknown, so only the guards that were searched up to the tail can pass.
-        return NewestEvents::new(index, tail, base.first_held()..tail);
+        return NewestEvents::new(base, tail);
     }
     events
 }
