@@ -3,6 +3,7 @@
 from .async_stream import AsyncEventStream
 from .common.types import (
     Appended,
+    AppendedBatch,
     Batch,
     Condition,
     Cursor,
@@ -25,6 +26,7 @@ from .stream import EventStream
 
 __all__ = [
     "Appended",
+    "AppendedBatch",
     "AsyncEventStream",
     "BadEventError",
     "Batch",

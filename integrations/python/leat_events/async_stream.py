@@ -28,6 +28,7 @@ from .common.turns import Turns
 from .common.types import (
     AnyQuery,
     Appended,
+    AppendedBatch,
     Batch,
     Condition,
     Cursor,
@@ -205,6 +206,24 @@ class AsyncEventStream(Handlers):
             checked = condition_of(query, check_cursor(condition.after))
         identified = with_first_id(prepared(events, query, self._routes.declarations, common_metadata(self._metadata)))
         return await self._routes.append(identified, checked, has_own_id=events[0].id is not None)
+
+    async def append_skipping_stored(self, events: Sequence[Event]) -> AppendedBatch:
+        """Stores the events whose id neither the stream nor an earlier event of the batch has, all or none of them.
+
+        Use it for a source that delivers at least once, and forms other batches each time. It is always safe to retry.
+
+        Raises `TypeError` for an event that does not fit, and `UnknownOutcomeError` if the events may be stored. Raises
+        `LeatError` with `id_in_use` if the event at its `index` has the id of another event, with `invalid` if one has
+        no id, and with `not_supported` before Leat 0.1.12.
+
+        Example:
+            await meters.append_skipping_stored([Event("read", [], kwh, id=key) for key, kwh in messages])
+        """
+        check_outside_apply("append_skipping_stored")
+        if not check_events(events, "events"):
+            raise ValueError("An append needs at least one event")
+        stored_form = prepared(events, [], self._routes.declarations, common_metadata(self._metadata))
+        return await self._routes.append_skipping_stored(stored_form)
 
     async def repeat(self, error: UnknownOutcomeError) -> Appended:
         """Sends an append with an unknown outcome again. Its events are stored at most once.

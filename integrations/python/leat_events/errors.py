@@ -62,6 +62,8 @@ class LeatError(Exception):
         """A code of Leat such as `condition_failed`, or one of the client such as `event_erased` or `no_answer`."""
         self.position: int | None = self.answer.get("position")
         """The event that has caused the error, if there is one."""
+        self.index: int | None = self.answer.get("index")
+        """The index of the new event whose id is in use, if `append_skipping_stored` has failed with `id_in_use`."""
         self.oldest: int | None = self.answer.get("oldest")
         """The first position that the stream still has, if the code is `events_gone`."""
         self.follows_unseen_attempt = False
@@ -89,6 +91,7 @@ class PendingAppend(NamedTuple):
     body: bytes
     has_own_id: bool
     """Whether the caller has chosen the id. A random one can only be found again by an attempt of the same call."""
+    skips_stored: bool = False
 
 
 class UnknownOutcomeError(Exception):

@@ -11,6 +11,7 @@ from .common.runtime import Blocking, Runtime, finish
 from .common.types import (
     AnyQuery,
     Appended,
+    AppendedBatch,
     Batch,
     Condition,
     Cursor,
@@ -146,6 +147,20 @@ class EventStream(Handlers):
             shop.append([Event("placed", ["order:1"], {"cents": 900})], Condition([{"tags": ["order:1"]}]))
         """
         return finish(self._core.append(events, condition))
+
+    def append_skipping_stored(self, events: Sequence[Event]) -> AppendedBatch:
+        """Stores the events whose id neither the stream nor an earlier event of the batch has, all or none of them.
+
+        Use it for a source that delivers at least once, and forms other batches each time. It is always safe to retry.
+
+        Raises `TypeError` for an event that does not fit, and `UnknownOutcomeError` if the events may be stored. Raises
+        `LeatError` with `id_in_use` if the event at its `index` has the id of another event, with `invalid` if one has
+        no id, and with `not_supported` before Leat 0.1.12.
+
+        Example:
+            meters.append_skipping_stored([Event("read", [], kwh, id=key) for key, kwh in messages])
+        """
+        return finish(self._core.append_skipping_stored(events))
 
     def repeat(self, error: UnknownOutcomeError) -> Appended:
         """Sends an append with an unknown outcome again, also one of another client. It is stored at most once.

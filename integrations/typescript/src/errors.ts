@@ -41,7 +41,14 @@ export type ErrorCode =
   | "view_stopped"
   | (string & {});
 
-type Details = { status?: number; position?: number; oldest?: number; namespace?: string; cause?: unknown };
+type Details = {
+  status?: number;
+  position?: number;
+  index?: number;
+  oldest?: number;
+  namespace?: string;
+  cause?: unknown;
+};
 
 /** A request has failed, or a read is incomplete. If an append throws this, it has stored nothing. */
 export class LeatError extends Error {
@@ -52,16 +59,20 @@ export class LeatError extends Error {
   readonly status: number | undefined;
   /** The event that has caused the error, if there is one. */
   readonly position: number | undefined;
+  /** The index of the new event whose id is in use, if `appendSkippingStored` has failed with `id_in_use`. */
+  readonly index: number | undefined;
   /** The first position that the stream still has, if a read has failed with `events_gone`. */
   readonly oldest: number | undefined;
   /** Stands for the prefix that the token puts before the names of streams, if the error is an answer. */
   readonly namespace: string | undefined;
 
-  constructor(code: ErrorCode, message: string, { status, position, oldest, namespace, ...options }: Details = {}) {
+  constructor(code: ErrorCode, message: string, details: Details = {}) {
+    const { status, position, index, oldest, namespace, ...options } = details;
     super(message, options);
     this.code = code;
     this.status = status;
     this.position = position;
+    this.index = index;
     this.oldest = oldest;
     this.namespace = namespace;
   }
@@ -93,8 +104,9 @@ shareClass("UnknownOutcomeError", UnknownOutcomeError);
 
 /** The same error with a further sentence. */
 export function withAdvice(error: LeatError, advice: string): LeatError {
-  const { code, message, status, position, oldest, namespace } = error;
-  return new LeatError(code, `${message.replace(/\.$/, "")}. ${advice}`, { status, position, oldest, namespace });
+  const { code, message, status, position, index, oldest, namespace } = error;
+  const details = { status, position, index, oldest, namespace };
+  return new LeatError(code, `${message.replace(/\.$/, "")}. ${advice}`, details);
 }
 
 export function messageOf(error: unknown): string {

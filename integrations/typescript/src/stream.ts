@@ -13,7 +13,8 @@ import { abortable } from "./common/iteration.js";
 import type { BySubject, ModelFor, OfType, Subject, TypedQuery } from "./common/narrowing.js";
 import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
-import type { AnyEvent, Appended, AppendOptions, Batch, Cursor, DecideOptions, Decision } from "./common/types.js";
+import type { AnyEvent, Appended, AppendedBatch, AppendOptions, Batch, Cursor } from "./common/types.js";
+import type { DecideOptions, Decision } from "./common/types.js";
 import type { Erasure, FollowOptions, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
 import type { Query, RangeOptions, ReadEvent, ReadOptions, StateOptions, WatchOptions } from "./common/types.js";
 import { Warnings } from "./common/warnings.js";
@@ -338,6 +339,29 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#warnAboutUnknown("append", options);
     const prepared = writer.prepare(events, condition?.failIfEventsMatch ?? [], writer.metadataOfCall());
     return writer.append(withFirstId(prepared), condition, { signal: options?.signal });
+  }
+
+  /**
+   * Stores the events whose id neither the stream nor an earlier event of the batch has, all or none of them. Use it
+   * for a source that delivers at least once, and forms other batches each time. The call is always safe to retry.
+   *
+   * @example
+   * await meters.appendSkippingStored(messages.map(({ id, data }) => ({ type: "read", id, data })));
+   * @throws {UnknownOutcomeError} if the events may be stored.
+   * @throws {LeatError} `id_in_use` if the event at its `index` has the id of another event, `invalid` if one has no
+   * id, or `not_supported` before Leat 0.1.12. Nothing was stored.
+   * @throws {TypeError} if an event does not fit its declaration, or does not survive JSON. Nothing was stored.
+   */
+  async appendSkippingStored(
+    events: readonly (NewEvent<In> & { id: string })[],
+    options: { signal?: AbortSignal } = {},
+  ): Promise<AppendedBatch> {
+    checkNotNested("appendSkippingStored", ["apply"]);
+    checkArray(events, "events");
+    checkOptions("appendSkippingStored", options, ["signal"]);
+    const { writer } = this.#client;
+    const prepared = writer.prepare(events, [], writer.metadataOfCall());
+    return writer.appendSkippingStored(prepared, { signal: options.signal });
   }
 
   /**

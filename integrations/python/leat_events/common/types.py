@@ -125,6 +125,16 @@ class Appended:
     """Whether Leat had these events already, under the `id` or `command_id` that the caller gave."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class AppendedBatch(Appended):
+    """The result of `append_skipping_stored`. Its `first` and `last` are the lowest and the highest position."""
+
+    positions: Sequence[int]
+    """The position of each event. A skipped event has that of the earlier event with its id."""
+    skipped: Sequence[int]
+    """The indexes of the skipped events. After a retry, they include those that an earlier attempt has stored."""
+
+
 @dataclass(frozen=True)
 class Erasure:
     """What an erasure has removed, or what a dry run would remove."""

@@ -17,11 +17,11 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from urllib.parse import quote
 
 from ..common.runtime import finish
-from ..common.types import Appended, Cursor, D, Erasure, Event, Link, Query, StoredEvent, TypedQuery
+from ..common.types import Appended, AppendedBatch, Cursor, D, Erasure, Event, Link, Query, StoredEvent, TypedQuery
 from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, is_unknown_field, needing_field
 from ..http.api import (
     FOREVER,
@@ -250,18 +250,7 @@ class Routes:
         self, events: Sequence[Event], condition: Json | None, *, has_own_id: bool, waited: float = 0
     ) -> Appended:
         """Appends events at most once. The first must have an id, and `has_own_id` says whether the user chose it."""
-        batch = [encode_event(event) for event in events]
-        # Encode once, so that a retry sends the same bytes even if the caller has changed its objects.
-        try:
-            body = compact({"events": batch, "condition": condition}).encode()
-        except UnicodeEncodeError:
-            # The `UnicodeEncodeError` holds the whole request, so it is not chained.
-            raise ValueError("A text of an event has half of a character, which is a lone surrogate") from None
-        for event in events:
-            check_keys(event.data)
-        # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
-        if len(body) > REQUEST_BYTES_MAX:
-            raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
+        body = append_body(events, {"condition": condition})
         pending = PendingAppend(self.basin, self.name, body, has_own_id)
         try:
             with needing_field("due_at", "store a timer", "0.1.7"):
@@ -271,6 +260,21 @@ class Routes:
                 raise self._id_in_use(error, events) from None
             items = condition["fail_if_events_match"] if condition else []
             explain_denial(error, [*(event.type for event in events), *types_in(items)])
+            raise
+
+    async def append_skipping_stored(self, events: Sequence[Event]) -> AppendedBatch:
+        """Appends the events whose ids are new. A release that does not know `skip_stored` refuses the request."""
+        body = append_body(events, {"skip_stored": True})
+        pending = PendingAppend(self.basin, self.name, body, has_own_id=True, skips_stored=True)
+        try:
+            with needing_field("skip_stored", "skip stored events", "0.1.12"):
+                return cast("AppendedBatch", await self._send(pending, may_be_stored=False))
+        except LeatError as error:
+            is_declared = error.index is not None and isinstance(events[error.index].type, StoredName)
+            if is_declared and error.position is not None:
+                advice = "If another deployment has stored this event with another version, name or tag, leave it out"
+                raise LeatError(f"{error}. {advice}", error.status, error.answer) from None
+            explain_denial(error, [event.type for event in events])
             raise
 
     def _id_in_use(self, error: LeatError, events: Sequence[Event]) -> LeatError:
@@ -296,7 +300,8 @@ class Routes:
         return await self._send(pending, may_be_stored=True)
 
     async def _send(self, pending: PendingAppend, *, may_be_stored: bool, waited: float = 0) -> Appended:
-        request = Request("POST", f"{self._path}/events", {"basin": self.basin}, pending.body, expects="last")
+        expected = "skipped" if pending.skips_stored else "last"
+        request = Request("POST", f"{self._path}/events", {"basin": self.basin}, pending.body, expects=expected)
         append = Append(self.api, lambda: self.api.exchange(request), may_be_stored=may_be_stored)
         try:
             receipt, headers = await append.send(waited)
@@ -313,11 +318,14 @@ class Routes:
         if warning := receipt.get("warning"):
             message = f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}"
             # Each warning about a due time concerns another request, whose timer may be lost.
-            if is_repeat and "`due_at`" in warning:
+            if "`due_at`" in warning:
                 self.warn(message)
             else:
                 self.warn_once("retention", message)
-        return Appended(receipt["first"], receipt["last"], pending.has_own_id and is_repeat)
+        first, last = receipt["first"], receipt["last"]
+        if pending.skips_stored:
+            return AppendedBatch(first, last, is_repeat, positions=receipt["positions"], skipped=receipt["skipped"])
+        return Appended(first, last, pending.has_own_id and is_repeat)
 
     def _unknown_outcome(self, pending: PendingAppend, cause: str) -> UnknownOutcomeError:
         message = f"The append to {self.name!r} may or may not be stored. {cause}"
@@ -454,3 +462,20 @@ def condition_of(items: Sequence[object], after: Cursor) -> Json:
 def count_up_to(position: int | None) -> int:
     """The number of positions up to and including this one."""
     return 0 if position is None else position + 1
+
+
+def append_body(events: Sequence[Event], others: Json) -> bytes:
+    """The body of an append, with the `others` as its fields after the events."""
+    batch = [encode_event(event) for event in events]
+    # Encode once, so that a retry sends the same bytes even if the caller has changed its objects.
+    try:
+        body = compact({"events": batch, **others}).encode()
+    except UnicodeEncodeError:
+        # The `UnicodeEncodeError` holds the whole request, so it is not chained.
+        raise ValueError("A text of an event has half of a character, which is a lone surrogate") from None
+    for event in events:
+        check_keys(event.data)
+    # Leat would close the connection before it has the whole request, which looks like an unknown outcome.
+    if len(body) > REQUEST_BYTES_MAX:
+        raise LeatError("The events of one append must not exceed 1 MiB", code="invalid")
+    return body

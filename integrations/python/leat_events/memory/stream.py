@@ -25,6 +25,7 @@ from .limits import (
     invalid,
     size_of,
 )
+from .selection import select_new
 
 # Types, and tags, that the dry run of an erasure counts.
 COUNTED_NAMES_MAX = 100
@@ -80,6 +81,11 @@ class MemoryStream:
         events = [checked_event(given) for given in body["events"]]
         sizes = [size_of(given) for given in body["events"]]
         check_count(sum(sizes), 0, BATCH_BYTES_MAX, "the bytes of an append")
+        if body.get("skip_stored"):
+            new, answer = select_new(events, self.events, clock.request_ms)
+            if new:
+                self._store([events[index] for index in new], [sizes[index] for index in new], clock)
+            return answer, not new
         condition = body["condition"] or {}
         items = condition.get("fail_if_events_match", [])
         check_query(items)
@@ -88,13 +94,16 @@ class MemoryStream:
         if earlier := next((event for event in later if event.id == events[0].id), None):
             return self._repeat(events, earlier, clock.request_ms), True
         check_condition(items, later)
-        arrival_ms, timestamp = clock.stamp()
         first = len(self.events)
-        for position, event in enumerate(events, first):
+        self._store(events, sizes, clock)
+        return {"first": first, "last": len(self.events) - 1}, False
+
+    def _store(self, events: Sequence[Event], sizes: Sequence[int], clock: Clock) -> None:
+        arrival_ms, timestamp = clock.stamp()
+        for position, event in enumerate(events, len(self.events)):
             self.events.append(StoredEvent(**vars(event), position=position, timestamp=timestamp))
         self._sizes += sizes
         self.arrivals_ms += [arrival_ms] * len(events)
-        return {"first": first, "last": len(self.events) - 1}, False
 
     def page(self, query: Query, parameters: Mapping[str, str]) -> Json:
         check_query(query)

@@ -147,6 +147,14 @@ export type Appended = {
   readonly isRepeat?: boolean;
 };
 
+/** The result of `appendSkippingStored`. Its `first` and `last` are the lowest and the highest position. */
+export type AppendedBatch = Appended & {
+  /** The position of each event. A skipped event has that of the earlier event with its id. */
+  positions: number[];
+  /** The indexes of the skipped events. After a retry, they include those that an earlier attempt has stored. */
+  skipped: number[];
+};
+
 /** A read begins behind the cursor in `after`, or else at the start of the stream. */
 export type ReadOptions = { after?: Cursor; signal?: AbortSignal };
 

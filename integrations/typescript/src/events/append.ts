@@ -9,9 +9,9 @@
 // id is lost when the process crashes, so a retry from another process needs the user's own event id or a `commandId`.
 
 import { utf8 } from "../common/bytes.js";
-import type { Appended, Condition, Cursor, NewEvent, Options, Query } from "../common/types.js";
+import type { Appended, AppendedBatch, Condition, Cursor, NewEvent, Options, Query } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { explainOldRelease, hasCode, LeatError, UnknownOutcomeError } from "../errors.js";
+import { explainOldRelease, hasCode, LeatError, UnknownOutcomeError, withAdvice } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
@@ -25,6 +25,17 @@ import type { Declarations } from "./stored-form.js";
 const REQUEST_BYTES_MAX = 2 << 20;
 
 type Receipt = { first: number; last: number; warning?: string };
+type BatchReceipt = Receipt & Pick<AppendedBatch, "positions" | "skipped">;
+
+/** One append, as each of its attempts sends it. */
+type Sending<Body, Result> = {
+  body: string;
+  /** A field that only the response to this kind of append has. */
+  expects: keyof Body & string;
+  /** Adds the client's knowledge to a definite error. */
+  explain: (error: unknown) => unknown;
+  resultOf: (receipt: Body, outcome: "new" | "repeat") => Result;
+};
 
 /** The events of an append, of which the first has an id. Leat recognises a duplicate by that id. */
 export type Identified = {
@@ -73,6 +84,32 @@ export class Writer {
       events,
       condition: condition && { fail_if_events_match: query, after: position, history },
     });
+    const sending: Sending<Receipt, Appended> = {
+      body,
+      expects: "last",
+      explain: (error) => this.#explain(error, events, query),
+      resultOf: ({ first, last }, outcome) => appended(first, last, hasOwnId ? outcome : "new"),
+    };
+    return this.#send(sending, limits);
+  }
+
+  /** Appends the events whose ids are new. A release that does not know `skip_stored` refuses the request. */
+  async appendSkippingStored(events: readonly NewEvent[], limits: Limits): Promise<AppendedBatch> {
+    const sending: Sending<BatchReceipt, AppendedBatch> = {
+      body: JSON.stringify({ events, skip_stored: true }),
+      expects: "skipped",
+      explain: (error) => this.#explainBatch(error, events),
+      resultOf: ({ first, last, positions, skipped }, outcome) =>
+        Object.assign(appended(first, last, outcome), { positions, skipped }),
+    };
+    return this.#send(sending, limits);
+  }
+
+  #send<Body extends Receipt, Result extends Appended>(
+    sending: Sending<Body, Result>,
+    limits: Limits,
+  ): Promise<Result> {
+    const { body, expects, explain, resultOf } = sending;
     // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
     if (utf8(body).length > REQUEST_BYTES_MAX) {
       throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
@@ -84,21 +121,20 @@ export class Writer {
       mayBeStored = isAbort(error, signal) || (!isSettled && (mayBeStored || isIndefinite(error)));
     };
     const { basin, stream } = this.#options;
-    const request = { path: `${this.#path}/events`, parameters: { basin }, body, expects: "last" };
-    const send = async ({ signal, waitedMs }: Limits): Promise<Appended> => {
-      const answer = this.#connection.call<Receipt>({ ...request, signal, waitedMs }, (error) => note(error, signal));
+    const request = { path: `${this.#path}/events`, parameters: { basin }, body, expects };
+    const send = async ({ signal, waitedMs }: Limits): Promise<Result> => {
+      const answer = this.#connection.call<Body>({ ...request, signal, waitedMs }, (error) => note(error, signal));
       const { body: receipt, headers } = await answer.catch((error: unknown) => {
-        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : this.#explain(error, events, query);
+        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : explain(error);
       });
-      const { first, last, warning } = receipt;
-      const isRepeat = headers.get("leat-repeat") === "true";
+      const { warning } = receipt;
       if (warning) {
         const message = `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`;
         // Each warning about a due time concerns another request, whose timer may be lost.
-        if (isRepeat && warning.includes("`due_at`")) console.warn(message);
+        if (warning.includes("`due_at`")) console.warn(message);
         else this.#warnings.once("retention", message);
       }
-      return appended(first, last, hasOwnId && isRepeat ? "repeat" : "new");
+      return resultOf(receipt, headers.get("leat-repeat") === "true" ? "repeat" : "new");
     };
     return send(limits);
   }
@@ -145,6 +181,16 @@ export class Writer {
     // Leat 0.1.8 also refuses some due times, which only its message tells.
     const opening = events.some(isTimer) ? `${message}.` : fact;
     return new LeatError("id_in_use", `${opening} ${cause} ${remedy}`, { status, position });
+  }
+
+  /** Like `#explain`, for an append that skips stored events. */
+  #explainBatch(error: unknown, events: readonly NewEvent[]): unknown {
+    if (!(error instanceof LeatError) || error.code !== "id_in_use") {
+      return this.#explain(explainOldRelease(error, "skip_stored", "skip stored events", "0.1.12"), events, []);
+    }
+    const event = events[error.index ?? -1];
+    if (!event || error.position === undefined || !this.#declarations.has(event.type)) return error;
+    return withAdvice(error, "If a release with other declarations has stored this event, leave it out.");
   }
 }
 

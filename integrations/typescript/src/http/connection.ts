@@ -221,8 +221,8 @@ export class Connection {
         `The answer of ${source} is incomplete, or not from Leat: ${describeBody(text, headers)}`,
       );
     }
-    const { code = "gateway", message = describeBody(text, headers), position, oldest } = answer ?? {};
-    const details = { status, position, oldest, namespace: namespaceOf(headers) };
+    const { code = "gateway", message = describeBody(text, headers), position, index, oldest } = answer ?? {};
+    const details = { status, position, index, oldest, namespace: namespaceOf(headers) };
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
   }
 
@@ -321,7 +321,9 @@ function withoutQuery(url: string): string {
   return url.replace(/\?.*/s, "");
 }
 
-function parseObject(text: string): { code?: string; message?: string; position?: number; oldest?: number } | null {
+type ErrorBody = { code?: string; message?: string; position?: number; index?: number; oldest?: number };
+
+function parseObject(text: string): ErrorBody | null {
   try {
     const value = JSON.parse(text);
     return typeof value === "object" ? value : null;

@@ -12,6 +12,7 @@ import { parseCondition, parseEvents, parseQuery, Refusal, required, START } fro
 import type { Event } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { Marks } from "./marks.js";
+import { selectNew } from "./selection.js";
 
 const STATE_BYTES_MAX = 1 << 20;
 /** The limits of a page whose `limit` is above that of a batch. */
@@ -58,13 +59,17 @@ export class Log {
   }
 
   append(body: unknown, clock: Clock): Receipt {
-    const given = fieldsOf(body, { events: "list", condition: "any" });
+    const given = fieldsOf(body, { events: "list", condition: "any", skip_stored: "flag" });
     const condition = fieldsOf(given.condition ?? {}, {
       fail_if_events_match: "list",
       after: "after",
       history: "text",
     });
     const events = parseEvents(required(given.events, "events"));
+    if (given.skip_stored) {
+      if (given.condition != null) throw invalid("`skip_stored` cannot be combined with a `condition`");
+      return this.#appendNew(events, clock);
+    }
     const items = parseCondition(condition.fail_if_events_match);
     const id = events[0]?.id;
     if (id === undefined && items.some(({ tolerate }) => tolerate)) {
@@ -78,6 +83,19 @@ export class Log {
     if (given.condition != null) this.#checkCondition(items, from);
 
     const first = this.tail;
+    this.#store(events, clock);
+    return { first, last: this.tail - 1, isRepeat: false };
+  }
+
+  #appendNew(events: Event[], clock: Clock): Receipt {
+    const stored = this.#entries.map(({ event }) => event);
+    const { fresh, ...receipt } = selectNew(events, stored, clock.requestMs);
+    if (fresh.length > 0) this.#store(fresh, clock);
+    const { positions } = receipt;
+    return { first: Math.min(...positions), last: Math.max(...positions), isRepeat: fresh.length === 0, ...receipt };
+  }
+
+  #store(events: Event[], clock: Clock): void {
     const { arrivalMs, timestamp } = clock.stamp();
     for (const event of events) {
       this.#entries.push({
@@ -88,7 +106,6 @@ export class Log {
     }
     this.#edition ??= randomId();
     this.wakeFollowers();
-    return { first, last: this.tail - 1, isRepeat: false };
   }
 
   /** A read waits in real time, as its client does. */
