@@ -821,8 +821,26 @@
   test: *events
   edits:
     - file: src/engine/append/admission/guards.rs
-      old: 'self.ids.get(id.as_bytes()).is_some_and(is_new)'
+      old: 'ids.iter().any(is_in_use)'
       new: 'false'
+
+- name: guard-checks-first-id
+  invariant: I-36
+  description: A commit looks for only one of the ids of a batch that skips stored events.
+  test: *events
+  edits:
+    - file: src/engine/append/admission/guards.rs
+      old: 'ids.iter().any(is_in_use)'
+      new: 'ids.iter().take(1).any(is_in_use)'
+
+- name: submission-with-first-id
+  invariant: I-36
+  description: A guard loses all ids but one in the inbox.
+  test: *events
+  edits:
+    - file: src/storage/format/submission.rs
+      old: 'ids: ids.clone()'
+      new: 'ids: ids.iter().take(1).cloned().collect()'
 
 - name: submission-without-guard
   invariant: I-36
@@ -914,8 +932,8 @@
   test: *events
   edits:
     - file: src/storage/format/submission.rs
-      old: 'batch.guard.is_some()'
-      new: 'false'
+      old: 'Some(_) => INDEXED_WRITER'
+      new: 'Some(_) => WRITER'
 
 - name: erasure-without-marker
   invariant: I-38

@@ -688,3 +688,48 @@ async fn a_due_time_is_appended_and_read_and_never_dropped() {
     let earlier = Script::of(&[(400, refusal)]).await;
     earlier.user.fails(append, "", "knows no timers");
 }
+
+#[tokio::test]
+async fn skip_stored_stores_each_id_once_and_invents_none() {
+    let (_server, _, user) = start().await;
+    let lines = |ids: &[&str]| -> String {
+        let line = |id| format!("{}\n", json!({"type": "read", "id": id}));
+        ids.iter().map(line).collect()
+    };
+    user.ok("append --skip-stored", &lines(&["a", "b"]));
+    let batch = parse(&user.ok("append --skip-stored", &lines(&["c", "b"])));
+    assert_eq!(
+        batch,
+        json!({"first": 1, "last": 2, "positions": [2, 1], "skipped": [1]})
+    );
+    user.fails("append --skip-stored --type read", "", "needs an id");
+    let second_without_id = lines(&["d"]) + r#"{"type":"read"}"#;
+    user.fails(
+        "append --skip-stored",
+        &second_without_id,
+        "event 1 has none",
+    );
+    user.fails("append --skip-stored --type other --id a", "", "id_in_use");
+    user.fails(
+        "append --skip-stored --condition {}",
+        "",
+        "cannot be used with",
+    );
+    #[cfg(target_os = "linux")]
+    assert!(
+        user.in_terminal("append --skip-stored --type read --id a", "")
+            .contains("Stored 0 of the events, and skipped 1.")
+    );
+    assert_eq!(user.positions("read"), [0, 1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn skip_stored_is_sent_only_if_set_and_an_earlier_release_is_named() {
+    let unknown = r#"{"code":"bad_json","message":"body: unknown field `skip_stored`"}"#;
+    let script = Script::of(&[(200, r#"{"first":0,"last":0}"#), (400, unknown)]).await;
+    script.user.ok("append --type read --id a", "");
+    assert!(!script.requests()[0].1.contains("skip_stored"));
+    let words = "append --skip-stored --type read --id a";
+    script.user.fails(words, "", "upgrade it to Leat 0.1.12");
+    assert_eq!(script.requests().len(), 2);
+}

@@ -1,6 +1,7 @@
 //! Events: queries, append conditions, the event index and saved states.
 
 mod basics;
+mod batches;
 mod command_reads;
 mod guards;
 mod sizes;

@@ -445,3 +445,29 @@ fn no_message_shows_a_token_or_a_password() {
         assert!(!format!("{stream:?}").contains("secret"), "{stream:?}");
     }
 }
+
+fn payment(order: u64) -> EventDraft<ShopEvent> {
+    EventDraft::new(paid(order)).with_id(format!("payment-{order}"))
+}
+
+#[apply(simulated_test!)]
+async fn the_retry_of_a_batch_skips_what_the_lost_attempt_has_stored() {
+    let (shop, gateway, embedded) = connect().await;
+    shop.append([payment(1)]).await.unwrap();
+    gateway.plan([Fault::AnswerAfterApply(502)]);
+    let batch = shop.append_skipping_stored([2, 1, 3].map(payment)).await;
+    let batch = batch.unwrap();
+    assert_eq!(
+        (batch.positions, batch.skipped),
+        (vec![2, 1, 3], vec![0, 1, 2])
+    );
+    assert_eq!(events_of(&embedded, Query::all()).await.len(), 4);
+}
+
+#[apply(simulated_test!)]
+async fn a_batch_never_takes_the_response_to_an_ordinary_append_for_its_own() {
+    let (shop, gateway, _) = connect().await;
+    gateway.plan([Fault::AnswerBody(r#"{"first":1,"last":1}"#); 1_000]);
+    let failed = shop.append_skipping_stored([payment(1)]).await.unwrap_err();
+    assert!(failed.is_indefinite(), "{failed}");
+}

@@ -1,5 +1,6 @@
 //! The library for Rust, with a store of its own or connected to a server: typed events, models, views (read models) and handlers.
 
+mod batches;
 mod connection_sample;
 mod connections;
 mod declarations;

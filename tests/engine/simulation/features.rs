@@ -154,7 +154,7 @@ pub(super) fn damage() -> Plan {
     }
 }
 
-/// One stream with many appends and reads of events. Two fifths of the seeds are narrowed down to one kind of race.
+/// One stream with many appends and reads of events. Half of the seeds are narrowed down to one kind of race.
 pub(super) fn events() -> Plan {
     let mut plan = Plan::mixed();
     if one_in(5) {
@@ -201,6 +201,7 @@ pub(super) fn events() -> Plan {
     match fastrand::u32(..8) {
         0 => races::crowded_inbox(plan),
         1 => races::late_saves(plan),
+        7 => races::overlapping_batches(plan),
         _ => plan,
     }
 }

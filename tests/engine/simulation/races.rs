@@ -5,7 +5,7 @@
 use leat::types::config::RetentionPolicy;
 use leat::types::feed::FeedConfig;
 
-use super::events::EventJob::{Crowd, Decide, DropStates, Fold, Index, SaveState, Watch};
+use super::events::EventJob::{Collect, Crowd, Decide, DropStates, Fold, Index, SaveState, Watch};
 use super::network::{ANSWER_LATE, APPLY_LATE, DELAY};
 use super::plan::Action::*;
 use super::plan::Incident::*;
@@ -61,6 +61,18 @@ pub(super) fn crowded_inbox(plan: Plan) -> Plan {
         calls_per_incident: 20,
         ..plan
     }
+}
+
+/// Collectors on several processes store the same messages, in half of the seeds through the inbox.
+pub(super) fn overlapping_batches(mut plan: Plan) -> Plan {
+    if one_in(2) {
+        plan = crowded_inbox(plan);
+    }
+    let others = plan.actions.len();
+    plan.actions.extend(vec![Events(Collect); 2 * others]);
+    plan.appends_per_stray = pick(&[1, 1, 3]);
+    plan.calls = 12..24;
+    plan
 }
 
 /// States arrive at processes that have not noticed the end of their edition.

@@ -18,6 +18,7 @@ mod read;
 mod retention;
 mod several;
 mod since;
+mod skip_stored;
 mod states;
 mod tenants;
 mod tolerance;

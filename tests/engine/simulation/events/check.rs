@@ -58,22 +58,25 @@ fn first_too_many(query: &Query, era: &Era, range: Range<u64>) -> Option<u64> {
     items.iter().filter_map(too_many).min()
 }
 
-fn is_erased(record: &SequencedRecord) -> bool {
+pub(super) fn is_erased(record: &SequencedRecord) -> bool {
     values(record, "leat-erased").next().is_some()
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Data {
+pub(super) enum Data {
     Kept,
     MayBeErased,
 }
 
 impl Era {
-    fn overlaps(&self, sent_ms: u64, received_ms: u64) -> bool {
+    pub(super) fn overlaps(&self, sent_ms: u64, received_ms: u64) -> bool {
         self.from_ms <= received_ms && self.until_ms.is_none_or(|until_ms| sent_ms <= until_ms)
     }
 
-    fn within(&self, range: Range<u64>) -> impl DoubleEndedIterator<Item = &SequencedRecord> {
+    pub(super) fn within(
+        &self,
+        range: Range<u64>,
+    ) -> impl DoubleEndedIterator<Item = &SequencedRecord> {
         self.records
             .iter()
             .map(|scanned| &scanned.record)
@@ -87,13 +90,13 @@ impl Era {
     }
 
     /// Number of records that may have been committed until a time.
-    fn tail_max(&self, at_ms: u64) -> u64 {
+    pub(super) fn tail_max(&self, at_ms: u64) -> u64 {
         self.records
             .partition_point(|scanned| scanned.absent_ms <= at_ms) as u64
     }
 
     /// Number of records that may be trimmed or expired at a time.
-    fn gone_max(&self, at_ms: u64) -> u64 {
+    pub(super) fn gone_max(&self, at_ms: u64) -> u64 {
         let trims = self
             .within(0..self.tail_max(at_ms))
             .filter(|record| values(record, "").eq([b"trim"]));
@@ -117,13 +120,13 @@ impl Era {
         trimmed.max(expired).max(lost).unwrap_or(0)
     }
 
-    fn has_id(&self, position: u64, id: Option<&String>) -> bool {
+    pub(super) fn has_id(&self, position: u64, id: Option<&String>) -> bool {
         self.within(position..position + 1)
             .any(|record| values(record, "id").next() == id.map(String::as_bytes))
     }
 
     /// Whether a position has an event with this id, type, set of tags and data. Data that may be erased does not count.
-    fn has_event(&self, position: u64, event: &NewEvent, data: Data) -> bool {
+    pub(super) fn has_event(&self, position: u64, event: &NewEvent, data: Data) -> bool {
         let tags: BTreeSet<_> = event.tags.iter().map(String::as_bytes).collect();
         self.has_id(position, event.id.as_ref())
             && self.within(position..position + 1).all(|record| {
@@ -141,6 +144,7 @@ pub(in crate::simulation) fn check(plan: &Plan, observer: &Observer, history: &H
     } else {
         Data::Kept
     };
+    answers.batches.check(observer, data);
     let is_excused =
         |error: &Error| observer.has_hidden_chunks || !matches!(error, Error::Storage { .. });
     let appends: BTreeMap<_, _> = answers

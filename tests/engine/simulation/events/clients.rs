@@ -8,6 +8,7 @@ use leat::types::record::Header;
 use leat::{Appended, Condition, Declined, Direction, EventRead, NewEvent, Query, QueryItem};
 
 use super::STREAM;
+use super::batches::{self, Batches};
 use super::check::matches;
 use super::copies::{Copier, Copies};
 use super::editions::Editions;
@@ -35,6 +36,8 @@ pub(in crate::simulation) enum EventJob {
     CrowdBesidePlaceholders,
     /// Checks that appends which tolerate each other need no second attempt. Nothing else may run meanwhile.
     CalmCrowd,
+    /// Stores batches that overlap those of other processes, and skips the stored events.
+    Collect,
     /// Appends events of the largest sizes.
     Large,
     Read,
@@ -84,6 +87,7 @@ pub(super) struct Page {
 #[derive(Debug, Default)]
 pub(in crate::simulation) struct Answers {
     pub(super) appends: Vec<Append>,
+    pub(super) batches: Batches,
     pub(super) pages: Vec<Page>,
     /// Reads that have further pages, with the bounds of the next one.
     unfinished: Vec<EventRead>,
@@ -124,11 +128,11 @@ fn with_tolerances(query: Query) -> Query {
         .collect()
 }
 
-fn new_id() -> String {
+pub(super) fn new_id() -> String {
     format!("e{}", fastrand::u64(..))
 }
 
-fn new_event(plan: &Plan) -> NewEvent {
+pub(super) fn new_event(plan: &Plan) -> NewEvent {
     let Terms { event_type, tags } = any_terms(plan);
     let data = if one_in(4) {
         String::new()
@@ -187,6 +191,25 @@ fn vary(plan: &Plan, events: &mut Vec<NewEvent>) {
     }
 }
 
+/// Enters the events into the ledger, and puts the mark of each into its metadata.
+pub(super) fn add_marks(client: &Client, events: &mut [NewEvent]) -> Vec<Mark> {
+    let sent_ms = client.host.now_ms();
+    let mut marks = Vec::new();
+    for event in events {
+        let terms = Terms {
+            event_type: event.event_type.clone(),
+            tags: event.tags.clone(),
+        };
+        let mark = client.ledger.lock().add(STREAM, terms, 0, sent_ms);
+        event.metadata = vec![Header {
+            name: ORIGIN.into(),
+            value: secret(mark as usize).into(),
+        }];
+        marks.push(mark);
+    }
+    marks
+}
+
 /// The bounds of the page after this one.
 fn after_page(read: EventRead, page: &EventPage) -> EventRead {
     match read.direction {
@@ -226,6 +249,7 @@ impl EventJob {
             Self::Crowd => calls.crowd(0).await,
             Self::CrowdBesidePlaceholders => calls.crowd(fastrand::usize(1..4)).await,
             Self::CalmCrowd => calls.check_calm_crowd().await,
+            Self::Collect => batches::collect(client).await,
             Self::Large => _ = calls.append(large_events(plan), None).await,
             Self::NextPage => calls.read_next_page().await,
             Self::Read => {
@@ -442,19 +466,7 @@ impl EventCalls<'_> {
             events[0].id = Some(new_id());
         }
         let sent_ms = client.host.now_ms();
-        let mut marks = Vec::new();
-        for event in &mut events {
-            let terms = Terms {
-                event_type: event.event_type.clone(),
-                tags: event.tags.clone(),
-            };
-            let mark = client.ledger.lock().add(STREAM, terms, 0, sent_ms);
-            event.metadata = vec![Header {
-                name: ORIGIN.into(),
-                value: secret(mark as usize).into(),
-            }];
-            marks.push(mark);
-        }
+        let marks = add_marks(client, &mut events);
         client.trace(format_args!("> events from {} on {condition:?}", marks[0]));
         let call = client.begin(
             STREAM,

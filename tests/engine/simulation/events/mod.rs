@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `clients` | the calls, and what they have sent and received |
+//! | `batches` | appends that skip stored events, and their checks |
 //! | `folds` | the calls with saved states, and their checks |
 //! | `copies` | readers that keep events and follow erasures by marks, and their checks |
 //! | `editions` | the check of the editions that pages have |
@@ -10,6 +11,7 @@
 //! | `observer` | scans the stream between calls, and harms it |
 //! | `check` | the checks |
 
+mod batches;
 mod check;
 mod clients;
 mod copies;
