@@ -60,8 +60,9 @@ class QueryCommand:
             if not decided:
                 return None
             condition = condition_of(list(self._unread.query), self._unread.after)
+            has_own_id = decided[0].id is not None
             try:
-                return await self._routes.append(with_first_id(decided), condition, has_own_id=decided[0].id is not None)
+                return await self._routes.append(with_first_id(decided), condition, has_own_id=has_own_id)
             except LeatError as error:
                 if error.code != "condition_failed":
                     raise
