@@ -6,7 +6,9 @@
 
 use crate::service::subscriptions::error::Result;
 use crate::storage::cas::document::load;
-use crate::storage::format::subscription::{ENTRIES, Entry, Subscription, wake_stream_key};
+use crate::storage::format::subscription::{
+    ENTRIES, Entry, Settings, Subscription, wake_stream_key,
+};
 use crate::store::{Store, list_all};
 use crate::types::{id::Incarnation, name::StreamName};
 
@@ -31,7 +33,7 @@ pub(super) async fn find_sender(
         return Ok(None);
     };
     if let Some(entry) = str::from_utf8(&mark.bytes).ok().and_then(Entry::parse)
-        && store.get(&entry.key()).await?.is_some()
+        && live_settings(store, &entry).await?.is_some()
     {
         return Ok(Some(entry));
     }
@@ -39,12 +41,7 @@ pub(super) async fn find_sender(
         let Some(entry) = Entry::parse(&listed.key) else {
             continue;
         };
-        let found = match load::<Subscription>(store, &entry.document()).await {
-            Err(error) if error.is_damaged() => None,
-            found => found?
-                .filter(|found| found.doc.is_live_as(&entry))
-                .map(|found| found.doc.settings),
-        };
+        let found = live_settings(store, &entry).await?;
         if found.is_some_and(|found| {
             found.wake_bucket == bucket && found.wake_stream() == name.as_str()
         }) {
@@ -54,4 +51,15 @@ pub(super) async fn find_sender(
     }
     store.delete(&key).await?;
     Ok(None)
+}
+
+/// The settings of the subscription that an entry lists, unless it has ended or is damaged. The entry alone proves
+/// nothing: an interrupted deletion leaves it behind, and so does a late duplicate of its PUT.
+async fn live_settings(store: &dyn Store, entry: &Entry) -> Result<Option<Settings>> {
+    let found = match load::<Subscription>(store, &entry.document()).await {
+        Err(error) if error.is_damaged() => None,
+        found => found?,
+    };
+    let live = found.filter(|found| found.doc.is_live_as(entry));
+    Ok(live.map(|found| found.doc.settings))
 }

@@ -1,5 +1,7 @@
 //! Wakes of Durable Streams: claims, leases and offsets.
 
+use bytes::Bytes;
+use leat::store::{Store as _, list_all};
 use serde_json::{Value, json};
 
 use super::{DURABLE, ROOT, Setup, assert_has, column, wait};
@@ -332,8 +334,14 @@ async fn patterns_match_a_wake_stream_again_when_no_subscription_uses_it() {
     )
     .await
     .is(201);
+    let entries = list_all(&*leat.store, "subscriptions/entries/".to_owned());
+    let entries = entries.await.unwrap();
     for (deleted, calls) in [("p", 0), ("q", 1)] {
         leat.durable("DELETE", deleted, Value::Null).await.is(204);
+        // An interrupted deletion leaves the entry behind, and a late duplicate of its PUT brings it back.
+        for entry in &entries {
+            leat.store.put(&entry.key, Bytes::new()).await.unwrap();
+        }
         leat.send("POST", "/v1/stream/chats/wakes", json!([1]))
             .await
             .is(204);
