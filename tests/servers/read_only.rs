@@ -279,6 +279,27 @@ async fn a_feed_is_served_as_far_as_it_is_collected_and_says_when_it_may_lack_ch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_events_is_warned_when_changes_stay_uncollected() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = || ServerOptions::on_folder(folder.path());
+    let [writer] = start([options().flag("--sweep-interval-ms", "0")]).await;
+    enable_feed(&writer).await;
+    writer.stream("s").await;
+    sell(&writer, "s", 1).await;
+    assert_eq!(sales_in_feed(&writer).await, (1, false));
+    let reader = join(options().read_only()).await;
+    let events = format!("/streams/{FEED}/events?type=Sold");
+    let mut follower = reader.get(&events).events().await;
+    let mut is_next_page_warned = async || {
+        let page = follower.next_but_pings().await.unwrap().json();
+        page["warning"].to_string().contains("`--read-only`")
+    };
+    assert!(!is_next_page_warned().await);
+    sell(&writer, "s", 1).await;
+    assert!(is_next_page_warned().await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_through_a_journal_are_read_and_count_as_uncollected() {
     let store = SharedStore::folder();
     let [writer] = start([store.server().flag("--sweep-interval-ms", "0")]).await;

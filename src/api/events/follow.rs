@@ -62,10 +62,11 @@ struct Follower {
 enum ReadProgress {
     /// No page was read yet.
     Nothing,
-    /// The last page had this `next`, and this edition.
+    /// The last page had this `next`, this edition, and perhaps a warning about uncollected changes.
     Page {
         next: Option<u64>,
         edition: Option<Edition>,
+        may_lack_changes: bool,
     },
 }
 
@@ -221,6 +222,7 @@ impl Follower {
             let reached = ReadProgress::Page {
                 next: page.next,
                 edition: page.edition,
+                may_lack_changes: page.may_lack_changes,
             };
             let has_moved = reached != self.reached;
             self.reached = reached;

@@ -49,6 +49,12 @@ impl OpenStream {
         (log.next_seq_num > 0).then_some(log.last_timestamp)
     }
 
+    /// Whether this is a feed that may lack changes, because a read-only server cannot collect them.
+    pub(super) fn may_lack_changes(&self) -> bool {
+        let feed = self.feed.as_ref();
+        feed.is_some_and(|feed| feed.may_lack_changes(&self.reader))
+    }
+
     /// Narrows `after` and `before` to the times of a read. `name` is one of those bounds, for the error.
     ///
     /// Returns [`Declined::EventsGone`] if the stream may have lost events since `from_time`. The timestamps of removed

@@ -53,6 +53,8 @@ pub struct EventReader {
     /// Set if events since the `from_time` of the read may be gone.
     gap: Option<Declined>,
     has_read_page: bool,
+    /// Whether the last page has said that its feed may lack changes.
+    has_warned_of_uncollected: bool,
     /// The stream's edition when the last page was read. A wait ends if it changes, because the client's states are
     /// then invalid.
     edition: Option<Edition>,
@@ -94,6 +96,7 @@ impl EventReader {
             needs_whole_history: false,
             gap: None,
             has_read_page: false,
+            has_warned_of_uncollected: false,
             edition: None,
             mark: None,
         }
@@ -294,6 +297,7 @@ impl EventReader {
         if let Ok(page) = &page {
             self.edition = page.edition;
             self.mark = page.mark;
+            self.has_warned_of_uncollected = page.may_lack_changes;
         }
         Ok(page)
     }
@@ -429,10 +433,7 @@ impl EventReader {
             has_more: !rest.is_empty() || is_behind,
             oldest: reported_oldest,
             is_incomplete_feed: has_first_event && !is_complete,
-            may_lack_changes: opened
-                .feed
-                .as_ref()
-                .is_some_and(|feed| feed.may_lack_changes(&opened.reader)),
+            may_lack_changes: opened.may_lack_changes(),
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
             edition: state::edition(&began.doc, oldest),
@@ -452,6 +453,22 @@ impl EventReader {
 
     /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
     pub(crate) async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
+        let has_changed = self.wait_for_events(longest).await?;
+        Ok(has_changed || self.has_outdated_warning())
+    }
+
+    /// Whether the next page would differ from the last one in its warning about uncollected changes. Such changes
+    /// leave the feed as it is, so a follower would otherwise never learn of them.
+    fn has_outdated_warning(&self) -> bool {
+        let may_lack_changes = self
+            .opened
+            .as_ref()
+            .is_some_and(OpenStream::may_lack_changes);
+        may_lack_changes != self.has_warned_of_uncollected
+    }
+
+    /// Like [`Self::wait_for_change`], for changes of the events themselves.
+    async fn wait_for_events(&mut self, longest: Duration) -> Result<bool> {
         let Some(OpenStream { reader, feed, .. }) = &mut self.opened else {
             self.wait_for_creation(Deadline::after(longest)).await?;
             return Ok(self.opened.is_some());
@@ -481,7 +498,8 @@ impl EventReader {
         if let Some(OpenStream { reader, feed, .. }) = &mut self.opened {
             let revision = reader.revision();
             kind.confirm_tail(reader, feed.as_deref_mut()).await?;
-            return Ok(reader.revision() != revision);
+            let has_changed = reader.revision() != revision;
+            return Ok(has_changed || self.has_outdated_warning());
         }
         match (&self.missing, kind.poll_age_max()) {
             (Some(missing), Some(max_age)) if missing.is_confirmed_within(max_age) => {}
