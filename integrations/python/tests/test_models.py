@@ -353,7 +353,7 @@ class Models(ClientCase):
             (TypeError, "both uses and left", lambda: self.total_of("a", uses=A[0])),
             (ValueError, "item of the query", lambda: self.total_of("a", uses=BOOKED, left=int)),
             (ValueError, "capacity must be", lambda: capacity(-1, BOOKED)),
-            (TypeError, "needs a Model", lambda: self.stream.decide(A, add)),
+            (TypeError, "needs a Model", lambda: self.stream.decide("a", add)),
             (TypeError, "result of a decision", lambda: self.stream.decide(self.total, lambda _: None)),
             (ValueError, "command_id must be", lambda: self.stream.decide(self.total, add, command_id="")),
             (
