@@ -12,14 +12,15 @@ use crate::helpers::faulty_store::Fault;
 use crate::helpers::journals::eager;
 use crate::helpers::repair::{Harm, assert_stream, harm, keys, repair, repairer, with_chunks};
 
-/// A server that has the stream `s` in its journal, after four records in chunks.
-async fn attached() -> (Cluster, Process) {
+/// A server with an open journal, and four records of the stream `s` in chunks. The next small append attaches it.
+async fn about_to_attach() -> (Cluster, Process) {
     let mut cluster = Cluster::timed();
     cluster.options.journal = Some(eager());
     let server = cluster.process_with_basin().await;
-    for seq_num in 0..4 {
+    // Only a small append opens a journal.
+    for (seq_num, width) in [1, 33_000, 33_000, 33_000].into_iter().enumerate() {
         server
-            .append("s", &[&format!("{seq_num:<33000}")])
+            .append("s", &[&format!("{seq_num:<width$}")])
             .await
             .expect("appended");
         cluster.clock.advance_ms(10);
@@ -29,8 +30,10 @@ async fn attached() -> (Cluster, Process) {
 }
 
 async fn append_small(server: &Process, seq_nums: Range<u64>) {
-    for seq_num in seq_nums {
-        server.clock.advance_ms(20_000);
+    for seq_num in seq_nums.clone() {
+        if seq_num > seq_nums.start {
+            server.clock.advance_ms(20_000);
+        }
         server
             .append("s", &[&seq_num.to_string()])
             .await
@@ -62,7 +65,7 @@ async fn delete_and_restore(process: &Process) {
 
 #[apply(simulated_test!)]
 async fn a_trim_moves_no_record_of_a_rebuilt_manifest() {
-    let (cluster, server) = attached().await;
+    let (cluster, server) = about_to_attach().await;
     let headers = vec![Header {
         name: "".into(),
         value: "trim".into(),
@@ -77,6 +80,7 @@ async fn a_trim_moves_no_record_of_a_rebuilt_manifest() {
         )
         .await
         .expect("trimmed");
+    cluster.clock.advance_ms(20_000);
     append_small(&server, 5..9).await;
     harm(
         &cluster,
@@ -97,7 +101,7 @@ async fn a_trim_moves_no_record_of_a_rebuilt_manifest() {
 
 #[apply(simulated_test!)]
 async fn a_restored_stream_gets_no_records_of_its_predecessor() {
-    let (cluster, server) = attached().await;
+    let (cluster, server) = about_to_attach().await;
     server.save().await;
     append_small(&server, 4..8).await;
     cluster.clock.advance_ms(5_000);
