@@ -15,6 +15,7 @@ use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::format::backup::{self, Pack, Row};
 use crate::storage::format::index::{Page, Ref};
+use crate::storage::format::submission::{self, SubmittedBatch};
 use crate::storage::format::tail::{InlineCommit, Tail};
 use crate::storage::format::usage::{UsageRecord, UsageStream};
 use crate::storage::format::{
@@ -38,7 +39,7 @@ use crate::tests::fuzz::sandbox::{self, START_MS};
 use crate::tests::fuzz::scene::{Scene, Target, replace};
 use crate::tests::fuzz::{process::BASIN, tree::Node, written};
 use crate::types::access::StoredToken;
-use crate::types::id::ObjectId;
+use crate::types::id::{Incarnation, ObjectId};
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures")
@@ -89,6 +90,7 @@ fn build(name: &str) -> Scene {
             &key::token(&StoredToken::decode(&bytes).unwrap().token.id),
             bytes,
         ),
+        ["submission", ..] => of_submission(&bytes),
         ["subscription", ..] => of_subscription(&bytes),
         ["state", "passes", ..] => of_passes(bytes),
         ["state", ..] => of_state(StoredState::decode(&bytes, "a/key").unwrap()),
@@ -227,6 +229,24 @@ fn beside_stream(key: &str, bytes: Bytes) -> Scene {
     let mut objects = store_with(&plain_stream());
     objects.insert(key.to_owned(), bytes);
     Scene::single(objects, key)
+}
+
+/// A submission waits in the inbox of the plain stream, whose incarnation it gets.
+fn of_submission(bytes: &Bytes) -> Scene {
+    /// Where the first field of the payload has the incarnation.
+    const INCARNATION_AT: usize = 14;
+
+    let frozen = Incarnation::from_slice(&bytes[INCARNATION_AT..][..16]).unwrap();
+    let batches = submission::decode(bytes, frozen).unwrap();
+    let batches = batches.iter().map(|batch| SubmittedBatch {
+        input: &batch.input,
+        session: batch.session,
+    });
+    let stream = plain_stream();
+    let incarnation = stream.header.incarnation;
+    let inbox = key::inbox(&stream.hash, incarnation);
+    let key = key::submission(&inbox, stream.inbox.epoch, ObjectId::fresh());
+    beside_stream(&key, submission::encode(incarnation, batches))
 }
 
 fn of_manifest(stream: Manifest) -> Scene {
