@@ -3337,7 +3337,7 @@ components:
         skipped:
           type: array
           description: Only with `skip_stored`. The indexes of the events that this request has not stored, in ascending order
-          items: { type: integer }
+          items: { type: integer, format: int64 }
         warning: { type: string, description: 'Present if the stream deletes events by age, or if a retry has asked for a `due_at` that was not stored' }
     EventsDeclined:
       type: object
@@ -3346,7 +3346,7 @@ components:
         code: { type: string }
         message: { type: string }
         position: { type: integer, format: int64, description: 'With `condition_failed`, and with `id_in_use` unless both events are in the request' }
-        index: { type: integer, description: Index of the event in the request. With `id_in_use` and `skip_stored` }
+        index: { type: integer, format: int64, description: Index of the event in the request. With `id_in_use` and `skip_stored` }
         after: { type: integer, format: int64, description: With `beyond_end` }
         events: { type: integer, format: int64, description: Number of positions of the stream. With `beyond_end` }
         oldest: { type: integer, format: int64, description: With `events_gone` }
