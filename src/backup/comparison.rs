@@ -62,7 +62,7 @@ pub(crate) struct LackingStream {
 /// What the store has in the place of a saved stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lack {
-    /// Its basin or bucket is gone, although nobody has deleted it.
+    /// The stream's basin or bucket is gone, although nobody has deleted it.
     ContainerGone,
     /// The stream is gone, although nobody has deleted it, and its name is free.
     Gone,

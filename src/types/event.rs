@@ -368,7 +368,8 @@ pub struct AppendedBatch {
     /// The indexes of the events that were skipped, in ascending order. After a retry, they include the events that an
     /// earlier attempt has stored.
     pub skipped: Vec<usize>,
-    /// Its `first` and `last` are the lowest and the highest position, and `is_repeat` means that all events were skipped.
+    /// The result for the whole batch. `first` and `last` are the lowest and the highest position, and `is_repeat` means
+    /// that all events were skipped.
     pub summary: Appended,
     /// Index of an event for which `summary` reports another due time. Only the service knows it.
     pub(crate) other_due_time: Option<usize>,
@@ -558,7 +559,7 @@ impl EventRead {
         }
     }
 
-    /// The name of a bound that is a time, if the read has one.
+    /// The name `from_time` or `until`, if the read has such a bound.
     pub(crate) fn time_bound(&self) -> Option<&'static str> {
         let from_time = self.from_time.map(|_| "from_time");
         from_time.or(self.until.map(|_| "until"))

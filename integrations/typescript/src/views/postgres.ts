@@ -13,7 +13,7 @@ export type { Db, Pool };
 
 /** What `view` needs for tables in PostgreSQL. */
 export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> = ViewDefinition<E, Handle> & {
-  /** Its role must be allowed to create schemas. If it has no listener for errors, it gets one that warns. */
+  /** The pool's role must be allowed to create schemas. A pool without a listener for errors gets one that warns. */
   pool: Pool;
 };
 
