@@ -16,11 +16,17 @@ use leat::types;
 #[macro_use]
 #[path = "../../src/tests/simulated_time.rs"]
 mod simulated_time;
+#[allow(
+    dead_code,
+    unused_imports,
+    reason = "the tests of the engine use the rest"
+)]
+#[path = "../engine/helpers/fake_store/mod.rs"]
+mod fake_store;
 #[path = "../support/mod.rs"]
 mod support;
-#[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/helpers/timed_store.rs"]
-mod timed;
+
+use support::{bucket_policy, fault};
 
 mod backups;
 mod events;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 use serde_json::{Value, json};
 
+use crate::fake_store::timed;
 use crate::feeds::{Receiver, deliver};
 use crate::fixture::{ADDRESS, HASTY, RENEWALS, TIMERS_BASIN, in_basin};
-use crate::timed::Timed;
 use crate::upgrade::{
     DAY_MS, Upgraded, releases_with_left_answers, releases_with_timers, releases_with_warnings,
 };
@@ -54,7 +54,7 @@ async fn an_answer_that_an_erasure_of_the_release_has_left_is_hidden_and_leaves_
             let erasures = store.keys("meta/erasures/basin-timers-basin/").await;
             assert_eq!(erasures.len(), 2, "that of the release, and one of answers");
 
-            let backup = Backup::new(Timed::by(&store.clock));
+            let backup = Backup::new(timed(&store.clock));
             let service = store.service();
             backup.save(&service, None, Copies::Changes).await.unwrap();
             let new = store.empty().await;

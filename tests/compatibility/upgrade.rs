@@ -14,11 +14,11 @@ use leat::sweeper::{self, Sweeper};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
+use crate::fake_store::timed;
 use crate::fixture::{
     BASIN, BUCKET_URL, Contents, Fixture, ROOT_TOKEN, Recorded, in_basin, produce,
 };
 use crate::support::client::Client;
-use crate::timed::Timed;
 
 /// The fixtures, oldest first.
 const RELEASES: [&str; 22] = [
@@ -115,8 +115,8 @@ pub(crate) async fn in_memory(
     contents: &Contents,
     clock: &Clock,
 ) -> (Arc<dyn Store>, Arc<dyn Store>) {
-    let bucket = Timed::by(clock);
-    let local = Timed::by(clock);
+    let bucket = timed(clock);
+    let local = timed(clock);
     let folder = tempfile::tempdir().unwrap();
     for (key, content) in &contents.objects {
         bucket

@@ -10,7 +10,7 @@ use leat::types::config::{
 };
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, impatient, name, record};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::assert_tidy;
 
 const HOUR_MS: u64 = 3_600_000;

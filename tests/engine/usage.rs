@@ -19,7 +19,7 @@ use leat::types::name::BucketName;
 use leat::types::usage::{Counter, Interval};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals;
 use crate::helpers::objects::manifests;
 

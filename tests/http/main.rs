@@ -20,13 +20,10 @@ mod simulated_time;
 #[path = "../engine/helpers/captured_log.rs"]
 mod captured_log;
 #[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/helpers/faulty_store/mod.rs"]
-mod faulty;
+#[path = "../engine/helpers/fake_store/mod.rs"]
+mod fake_store;
 #[path = "../support/mod.rs"]
 mod support;
-#[allow(dead_code, reason = "the tests of the engine use the rest")]
-#[path = "../engine/helpers/timed_store.rs"]
-mod timed;
 use support::{bucket_policy, fault};
 
 use support::frames;

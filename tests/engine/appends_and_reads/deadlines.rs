@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::helpers::cluster::Cluster;
 use crate::helpers::durable_streams::{new, post};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::{cluster, streams, with_journal};
 
 #[apply(simulated_test!)]

@@ -16,8 +16,7 @@ use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, impatient};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::timed_store::Timed;
+use crate::helpers::fake_store::{Bucket, Fault};
 
 fn lasting(lifetime: Lifetime) -> Creation {
     Creation {
@@ -150,7 +149,7 @@ async fn a_stepped_clock_does_not_end_a_stream() {
     let store_clock = Clock::manual(1_790_000_000_000);
     let clock = Clock::manual(1_790_000_000_000);
     let cluster = Cluster {
-        store: Timed::observed_by(&store_clock, &clock),
+        store: Bucket::observed_by(&store_clock, &clock).into_store(),
         clock,
         ..Cluster::new()
     };

@@ -15,12 +15,12 @@ use crate::helpers::backups::keeping;
 use crate::helpers::cluster::{Cluster, Process, batch};
 use crate::helpers::durable_streams::{new, post};
 use crate::helpers::erasure::{erase, note, odd, secrets};
+use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::OF_COSTS;
 use crate::helpers::fast_sessions::{
     FAST, INPUT_BYTES, cluster, grown, input, session, start, try_session, try_session_of,
 };
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::OF_COSTS;
 use crate::helpers::feeds::container;
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::sweeps;

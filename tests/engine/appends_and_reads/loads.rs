@@ -13,7 +13,7 @@ use leat::types::time::monotonic;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, from_seq, record, target};
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::streams;
 use crate::helpers::simulated_loads::{busy_server, duration_ms, median, server, simulate};
 

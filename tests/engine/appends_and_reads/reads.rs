@@ -10,8 +10,7 @@ use leat::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, Record
 use leat::types::time::{Clock, monotonic};
 
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record, target};
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::timed_store::Timed;
+use crate::helpers::fake_store::{Bucket, Fault};
 
 const UNARY: ReadLimits = ReadLimits {
     count: Some(1_000),
@@ -383,7 +382,7 @@ async fn a_stepped_clock_does_not_change_the_times_of_records() {
     let store_clock = Clock::manual(1_790_000_000_000);
     let clock = Clock::manual(1_790_000_000_000);
     let cluster = Cluster {
-        store: Timed::observed_by(&store_clock, &clock),
+        store: Bucket::observed_by(&store_clock, &clock).into_store(),
         clock,
         ..Cluster::new()
     };

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, record, target};
 use crate::helpers::durable_streams::{new, post};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::requests::call_path;
 
 const MIB: u64 = 1024 * 1024;

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, basin, batch, impatient, name, record, submit, target};
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 
 type Outcome = Result<AppendAck, Error>;
 

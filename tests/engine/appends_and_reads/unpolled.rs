@@ -23,7 +23,7 @@ use tower::ServiceExt;
 
 use crate::helpers::backups::{keeping, restore, small, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::manifest_key;
 use crate::helpers::requests::{call, send};
 use crate::helpers::restored_feeds::enable;

@@ -8,7 +8,7 @@ use leat::types::record::{Header, ReadLimits, ReadRequest};
 use leat::{EventRead, FeedConfig, FeedFilter, Query, Record};
 
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feeds::{events, with_feed};
 
 /// Size of a body of which a batch has room for one.

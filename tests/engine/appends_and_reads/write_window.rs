@@ -8,12 +8,12 @@ use leat::store::Operation;
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::cluster::{Process, batch, record, submit, target};
+use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::latencies::Uplink;
 use crate::helpers::fast_sessions::{
     FAST, GROWN, INPUT_BYTES, MIB, cluster, grown, held_bytes, input, session, start, try_session,
     try_session_of,
 };
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::faulty_store::latencies::Uplink;
 
 /// A budget that is too small for the window to grow.
 const SMALL_BUDGET_BYTES: usize = 60 * MIB;

@@ -15,7 +15,7 @@ use leat::types::record::{AppendInput, FencingToken, Header, Record};
 use crate::helpers::backups::{DAY, for_good, keeping, restore_frozen, small};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, name, record};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals;
 
 fn secret() -> StreamRef {

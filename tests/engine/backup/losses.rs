@@ -13,7 +13,7 @@ use crate::helpers::backups::{
     DAY, delete_basin, frozen_backup, keeping, restore, small, sweep_all, whole_basin,
 };
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::{self, append_to_all, streams, with_journal};
 use crate::helpers::objects::{lose, problems};
 use crate::helpers::repair::repair;

@@ -11,7 +11,7 @@ use leat::types::{durable::Lifetime, name::ContainerName, time::rfc3339_ms};
 use crate::helpers::backups::{DAY, delete_basin, keeping, restore, small, sweep_all, whole_basin};
 use crate::helpers::cluster::{basin, name};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::requests::send;
 

@@ -8,8 +8,8 @@ use leat::store::Operation;
 
 use crate::helpers::backups::{DAY, keeping, restore, small, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, name};
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::faulty_store::mount::{self, Mount};
+use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::mount::{self, Mount};
 use crate::helpers::fixtures::frozen;
 use crate::helpers::journals::{self, with_journal};
 use crate::helpers::objects::lose;

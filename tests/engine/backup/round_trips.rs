@@ -12,7 +12,7 @@ use leat::types::time::monotonic;
 use crate::helpers::backups::{for_good, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, ROUND_TRIP, basin, batch, distant, name, record};
 use crate::helpers::erasure::{note, odd};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::objects::inspector;
 use crate::helpers::requests::call;

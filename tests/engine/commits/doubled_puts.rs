@@ -17,7 +17,7 @@ use crate::helpers::backups::{DAY, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
 use crate::helpers::durable_streams::{at, new, post, text};
 use crate::helpers::erasure::{secret, secrets_in};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals;
 use crate::helpers::objects::manifest_key;
 use crate::helpers::shop::shop_in;

@@ -12,7 +12,7 @@ use leat::types::config::{BasinConfig, StreamConfigLayer};
 use leat::types::record::{AppendInput, FencingToken};
 
 use crate::helpers::cluster::{Cluster, basin, batch, impatient, name, record, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 /// Faults after which the client does not know whether a PUT was executed.
 const UNCLEAR: [Fault; 2] = [Fault::DropAfterApply, Fault::Unavailable];

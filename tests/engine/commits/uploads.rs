@@ -10,7 +10,7 @@ use leat::types::record::{AppendAck, AppendInput, Record};
 use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, basin, batch, impatient, name, record};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 /// Metered size of a batch that is stored in a chunk.
 const LARGE: usize = 40_000;

@@ -16,7 +16,7 @@ use crate::helpers::erasure::{
     append_later, clean_up, erase, fill, note, odd, secret, secrets, secrets_in, with_feed,
     with_interrupted_erasure,
 };
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals;
 use crate::helpers::objects::manifest_key;
 use crate::helpers::repair::repair;

@@ -15,7 +15,7 @@ use crate::helpers::erasure::{
     append_later, clean_up, delete_and_erase, fill, lose_manifest, note, secret, secrets,
     secrets_in,
 };
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::journals;
 use crate::helpers::repair::repair;
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::helpers::backups::{DAY, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin, name, target};
 use crate::helpers::erasure::{secret, secrets_in};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::repair::repair;
 use crate::helpers::requests::call_path;
 use crate::helpers::restored_feeds::enable;

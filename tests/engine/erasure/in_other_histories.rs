@@ -19,7 +19,7 @@ use crate::helpers::erasure::{
     append_later, clean_up, delete, delete_and_erase, erase, fill, lose_manifest, note, odd,
     secret, secrets,
 };
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::{lose, manifest_key};
 use crate::helpers::repair::repair;
 use crate::helpers::requests::read;

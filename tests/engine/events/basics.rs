@@ -10,7 +10,7 @@ use leat::types::record::Record;
 use leat::{Condition, Declined, EventRead, FeedConfig, NewEvent, Query, QueryItem};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::fixtures::frozen_store;
 use crate::helpers::objects::manifests;
 use crate::helpers::requests::read;

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::helpers::backups::keeping;
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::requests::read;
 

@@ -8,8 +8,8 @@ use leat::{NewEvent, engine};
 use serde_json::{Value, json};
 
 use crate::helpers::cluster::{Cluster, Process, target};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::requests::call_path;
 
 /// They need an index page and the first shards. The last 200 have no segment, and lie in a chunk.

@@ -10,7 +10,7 @@ use leat::types::durable::ContentType;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::durable_streams::{at, new};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::assert_tidy;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;

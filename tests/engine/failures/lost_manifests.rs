@@ -11,7 +11,7 @@ use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 
 use crate::helpers::cluster::{Cluster, basin, name};
 use crate::helpers::durable_streams::{at, new};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::MARKERS;
 use crate::helpers::feeds::{container, events, with_feed};
 use crate::helpers::objects::{assert_tidy, problems};

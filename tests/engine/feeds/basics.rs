@@ -14,7 +14,7 @@ use leat::types::name::{BasinName, ContainerName};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, impatient, name};
 use crate::helpers::durable_streams::{at, fork_of, new, post};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feeds::{DAY_MS, command, container, events, line, sweep_after, with_feed};
 use crate::helpers::fixtures::frozen;
 

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::helpers::cluster::{Cluster, Process};
 use crate::helpers::durable_streams::{new, post};
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::feed_races::{SECOND, collect, ticking};
 use crate::helpers::feeds::container;
 

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::helpers::cluster::{SMALL, batch, record};
 use crate::helpers::durable_streams::{at, new};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
     MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, servers, ticking, writer,
 };

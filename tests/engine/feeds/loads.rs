@@ -12,7 +12,7 @@ use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::feeds::{container, with_feed};
 use crate::helpers::journals::{append_to_all, streams};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, median, simulate};

@@ -12,7 +12,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Process, basin, from_seq, name, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
     MARKERS, QUIET, SECOND, append, collect, delete, servers, ticking, writer,
 };

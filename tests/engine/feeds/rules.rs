@@ -10,7 +10,7 @@ use leat::types::time::Clock;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, record};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
     MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, servers, ticking, writer,
 };

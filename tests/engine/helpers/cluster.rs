@@ -22,8 +22,7 @@ use leat::types::record::{
 };
 use leat::types::time::Clock;
 
-use crate::helpers::faulty_store::{Fault, Faulty};
-use crate::helpers::timed_store::Timed;
+use crate::helpers::fake_store::{Fault, Faulty, timed};
 
 /// Small limits, so that few appends create chunks and index pages, and few producers create producer pages.
 pub(crate) const SMALL: ManifestLimits = ManifestLimits {
@@ -64,7 +63,7 @@ impl Cluster {
         // A time in 2026.
         let clock = Clock::manual(1_790_000_000_000);
         Self {
-            store: Timed::by(&clock),
+            store: timed(&clock),
             clock,
             options: engine::Options::default(),
         }
@@ -72,7 +71,7 @@ impl Cluster {
 
     /// The same with an express store.
     pub(crate) fn with_express(self) -> Self {
-        let express = Timed::by(&self.clock);
+        let express = timed(&self.clock);
         let options = engine::Options {
             has_express_store: true,
             ..self.options

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use tower::ServiceExt;
 
 use crate::helpers::cluster::Cluster;
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, shop_in};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);

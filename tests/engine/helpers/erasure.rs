@@ -9,7 +9,7 @@ use leat::{Erase, Erased, FeedConfig, Query, Record};
 
 use crate::helpers::backups::{DAY, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::manifest_key;
 
 /// Content that [`secrets_in`] finds.

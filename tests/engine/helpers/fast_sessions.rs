@@ -17,8 +17,8 @@ use tower::ServiceExt;
 
 use crate::helpers::backups::keeping;
 use crate::helpers::cluster::{Cluster, Process, basin, target};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::{OF_COSTS, Uplink};
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::{OF_COSTS, Uplink};
 
 pub(crate) const MIB: usize = 1024 * 1024;
 pub(crate) const INPUT_BYTES: usize = 1_000 * 1024;

@@ -7,9 +7,9 @@ use leat::types::time::Clock;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
+use crate::helpers::fake_store::timed;
 use crate::helpers::feeds::with_feed;
 use crate::helpers::journals::eager;
-use crate::helpers::timed_store::Timed;
 
 pub(crate) const MARKERS: &str = "feed-markers/";
 pub(crate) const MOMENT: Duration = Duration::from_millis(10);
@@ -20,7 +20,7 @@ pub(crate) const QUIET: Duration = Duration::from_millis(2_100);
 /// A cluster whose clock and store follow the simulated time.
 pub(crate) fn ticking() -> Cluster {
     Cluster {
-        store: Timed::by(&Clock::system()),
+        store: timed(&Clock::system()),
         ..Cluster::new()
     }
 }

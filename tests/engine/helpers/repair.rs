@@ -10,9 +10,8 @@ use leat::store::{Operation, Store, list_all};
 use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, name};
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty, timed};
 use crate::helpers::requests::call_path;
-use crate::helpers::timed_store::Timed;
 
 /// What happens to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +61,7 @@ pub(crate) async fn keys(cluster: &Cluster, prefix: &str) -> Vec<String> {
 pub(crate) fn empty_like(cluster: &Cluster) -> Cluster {
     let clock = Clock::manual(cluster.clock.now_ms());
     Cluster {
-        store: Timed::by(&clock),
+        store: timed(&clock),
         clock,
         options: Options {
             journal: None,

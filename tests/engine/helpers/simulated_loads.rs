@@ -8,8 +8,8 @@ use leat::types::time::monotonic;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::{Class, EXPRESS};
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::{Class, EXPRESS};
 use crate::helpers::journals::append_to_all;
 
 /// Runs a test in simulated time, on a store with latencies.

@@ -12,9 +12,8 @@ use leat::types::time::{Clock, Deadline};
 use tokio::time::{Instant, sleep_until};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, record};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::OF_COSTS;
-use crate::helpers::timed_store::Timed;
+use crate::helpers::fake_store::latencies::OF_COSTS;
+use crate::helpers::fake_store::{Faulty, timed};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
@@ -37,7 +36,7 @@ pub(crate) fn cluster() -> Cluster {
         ..ManifestLimits::DEFAULT
     };
     Cluster {
-        store: Timed::by(&clock),
+        store: timed(&clock),
         clock,
         options: engine::Options {
             manifest_limits,

@@ -9,7 +9,7 @@ use leat::store::Operation;
 use tokio::time::{interval, sleep};
 
 use crate::helpers::cluster::{Cluster, Process};
-use crate::helpers::faulty_store::latencies::{OF_COSTS, STANDARD};
+use crate::helpers::fake_store::latencies::{OF_COSTS, STANDARD};
 use crate::helpers::journals::{append_to_all, cluster, eager, function, streams, with_journal};
 use crate::helpers::objects::{count, keys, manifest};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, simulate};

@@ -17,8 +17,8 @@ use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, from_seq, impatient, name, target};
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::{
     append_to_all, cluster, cluster_with_interval, eager, streams, with_journal,
 };

@@ -8,7 +8,7 @@ use leat::store::Operation;
 use leat::types::error::describe;
 
 use crate::helpers::cluster::Cluster;
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::{append_to_all, cluster, function, streams, with_journal};
 use crate::helpers::objects::problems;
 

@@ -10,7 +10,7 @@ use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 
 use crate::helpers::cluster::{Cluster, basin, batch, name, record};
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::journals::{cluster, eager, function, streams, with_journal};
 use crate::helpers::simulated_loads::duration_ms;
 

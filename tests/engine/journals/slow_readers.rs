@@ -10,8 +10,8 @@ use leat::types::time::monotonic;
 use tokio::time::{interval, sleep, timeout};
 
 use crate::helpers::cluster::{Cluster, Process, from_seq, target};
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::{append_to_all, streams};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, median, simulate};
 use crate::helpers::sweeps::SECOND;

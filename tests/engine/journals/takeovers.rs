@@ -12,7 +12,7 @@ use leat::store::{Listed, Store};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process};
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::{append_to_all, eager, with_journal};
 use crate::helpers::simulated_loads::simulate;
 

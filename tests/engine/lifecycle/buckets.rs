@@ -12,7 +12,7 @@ use leat::types::durable::{ContentType, Lifetime};
 use leat::types::name::BucketName;
 
 use crate::helpers::cluster::{Cluster, Process, impatient, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 fn bucket() -> BucketName {
     BucketName::try_from("bucket").expect("valid")

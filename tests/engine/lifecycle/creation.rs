@@ -16,7 +16,7 @@ use leat::types::record::{AppendInput, Header, Record};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals;
 use crate::helpers::objects::{assert_tidy, manifests};
 

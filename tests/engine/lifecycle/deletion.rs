@@ -15,7 +15,7 @@ use leat::types::config::{BasinConfig, StreamConfigLayer};
 use leat::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart};
 
 use crate::helpers::cluster::{Cluster, basin, batch, impatient, name, record, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 fn auto() -> BasinConfig {
     BasinConfig {

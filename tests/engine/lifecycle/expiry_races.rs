@@ -12,7 +12,7 @@ use leat::types::name::BucketName;
 use leat::types::stream::Provision;
 
 use crate::helpers::cluster::{Cluster, Process, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 const SECOND: u64 = 1_000;
 

@@ -11,7 +11,7 @@ use leat::types::stream::Provision;
 
 use crate::helpers::cluster::{Cluster, Process, impatient};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// A size at which the store copies a chunk.

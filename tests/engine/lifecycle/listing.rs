@@ -8,7 +8,7 @@ use leat::types::name::{BasinName, BasinNamePart};
 use leat::types::stream::ListRequest;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::problems;
 use crate::helpers::requests::request;
 

@@ -12,8 +12,8 @@ use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, from_seq, name, record, target};
 use crate::helpers::durable_streams::{at, is_gone, new, post};
-use crate::helpers::faulty_store::Fault;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::objects::assert_tidy;
 
 const MINUTE_MS: u64 = 60_000;

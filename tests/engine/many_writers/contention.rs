@@ -15,8 +15,8 @@ use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, from_seq, name, target};
 use crate::helpers::durable_streams::{at, new, post, text};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::{Class, EXPRESS, STANDARD};
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::{Class, EXPRESS, STANDARD};
 use crate::helpers::simulated_loads::simulate;
 
 /// Clients of a busy process.

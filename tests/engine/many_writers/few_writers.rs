@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name, target};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::simulated_loads::{simulate, simulate_with_seed};
 
 /// Time in which the processes find each other, before a measurement begins.

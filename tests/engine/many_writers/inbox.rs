@@ -10,7 +10,7 @@ use leat::types::record::{AppendInput, FencingToken};
 use crate::helpers::cluster::{
     Cluster, Process, basin, batch, impatient, name, record, submit, target,
 };
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 
 /// Processes that use the inbox without any contention.
 fn cluster() -> Cluster {

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::helpers::cluster::{Process, target};
-use crate::helpers::faulty_store::latencies::{OF_COSTS, STANDARD};
+use crate::helpers::fake_store::latencies::{OF_COSTS, STANDARD};
 use crate::helpers::simulated_loads::simulate;
 
 /// Prices of a function of 512 MB.

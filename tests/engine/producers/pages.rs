@@ -9,7 +9,7 @@ use leat::types::durable::Refusal;
 
 use crate::helpers::cluster::Cluster;
 use crate::helpers::durable_streams::{at, new};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::producers::{begin, produce};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;

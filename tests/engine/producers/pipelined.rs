@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, impatient};
 use crate::helpers::durable_streams::{new, post};
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::eager;
 use crate::helpers::simulated_loads::simulate;
 

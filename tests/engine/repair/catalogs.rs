@@ -8,7 +8,7 @@ use leat::types::name::BucketName;
 
 use crate::helpers::cluster::{Cluster, basin, name};
 use crate::helpers::durable_streams::{at, new, post};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::repair::{
     HARMS, Harm, assert_loss, assert_stream, drill, harm, keys, repair, with_chunks,
 };

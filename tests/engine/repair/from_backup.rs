@@ -17,7 +17,7 @@ use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
 use crate::helpers::erasure::{
     clean_up, delete, erase, fill, lose_manifest, odd, secrets, with_feed,
 };
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
 use crate::helpers::objects::{lose, manifest};
 use crate::helpers::repair::{

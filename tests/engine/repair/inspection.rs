@@ -8,7 +8,7 @@ use leat::types::name::ContainerName;
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, basin};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::inspector;
 
 #[apply(simulated_test!)]

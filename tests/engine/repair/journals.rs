@@ -6,7 +6,7 @@ use leat::storage::format::manifest::Manifest;
 use leat::store::Operation;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
-use crate::helpers::faulty_store::Faulty;
+use crate::helpers::fake_store::Faulty;
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
 use crate::helpers::repair::{
     Harm, assert_loss, assert_stream, copy, drill, harm, keys, repair, repair_through,
@@ -121,7 +121,7 @@ async fn a_server_loses_no_append_while_its_journal_is_repaired() {
     harm(&cluster, &keys[1], Harm::Overwritten).await;
     let slow = Faulty::over(cluster.store.clone())
         .with_latencies(
-            crate::helpers::faulty_store::latencies::STANDARD,
+            crate::helpers::fake_store::latencies::STANDARD,
             Duration::ZERO,
         )
         .into_store();

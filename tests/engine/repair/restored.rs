@@ -8,7 +8,7 @@ use leat::store::Operation;
 use leat::types::record::{Header, Record};
 
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::eager;
 use crate::helpers::repair::{Harm, assert_stream, harm, keys, repair, repairer, with_chunks};
 

@@ -9,7 +9,7 @@ use leat::types::time::monotonic;
 
 use crate::helpers::backups::for_good;
 use crate::helpers::cluster::{Cluster, ROUND_TRIP, batch, distant, name, record};
-use crate::helpers::faulty_store::Faulty;
+use crate::helpers::fake_store::Faulty;
 use crate::helpers::journals::streams;
 use crate::helpers::objects::lose;
 use crate::helpers::repair::{

@@ -14,7 +14,7 @@ use leat::{Erase, Query, Record};
 use crate::helpers::backups::{keeping, small};
 use crate::helpers::cluster::{Cluster, Process};
 use crate::helpers::erasure::{clean_up, erase, secret, secrets_in};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::eager;
 use crate::helpers::objects::manifest;
 use crate::helpers::repair::{

@@ -11,8 +11,8 @@ use leat::types::id::{Incarnation, random_below};
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::{append_to_all, eager, streams};
 use crate::helpers::repair::{body, copy_keys, empty_like, keys, repair, repairer, small};
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
 use crate::helpers::cluster::Cluster;
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, shop_in};
 
 const KEYS: &str = "subscriptions/keys";

@@ -21,8 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::helpers::cluster::Cluster;
-use crate::helpers::faulty_store::latencies::STANDARD;
-use crate::helpers::faulty_store::{Fault, Faulty};
+use crate::helpers::fake_store::latencies::STANDARD;
+use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::seeds::seeds_or;
 use crate::helpers::sides::Side;
 

@@ -16,9 +16,8 @@ use tokio::{sync::Notify, time::sleep};
 use crate::helpers::captured_log::Log;
 use crate::helpers::cluster::{Cluster, Process};
 use crate::helpers::deployments::{TOKEN, call};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::{Fault, timed};
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, events_of, new_shop, paid, shop_in};
-use crate::helpers::timed_store::Timed;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MAIL_TIME: Duration = Duration::from_millis(700);
@@ -178,7 +177,7 @@ async fn an_idle_poll_costs_two_gets_and_finds_the_events_and_timers_of_other_pr
 #[apply(simulated_test!)]
 async fn servers_functions_sweeps_and_other_handlers_leave_the_events_waiting() {
     let mut cluster = Cluster::new();
-    cluster.store = Timed::by(&cluster.clock);
+    cluster.store = timed(&cluster.clock);
     let Instance {
         process,
         leat,

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use leat::storage::format::manifest::Manifest;
-use leat::store::{self, ETag};
+use leat::store::ETag;
 
 use super::ledger::Erasure;
 
@@ -57,22 +57,22 @@ impl CommitLog {
         Some(self.shared.len() - 1)
     }
 
-    /// Notes what the store has done with a PUT. `index` is the result of [`CommitLog::sent`].
+    /// Notes what the store has done with a PUT. `index` is the result of [`CommitLog::sent`], and `stored` the new ETag, if the PUT has won.
     pub(super) fn executed(
         &mut self,
         index: Option<usize>,
         next: &Manifest,
-        outcome: &store::Result<ETag>,
+        stored: Option<&ETag>,
     ) {
-        if let Ok(etag) = outcome
+        if let Some(etag) = stored
             && next.journal.is_none()
         {
             self.tails
                 .insert(etag.as_str().to_owned(), next.log.next_seq_num);
         }
         if let Some(index) = index {
-            self.shared[index].is_stored = outcome.is_ok();
-            self.shared[index].has_lost_race = outcome.is_err();
+            self.shared[index].is_stored = stored.is_some();
+            self.shared[index].has_lost_race = stored.is_none();
         }
     }
 

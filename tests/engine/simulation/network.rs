@@ -2,17 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::FutureExt;
 use leat::storage::format::manifest::Manifest;
 use leat::storage::key;
-use leat::store::{ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store};
+use leat::store::{ETag, Error, Fetched, Operation, Result, Store};
 use leat::types::time::Clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -22,8 +19,8 @@ use super::plan::{Plan, Role, millis};
 use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
 use crate::fault::Fault;
-use crate::helpers::faulty_store::latencies::EXPRESS;
-use crate::helpers::timed_store::Timed;
+use crate::helpers::fake_store::latencies::EXPRESS;
+use crate::helpers::fake_store::{Action, Bucket, Request, Response, Transport, timed};
 
 /// Longest time after which a request takes effect. Leat cleans up after those that take less than a day.
 pub(super) const LATE_MS_MAX: u64 = 20 * HOUR;
@@ -58,7 +55,7 @@ impl Network {
         let (requests, has_faults) = Default::default();
         let skews_ms = Mutex::new((plan.skew_ms, plan.skew_ms));
         Self {
-            store: Timed::by(&clock),
+            store: timed(&clock),
             clock,
             requests,
             plan,
@@ -109,7 +106,7 @@ pub(super) fn date_ms(at_ms: u64) -> u64 {
     (START_MS + at_ms) / SECOND * SECOND
 }
 
-/// The store as one process sees it.
+/// The network as one process sees it. The seed chooses the faults and latencies of its requests.
 pub(super) struct Connection {
     pub(super) network: Arc<Network>,
     pub(super) host: Arc<Host>,
@@ -169,23 +166,25 @@ impl Connection {
         fault.filter(|fault| is_conditional || !matches!(fault, Fault::Conflict | Fault::SentTwice))
     }
 
-    /// Sends the conditional PUT of the manifest `next`, and notes in the [`CommitLog`] what becomes of it.
-    async fn replace_manifest(
+    /// Carries the conditional PUT that replaces the manifest `base` by `next`, and notes in the [`CommitLog`] what becomes of it.
+    async fn carry_commit(
         &self,
-        (key, etag): (&str, ETag),
-        bytes: Bytes,
+        request: Request,
+        bucket: &Bucket,
+        base: &ETag,
         next: Manifest,
-    ) -> Result<ETag> {
+    ) -> Result<Response> {
         let commits = self.network.commits.clone();
-        let index = commits.lock().sent(&etag, &next, self.host.now_ms());
+        let index = commits.lock().sent(base, &next, self.host.now_ms());
         let freezes = self.host.state.lock().freezes;
-        let request = move |store: Arc<dyn Store>, key: String| async move {
-            let outcome = store.replace(&key, bytes, &etag).await;
-            commits.lock().executed(index, &next, &outcome);
-            outcome
+        let note = move |outcome: &Result<Response>| {
+            let stored = match outcome {
+                Ok(Response::Written(etag)) => Some(etag),
+                _ => None,
+            };
+            commits.lock().executed(index, &next, stored);
         };
-        let what = (Operation::Replace, key);
-        let outcome = self.send(what, ETag::as_str, request).await;
+        let outcome = self.carry(request, bucket, note).await;
         if let Some(index) = index {
             let mut commits = self.network.commits.lock();
             commits.shared[index].is_confirmed = outcome.is_ok();
@@ -194,17 +193,21 @@ impl Connection {
         outcome
     }
 
-    /// Sends a request. `describe` names its outcome in the trace.
-    async fn send<T: Send + 'static, F: Future<Output = Result<T>>>(
+    /// Carries a request to the bucket and its response back. The bucket calls `on_execution` with the outcome, even if
+    /// the sender never gets it.
+    async fn carry(
         &self,
-        (operation, key): (Operation, &str),
-        describe: fn(&T) -> &str,
-        request: impl FnOnce(Arc<dyn Store>, String) -> F + Send + 'static,
-    ) -> Result<T> {
+        request: Request,
+        bucket: &Bucket,
+        on_execution: impl FnOnce(&Result<Response>) + Send + 'static,
+    ) -> Result<Response> {
+        let operation = request.operation();
+        let key = request.key.clone();
         let sent_ms = self.host.now_ms();
         let observe = self.clock.expect_date();
-        let fault = self.choose_fault(operation, key, sent_ms);
-        let (arrival_ms, response_ms) = delays_ms(operation, key, fault);
+        let fault = self.choose_fault(operation, &key, sent_ms);
+        let error = fault.and_then(|fault| request.error_of(fault));
+        let (arrival_ms, response_ms) = delays_ms(operation, &key, fault);
         let is_weak = key.contains(self.network.plan.weak_keys);
         let waits_ms = if is_weak {
             self.host.state.lock().congested_ms.saturating_sub(sent_ms)
@@ -214,20 +217,15 @@ impl Connection {
         let arrival_ms = waits_ms + arrival_ms;
         let response_ms = waits_ms + response_ms;
         let (respond, response) = oneshot::channel();
-        let store = self.network.store.clone();
+        let bucket = bucket.clone();
         let host = self.host.clone();
-        let own_key = key.to_owned();
+        let own_key = key.clone();
         let execute = move |trace: &Trace| {
             let is_executed = !matches!(fault, Some(Fault::Unavailable | Fault::Conflict));
-            let outcome = is_executed.then(|| {
-                request(store, own_key.clone())
-                    .now_or_never()
-                    .expect("in memory")
-            });
+            let execution = || bucket.execute(request).now_or_never().expect("in memory");
+            let outcome = is_executed.then(execution).inspect(on_execution);
             let line = fmt::from_fn(|f| {
-                let outcome = outcome
-                    .as_ref()
-                    .map_or("-", |done| done.as_ref().map_or("412", describe));
+                let outcome = outcome.as_ref().map_or("-", describe);
                 write!(
                     f,
                     "{operation} {own_key}: {outcome} (sent {}, {response_ms} ms)",
@@ -250,15 +248,8 @@ impl Connection {
         if is_weak && now_ms < held_ms {
             tokio::time::sleep(millis(held_ms - now_ms + fastrand::u64(..20))).await;
         }
-        if matches!(
-            fault,
-            Some(Fault::Unavailable | Fault::DropAfterApply | APPLY_LATE)
-        ) {
-            return Err(Error::Indefinite {
-                operation,
-                key: key.to_owned(),
-                source: "injected".into(),
-            });
+        if let Some(error @ Error::Indefinite { .. }) = error {
+            return Err(error);
         }
         if response.is_empty() {
             self.host.is_ahead.notify_one();
@@ -272,113 +263,51 @@ impl Connection {
         if !key.starts_with(key::EXPRESS) {
             observe(date_ms(sent_ms + arrival_ms));
         }
-        let outcome = outcome.filter(|_| fault != Some(Fault::SentTwice));
-        outcome.unwrap_or_else(|| {
-            Err(Error::Conflict {
-                operation,
-                key: key.to_owned(),
-            })
-        })
+        match error {
+            Some(error) => Err(error),
+            None => outcome.expect("a request without an error is executed"),
+        }
     }
 }
 
-#[async_trait]
-impl Store for Connection {
-    async fn get(&self, key: &str) -> Result<Option<Object>> {
-        let describe: fn(&Option<Object>) -> &str =
-            |found| found.as_ref().map_or("404", |o| o.etag.as_str());
-        self.send((Operation::Get, key), describe, |store, key| async move {
-            store.get(&key).await
-        })
-        .await
-    }
-
-    async fn get_if_changed(&self, key: &str, etag: &ETag) -> Result<Fetched> {
-        let describe: fn(&Fetched) -> &str = |fetched| match fetched {
-            Fetched::Changed(object) => object.etag.as_str(),
-            Fetched::Unchanged => "304",
-            Fetched::Absent => "404",
-        };
-        let what = (Operation::Get, key);
-        let etag = etag.clone();
-        self.send(what, describe, |store, key| async move {
-            store.get_if_changed(&key, &etag).await
-        })
-        .await
-    }
-
-    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let describe: fn(&Option<Bytes>) -> &str =
-            |found| if found.is_some() { "ok" } else { "404" };
-        let what = (Operation::GetRange, key);
-        self.send(what, describe, |store, key| async move {
-            store.get_range(&key, range).await
-        })
-        .await
-    }
-
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        crate::bucket_policy::assert_allows_put(key);
-        let what = (Operation::Put, key);
-        self.send(what, ETag::as_str, |store, key| async move {
-            store.put(&key, bytes).await
-        })
-        .await
-    }
-
-    async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
-        let what = (Operation::Create, key);
-        self.send(what, ETag::as_str, |store, key| async move {
-            store.create(&key, bytes).await
-        })
-        .await
-    }
-
-    async fn replace(&self, key: &str, bytes: Bytes, etag: &ETag) -> Result<ETag> {
-        let what = (Operation::Replace, key);
-        let bytes = match self.host.state.lock().earlier_release {
-            Some(release) => release.rewrite(bytes),
-            None => bytes,
-        };
-        let etag = etag.clone();
-        if self.network.plan.has_pipelining
-            && let Ok(next) = Manifest::decode_any(&bytes)
-        {
-            return Box::pin(self.replace_manifest((key, etag), bytes, next)).await;
+impl Transport for Connection {
+    async fn send(&self, mut request: Request, bucket: &Bucket) -> Result<Response> {
+        request.assert_is_allowed();
+        if let Action::Replace(bytes, base) = &mut request.action {
+            if let Some(release) = self.host.state.lock().earlier_release {
+                *bytes = release.rewrite(bytes.clone());
+            }
+            if self.network.plan.has_pipelining
+                && let Ok(next) = Manifest::decode_any(bytes)
+            {
+                let base = base.clone();
+                return Box::pin(self.carry_commit(request, bucket, &base, next)).await;
+            }
         }
-        self.send(what, ETag::as_str, |store, key| async move {
-            store.replace(&key, bytes, &etag).await
-        })
-        .await
+        self.carry(request, bucket, |_| {}).await
     }
+}
 
-    async fn copy(&self, from: &str, to: &str) -> Result<bool> {
-        crate::bucket_policy::assert_allows_put(to);
-        let describe: fn(&bool) -> &str = |is_found| if *is_found { "ok" } else { "404" };
-        let what = (Operation::Copy, to);
-        let from = from.to_owned();
-        self.send(what, describe, |store, to| async move {
-            store.copy(&from, &to).await
-        })
-        .await
-    }
-
-    async fn delete(&self, key: &str) -> Result<()> {
-        self.send(
-            (Operation::Delete, key),
-            |_| "ok",
-            |store, key| async move { store.delete(&key).await },
-        )
-        .await
-    }
-
-    async fn list(&self, query: ListQuery) -> Result<Vec<Listed>> {
-        let prefix = query.prefix.clone();
-        self.send(
-            (Operation::List, &prefix),
-            |_| "ok",
-            |store, _| async move { store.list(query).await },
-        )
-        .await
+/// Names the outcome of a request in the trace.
+fn describe(outcome: &Result<Response>) -> &str {
+    match outcome {
+        Err(_) => "412",
+        Ok(Response::Written(etag)) => etag.as_str(),
+        Ok(Response::Object(Some(object)) | Response::Fetched(Fetched::Changed(object))) => {
+            object.etag.as_str()
+        }
+        Ok(Response::Fetched(Fetched::Unchanged)) => "304",
+        Ok(
+            Response::Object(None)
+            | Response::Fetched(Fetched::Absent)
+            | Response::Part(None)
+            | Response::Copied(false),
+        ) => "404",
+        Ok(
+            Response::Part(Some(_))
+            | Response::Copied(true)
+            | Response::Deleted
+            | Response::Listed(_),
+        ) => "ok",
     }
 }

@@ -22,6 +22,7 @@ use super::network::{Connection, Network, date_ms};
 use super::plan::{Role, millis};
 use super::subscriptions::Node;
 use super::{DAY, HOUR, MINUTE, SECOND};
+use crate::helpers::fake_store::{Bucket, FakeStore};
 
 /// Wall time at the start: a day in 2026. All other times count from here.
 pub(super) const START_MS: u64 = 1_790_000_000_000;
@@ -249,12 +250,13 @@ impl World {
             let clock = Clock::system();
             // A process reads the record of the store when it starts.
             clock.expect_date()(date_ms(self.now_ms));
-            let store = Connection {
+            let connection = Connection {
                 network: self.network.clone(),
                 host: host.clone(),
                 clock: clock.clone(),
             };
-            let store = Arc::new(Retrying::new(Arc::new(store)));
+            let store = FakeStore::new(Bucket::of(self.network.store.clone()), connection);
+            let store = Arc::new(Retrying::new(store.into_store()));
             (
                 Service::new(store.clone(), clock.clone(), options),
                 store,

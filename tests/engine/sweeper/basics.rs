@@ -16,7 +16,7 @@ use leat::types::record::{AppendInput, FencingToken, SequencedRecord};
 use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, record};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::{assert_tidy, count, keys, manifests, named};
 use crate::helpers::sweeps::{LONG, command, create, fill, kept_for};
 

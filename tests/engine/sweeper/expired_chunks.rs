@@ -6,7 +6,7 @@ use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::{assert_tidy, inspector};
 
 const HOUR: RetentionPolicy = RetentionPolicy::Age(3_600);

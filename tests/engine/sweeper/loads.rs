@@ -12,7 +12,7 @@ use leat::types::config::{BasinConfig, StreamConfigLayer};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::helpers::cluster::{Cluster, basin};
-use crate::helpers::faulty_store::latencies::OF_COSTS;
+use crate::helpers::fake_store::latencies::OF_COSTS;
 use crate::helpers::objects::count;
 use crate::helpers::sweeps::{
     CHUNK_BYTES, DAY, HOUR, SECOND, add_stream_to_copy, beside_writer, cluster, create, fill,

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::helpers::captured_log::Log;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, target};
 use crate::helpers::erasure::{secret, secrets_in};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::eager;
 use crate::helpers::objects::{count, keys, manifests, named};
 use crate::helpers::sweeps::{

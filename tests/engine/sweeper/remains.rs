@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::helpers::cluster::{Cluster, Process, record};
 use crate::helpers::durable_streams::{at, new, post};
 use crate::helpers::erasure::{secret, secrets_in};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::objects::count;
 use crate::helpers::sweeps::{
     CHUNK_BYTES, DAY, HOUR, cluster, command, create, fill, keep_for, kept_for, sweep,

@@ -10,8 +10,8 @@ use leat::types::config::{Patch, RetentionPolicy, StreamConfigLayer, StreamConfi
 use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, basin, batch, from_seq, name, record, target};
-use crate::helpers::faulty_store::Faulty;
-use crate::helpers::faulty_store::latencies::STANDARD;
+use crate::helpers::fake_store::Faulty;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::simulated_loads::simulate;
 
 const HOUR_MS: u64 = 3_600_000;

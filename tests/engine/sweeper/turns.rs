@@ -10,7 +10,7 @@ use leat::types::{config::BasinConfig, feed::FeedConfig};
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, name, target};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::feeds::with_feed;
 use crate::helpers::journals::{eager, streams, with_journal};
 use crate::helpers::objects::{count, keys, manifests};

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::bucket_policy::overwrite;
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::frames::input;
 use crate::support::client::{Answer, Client, eventually};
 use crate::support::server::ServerOptions;

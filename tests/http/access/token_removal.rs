@@ -11,9 +11,8 @@ use leat::types::time::{Clock, rfc3339};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty, timed};
 use crate::support::client::{Answer, Client};
-use crate::timed::Timed;
 
 const ROOT: &str = "0123456789abcdef";
 const SECOND: Duration = Duration::from_secs(1);
@@ -21,7 +20,7 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// A server with the token `worker`, which expired this long ago.
 async fn with_expired_token(age: Duration) -> (Faulty, Client) {
-    let store = Faulty::over(Timed::by(&Clock::system()));
+    let store = Faulty::over(timed(&Clock::system()));
     let options = ApiOptions {
         auth: Auth::Token(RootToken::new(ROOT).unwrap()),
         ..ApiOptions::default()

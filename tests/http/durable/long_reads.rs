@@ -12,7 +12,7 @@ use leat::store::{Operation, memory};
 use leat::types::time::{Clock, Deadline};
 use serde_json::{Value, json};
 
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::{Answer, Call, Client, http_1, http_2, raw, unique};
 
 const MIB: usize = 1024 * 1024;

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{add, get, page, post, servers};
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 
 /// A listing that took longer would be hedged.
 const SLOW_LISTING: Duration = Duration::from_millis(200);

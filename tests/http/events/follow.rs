@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::losses::trim;
 use super::{EVENTS, add, page, positions, server, servers};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::{Call, Client};
 
 fn follow(client: &Client, query: &str) -> Call {

@@ -13,7 +13,7 @@ use prost::Message;
 use serde_json::{Map, Value, json};
 
 use super::{page, post};
-use crate::faulty::Faulty;
+use crate::fake_store::Faulty;
 use crate::support::client::{Answer, Client};
 use crate::support::frames::input;
 

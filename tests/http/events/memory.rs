@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::large_pages::add_batches;
 use super::{EVENTS, ROOT, add, page, positions, post};
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::Client;
 
 const MIB: usize = 1024 * 1024;

@@ -30,7 +30,7 @@ use leat::api::{ApiOptions, Auth, RootToken};
 use leat::store;
 use serde_json::{Value, json};
 
-use crate::faulty::Faulty;
+use crate::fake_store::Faulty;
 use crate::support::client::{Answer, Client};
 
 const ROOT: &str = "0123456789abcdef";

@@ -9,7 +9,7 @@ use leat::types::time::{Clock, rfc3339};
 use serde_json::{Value, json};
 
 use super::{ROOT, add, event, get, page, positions, post, server, servers};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::{Answer, Call, Client, encode, unique};
 use crate::support::openapi::document;
 

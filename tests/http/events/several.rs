@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::permitted::token;
 use super::{EVENTS, add, page, positions, post, server, servers};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::{Answer, Client};
 
 async fn send(client: &Client, parameters: &str, body: Value) -> Answer {

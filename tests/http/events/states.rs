@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::access::token;
 use super::losses::trim;
 use super::{EVENTS, add, get, page, positions, server, servers};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::{Answer, Client, unique};
 
 const WITH_STATE: &str = "tag=x&state=count-1";

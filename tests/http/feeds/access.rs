@@ -4,7 +4,7 @@ use leat::store::Operation;
 use serde_json::{Value, json};
 
 use super::{DURABLE, FEEDS, events, messages, read_durable, with_feeds, write};
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::{Answer, Client, unique};
 
 /// It is longer in JSON.

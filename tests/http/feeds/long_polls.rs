@@ -6,7 +6,7 @@ use leat::store::{Operation, Retrying};
 use leat::types::time::{Clock, Deadline};
 
 use super::*;
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 const OF_FEEDS: [&str; 3] = [
     "/v1/streams/$all/events?type=rare&wait=60",

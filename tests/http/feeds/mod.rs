@@ -13,7 +13,7 @@ use leat::store::memory;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::faulty::Faulty;
+use crate::fake_store::Faulty;
 use crate::support::client::{Answer, Client};
 
 const ROOT: &str = "0123456789abcdef";

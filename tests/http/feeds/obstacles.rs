@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::access::token;
 use super::{events, messages, read_durable, with_feeds, write};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 #[apply(simulated_test!)]
 async fn a_blocked_feed_serves_stored_events_and_names_the_stream_only_to_those_who_may_see_it() {

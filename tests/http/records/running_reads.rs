@@ -10,7 +10,7 @@ use leat::{Erase, EventRead, Leat, Query};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::Client;
 
 const SECRET: &str = "Mill Lane";

@@ -10,7 +10,7 @@ use leat::store::{Operation, Store, memory};
 use leat::types::{secret::SigningKey, time::Clock};
 use serde_json::json;
 
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::Client;
 
 const SUBSCRIPTIONS: &str = "/basins/test-basin/subscriptions";

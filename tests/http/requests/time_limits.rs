@@ -9,7 +9,7 @@ use leat::types::time::{Clock, rfc3339};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::{Answer, Client};
 
 const ROOT: &str = "0123456789abcdef";

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::wakes::{claim, done, report, with_work};
 use super::{OF_BASIN, Setup, assert_has, wait};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 fn block(leat: &Setup) {
     leat.faults

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::wakes::{claim, done, report, with_work};
 use super::{Setup, wait};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 const DOCUMENTS: &str = "subscriptions/documents/";
 

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::restores::save;
 use super::{QUOTED, Setup, column, wait};
-use crate::faulty::{Fault, Faulty};
-use crate::{support::client::Client, timed::Timed};
+use crate::fake_store::{Fault, Faulty, timed};
+use crate::support::client::Client;
 
 const PACK_HEADER_BYTES: usize = 12;
 const WITHOUT_ANSWER: &str = "the receiver answered with status 400";
@@ -204,7 +204,7 @@ async fn any_erasure_in_the_basin_removes_the_earlier_answers_from_parked_events
         let first = earlier_backup.list().await.unwrap().generations.into_iter();
         let first = first.filter_map(|generation| generation.finished_at).min();
         let at_ms = rfc3339_ms(&first.unwrap());
-        let new = Setup::on(Faulty::over(Timed::by(&Clock::system())));
+        let new = Setup::on(Faulty::over(timed(&Clock::system())));
         let selection = Selection::Store;
         let older = earlier_backup.restore(&new.service, selection, at_ms).await;
         older
@@ -280,7 +280,7 @@ async fn an_answer_is_not_parked_if_an_erasure_overtakes_the_parking() {
 async fn a_backup_has_no_answer_of_a_failed_call() {
     let leat = Setup::following(&["poison"], json!({"url": "looks up"})).await;
     wait(30).await;
-    let store = Timed::by(&Clock::system());
+    let store = timed(&Clock::system());
     let backup = Backup::new(store.clone());
     let copies = Copies::Changes;
     backup.save(&leat.service, None, copies).await.unwrap();

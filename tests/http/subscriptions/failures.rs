@@ -4,7 +4,7 @@ use leat::store::{Operation, Store};
 use serde_json::{Value, json};
 
 use super::{Setup, assert_has, column, wait};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 async fn parked(leat: &Setup) -> Value {
     column(

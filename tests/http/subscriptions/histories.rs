@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 
 use super::restores::{restore, save};
 use super::{Setup, assert_has, column, wait};
-use crate::faulty::Faulty;
-use crate::timed::Timed;
+use crate::fake_store::{Faulty, timed};
 
 async fn history_of(leat: &Setup, stream: &str) -> Value {
     let path = format!("/streams/{stream}/events");
@@ -241,7 +240,7 @@ async fn a_restore_does_not_hide_the_loss_that_a_subscription_had_found() {
     leat.client.append_bodies("a", &["new"; 4]).await;
     let backup = save(&leat).await;
 
-    let other = Setup::on(Faulty::over(Timed::by(&Clock::system())));
+    let other = Setup::on(Faulty::over(timed(&Clock::system())));
     assert_eq!(restore(&backup, &other.service).await, 1);
     assert_has(
         &other.show("s").await,

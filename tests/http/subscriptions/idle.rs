@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::timers::{DAY, Timers};
 use super::{Setup, wait};
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty};
 
 const DOCUMENTS: &str = "subscriptions/documents/";
 const CHANGED: &str = "subscriptions/changed/";

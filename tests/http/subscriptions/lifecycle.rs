@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::wakes::{claim, pull, with_work};
 use super::{DURABLE, OF_BASIN, Setup, assert_has, column, wait};
 use crate::bucket_policy::overwrite;
-use crate::{faulty::Fault, support::client::Client};
+use crate::{fake_store::Fault, support::client::Client};
 
 #[apply(simulated_test!)]
 async fn subscriptions_are_created_once_and_listed_by_name() {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::timers::{HOUR, Timers};
 use super::{Setup, assert_has, wait};
-use crate::{captured_log::Log, faulty::Fault};
+use crate::{captured_log::Log, fake_store::Fault};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 /// Time after which a trim takes effect.

@@ -5,7 +5,7 @@ use leat::types::time::Clock;
 use serde_json::json;
 
 use super::{Setup, assert_has, wait};
-use crate::{faulty::Faulty, timed::Timed};
+use crate::fake_store::{Faulty, timed};
 
 /// Starts a server, which creates the basin and the stream `a` if they are missing.
 async fn start(store: &Faulty) -> Setup {
@@ -17,7 +17,7 @@ async fn start(store: &Faulty) -> Setup {
 
 #[apply(simulated_test!)]
 async fn the_subscription_fails_until_its_next_creation_lets_it_follow_the_new_stream() {
-    let store = Faulty::over(Timed::by(&Clock::system()));
+    let store = Faulty::over(timed(&Clock::system()));
     let settings = json!({"url": "ok", "stream": "a"});
     let former = start(&store).await;
     former.of_basin("PUT", "s", settings.clone()).await.is(201);

@@ -43,10 +43,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::faulty::Faulty;
+use crate::fake_store::{Faulty, timed};
 use crate::support::client::{Answer, Client};
 use crate::support::openapi::check_batch;
-use crate::timed::Timed;
 
 const ROOT: &str = "root-token-of-this-test";
 const OF_BASIN: &str = "/v1/basins/test-basin/subscriptions";
@@ -158,7 +157,7 @@ async fn wait(seconds: u64) {
 
 impl Setup {
     async fn new() -> Self {
-        let this = Self::on(Faulty::over(Timed::by(&Clock::system())));
+        let this = Self::on(Faulty::over(timed(&Clock::system())));
         this.client
             .create_basin(json!({"create_stream_on_append": true}))
             .await;

@@ -55,7 +55,7 @@ async fn a_process_that_may_not_call_a_url_shows_that_and_leaves_the_delivery_to
         Operation::Replace,
         "subscriptions/",
         usize::MAX,
-        crate::faulty::Fault::Refused,
+        crate::fake_store::Fault::Refused,
     );
     assert!(
         deliver(&strict).await > Some(Duration::from_secs(50)),

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use super::queries::MIN_WRITER_AT;
 use super::{Setup, assert_has, wait};
+use crate::fake_store::timed;
 use crate::support::client::Client;
-use crate::timed::Timed;
 
 pub(super) async fn save(leat: &Setup) -> Backup {
-    let backup = Backup::new(Timed::by(&Clock::system()));
+    let backup = Backup::new(timed(&Clock::system()));
     backup
         .save(&leat.service, None, Copies::Changes)
         .await
@@ -46,7 +46,7 @@ async fn a_subscription_that_had_ended_with_its_stream_is_not_restored() {
         .is(201);
     let backup = save(&leat).await;
 
-    let store = Timed::by(&Clock::system());
+    let store = timed(&Clock::system());
     assert_eq!(
         restore(
             &backup,
@@ -106,7 +106,7 @@ async fn a_backup_refuses_a_subscription_of_a_later_release() {
         .replace(&key, bytes.into(), &stored.etag)
         .await
         .unwrap();
-    let backup = Backup::new(Timed::by(&Clock::system()));
+    let backup = Backup::new(timed(&Clock::system()));
     let saved = backup.save(&leat.service, None, Copies::Changes).await;
     let error = describe(&saved.expect_err("settings would be lost"));
     assert!(error.contains("update Leat"), "{error}");

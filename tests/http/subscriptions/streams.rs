@@ -9,7 +9,7 @@ use leat::types::time::{Clock, Deadline};
 use serde_json::{Value, json};
 
 use super::{OF_BASIN, Setup, assert_has, column, wait};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::Client;
 
 /// A client of a process that announces nothing, like one that crashes after each commit.

@@ -8,15 +8,14 @@ use serde_json::{Value, json};
 
 use super::{Setup, wait};
 use crate::captured_log::Log;
-use crate::faulty::{Fault, Faulty};
-use crate::timed::Timed;
+use crate::fake_store::{Fault, Faulty, timed};
 
 const STREAM: &str = "/v1/streams/a";
 const FEED: &str = "/v1/basins/test-basin/feed";
 
 /// Deletes `path` just before the sweep's request of this kind and number. Returns whether the sweep made that request.
 async fn sweep_with_deletion(path: &str, operation: Operation, number: usize) -> bool {
-    let store = Timed::by(&Clock::system());
+    let store = timed(&Clock::system());
     let [leat, sweeper] = [(); 2].map(|()| Setup::on(Faulty::over(store.clone())));
     sweeper.stop.send_replace(true);
     leat.client.create_basin(json!({})).await;

@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use super::restores::{restore, save};
 use super::timers::{DAY, HOUR, Timers};
 use super::{OF_BASIN, Setup, assert_has, column, wait};
-use crate::{faulty::Faulty, support::client::Client, timed::Timed};
+use crate::{
+    fake_store::{Faulty, timed},
+    support::client::Client,
+};
 
 fn positions(page: &Value) -> Vec<usize> {
     serde_json::from_value(column(&page["timers"], "position")).unwrap()
@@ -149,7 +152,7 @@ async fn a_cursor_is_refused_after_a_restore_with_another_query_and_if_it_is_tru
     timers.append("t", &[DAY, HOUR]).await;
     let path = path_after(&leat.show("s/timers?limit=1").await).unwrap();
 
-    let restored = Setup::on(Faulty::over(Timed::by(&Clock::system())));
+    let restored = Setup::on(Faulty::over(timed(&Clock::system())));
     restore(&save(leat).await, &restored.service).await;
     assert_eq!(pages(&restored, &[100]).await, [[1, 0]]);
     let refusal = restored.of_basin("GET", &path, Value::Null).await.is(409);

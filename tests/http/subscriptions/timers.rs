@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 use super::queries::min_writer;
 use super::restores::{restore, save};
 use super::{Setup, assert_has, wait};
-use crate::{faulty::Faulty, support::client::Client, timed::Timed};
+use crate::{
+    fake_store::{Faulty, timed},
+    support::client::Client,
+};
 
 pub(super) const HOUR: i64 = 60 * 60;
 pub(super) const DAY: i64 = 24 * HOUR;
@@ -24,7 +27,7 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) async fn new() -> Self {
-        let leat = Setup::on(Faulty::over(Timed::by(&Clock::system())));
+        let leat = Setup::on(Faulty::over(timed(&Clock::system())));
         leat.client.create_basin(json!({})).await;
         leat.client.stream_with("a", json!({})).await;
         let now_ms = Clock::system().now_ms();
@@ -360,7 +363,7 @@ async fn a_restore_builds_the_index_and_keeps_the_waiting_timers() {
     timers.append("t", &[DAY; 600]).await;
     assert_eq!(timers.until(10, "ok").await, json!([[1]]));
     let backup = save(&timers.leat).await;
-    let leat = Setup::on(Faulty::over(Timed::by(&Clock::system())));
+    let leat = Setup::on(Faulty::over(timed(&Clock::system())));
     assert_eq!(restore(&backup, &leat.service).await, 1);
     let index = list_all(&*leat.store, "index/".to_owned()).await.unwrap();
     let segments = index

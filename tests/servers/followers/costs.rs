@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::fleet::{Fleet, Host};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 /// Time in which the followers arrive, and the poll interval reaches its maximum.
 const WARM_UP: Duration = Duration::from_secs(100);

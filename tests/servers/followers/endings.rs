@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::fleet::{BUFFER_BYTES, CHUNK_BYTES, Fleet, HOSTS, Host};
 use super::follower::{Follower, Kind, Start, Step};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 
 /// Reads that wait at the tail of a stream, of a missing stream and of a feed.
 const WAITS: [&str; 5] = [

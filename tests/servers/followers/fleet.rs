@@ -16,9 +16,8 @@ use leat::types::time::{Clock, Deadline};
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::faulty::{Fault, Faulty};
+use crate::fake_store::{Fault, Faulty, timed};
 use crate::support::client::{Call, Client};
-use crate::timed::Timed;
 
 const ROOT: &str = "0123456789abcdef";
 /// Time after which a function ends a wait.
@@ -64,7 +63,7 @@ pub(crate) struct Node {
 impl Fleet {
     pub(crate) async fn start() -> Self {
         let clock = Clock::manual(Clock::system().now_ms());
-        let store = Timed::by(&clock);
+        let store = timed(&clock);
         let writer = Node::start(Host::Server, &store, &clock).client;
         let config = json!({"create_stream_on_append": true, "create_stream_on_read": true});
         writer.create_basin(config).await;

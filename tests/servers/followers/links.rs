@@ -6,7 +6,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::fleet::{Fleet, Host};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::Client;
 
 const READS: [&str; 3] = [

@@ -4,7 +4,7 @@ use leat::store::Operation;
 use serde_json::json;
 
 use super::fleet::{CHUNK_BYTES, Fleet, Host};
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::support::client::{records, seq_nums};
 
 #[apply(simulated_test!)]

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::faulty::Fault;
+use crate::fake_store::Fault;
 use crate::followers::fleet::{CHUNK_BYTES, Fleet, HOSTS, Host, Node, TIME_LIMIT};
 use crate::followers::follower::{Follower, Kind, Start, Step};
 

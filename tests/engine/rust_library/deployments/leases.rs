@@ -6,7 +6,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::deployments::{DOCUMENTS, NEW, OLD, SECOND, TIMINGS, Timing, World};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::shop::paid;
 
 /// A world in which this many payments are due, and no handler runs.

@@ -16,7 +16,7 @@ use leat::{Erase, Error, Leat, Query};
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, name};
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::read_models::Payments;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
 use crate::helpers::sides::Side;

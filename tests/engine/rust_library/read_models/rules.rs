@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::helpers::captured_log::Log;
 use crate::helpers::cluster::Cluster;
-use crate::helpers::faulty_store::Fault;
+use crate::helpers::fake_store::Fault;
 use crate::helpers::read_models::{Payments, Rows};
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
 use crate::helpers::sides::{Side, on_both_sides};

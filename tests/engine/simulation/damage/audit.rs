@@ -14,7 +14,7 @@ use leat::types::time::{Clock, rfc3339_ms};
 
 use super::BACKUP;
 use crate::helpers::erasure::secrets_in;
-use crate::helpers::faulty_store::Faulty;
+use crate::helpers::fake_store::Faulty;
 use crate::simulated_time;
 use crate::simulation::bucket::{get, keys, now, put, read_only};
 use crate::simulation::history::{COMMAND, mark, marks_in};

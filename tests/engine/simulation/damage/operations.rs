@@ -12,7 +12,7 @@ use super::audit::Audit;
 use super::harm::Harm;
 use super::is_in_backup;
 use super::operator::{Command, Operator, Report};
-use crate::helpers::faulty_store::mount::Mount;
+use crate::helpers::fake_store::mount::Mount;
 use crate::simulation::history::Request;
 use crate::simulation::ledger::{Marks, Soundness};
 use crate::simulation::network::LATE_MS_MAX;

@@ -10,7 +10,7 @@ use leat::types::time::{Clock, rfc3339_ms};
 
 use super::audit::inspector;
 use crate::helpers::cluster::name;
-use crate::helpers::faulty_store::mount::{self, Mount};
+use crate::helpers::fake_store::mount::{self, Mount};
 use crate::simulation::client::Client;
 use crate::simulation::history::Request;
 use crate::simulation::plan::Role;

@@ -29,10 +29,9 @@ impl Mount {
 
     /// The folder with the objects of this store, and a record of its own.
     pub(crate) fn of(&self, inner: Arc<dyn Store>) -> Arc<dyn Store> {
-        Arc::new(Faulty {
-            mount: self.clone(),
-            ..Faulty::over(with_own_record(inner))
-        })
+        Faulty::over(with_own_record(inner))
+            .with_mount(self)
+            .into_store()
     }
 }
 
