@@ -3123,7 +3123,7 @@ components:
               type: integer
               format: int64
               minimum: 0
-              description: Delete the stream when it has been empty for this many seconds; 0 for never
+              description: Delete the stream once it is empty, and this many seconds have passed since its last append or its creation; 0 for never
     StreamReconfiguration:
       type: object
       description: A field that is left out keeps its value. Null stands for the default
