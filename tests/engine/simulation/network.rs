@@ -193,8 +193,8 @@ impl Connection {
         outcome
     }
 
-    /// Carries a request to the bucket and its response back. The bucket calls `on_execution` with the outcome, even if
-    /// the sender never gets it.
+    /// Carries a request to the bucket and its response back. If the request is executed, `on_execution` gets the
+    /// outcome at that time, even if the sender never does.
     async fn carry(
         &self,
         request: Request,

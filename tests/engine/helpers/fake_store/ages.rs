@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use leat::storage::key::{self, DataClass};
-use leat::store::{ETag, Fetched, Listed, Object, Result, Store};
+use leat::store::{Fetched, Listed, Object, Result, Store};
 use leat::types::time::Clock;
 
 use super::{Action, Request, Response};
@@ -43,17 +43,13 @@ impl Ages {
     /// Executes a request on the store with the packed objects.
     pub(super) async fn execute(&self, request: Request, packed: &dyn Store) -> Result<Response> {
         let key = &request.key;
-        let noted = |etag: ETag, bytes: &Bytes| {
-            self.note(key, bytes.len() as u64);
-            Response::Written(etag)
-        };
         Ok(match request.action {
             Action::Get => {
-                self.respond();
+                self.set_clock_of_observer();
                 Response::Object(self.get(key, packed).await?)
             }
             Action::GetIfChanged(etag) => {
-                self.respond();
+                self.set_clock_of_observer();
                 Response::Fetched(match packed.get_if_changed(key, &etag).await? {
                     Fetched::Changed(object) => Fetched::Changed(self.unpacked(key, object)),
                     other => other,
@@ -66,14 +62,24 @@ impl Ages {
                     bytes.slice(end.min(range.start as usize)..end)
                 }))
             }
-            Action::Put(bytes) => noted(packed.put(key, pack(&bytes)).await?, &bytes),
-            Action::Create(bytes) => noted(packed.create(key, pack(&bytes)).await?, &bytes),
+            Action::Put(bytes) => {
+                // A sweep on another thread would take a chunk without a time for an old one.
+                self.record_write(key, bytes.len() as u64);
+                Response::Written(packed.put(key, pack(&bytes)).await?)
+            }
+            Action::Create(bytes) => {
+                let etag = packed.create(key, pack(&bytes)).await?;
+                self.record_write(key, bytes.len() as u64);
+                Response::Written(etag)
+            }
             Action::Replace(bytes, etag) => {
-                noted(packed.replace(key, pack(&bytes), &etag).await?, &bytes)
+                let etag = packed.replace(key, pack(&bytes), &etag).await?;
+                self.record_write(key, bytes.len() as u64);
+                Response::Written(etag)
             }
             Action::CopyFrom(from) if self.has_expired(&from) => Response::Copied(false),
             Action::CopyFrom(from) => {
-                self.note(key, self.written(&from).bytes);
+                self.record_write(key, self.written(&from).bytes);
                 Response::Copied(packed.copy(&from, key).await?)
             }
             Action::Delete => {
@@ -111,13 +117,13 @@ impl Ages {
         }
     }
 
-    fn respond(&self) {
+    fn set_clock_of_observer(&self) {
         if let Some(observer) = &self.observer {
             observer.observe_store_ms(self.clock.local_ms());
         }
     }
 
-    fn note(&self, key: &str, bytes: u64) {
+    fn record_write(&self, key: &str, bytes: u64) {
         let written = Written {
             at_ms: self.clock.local_ms(),
             bytes,

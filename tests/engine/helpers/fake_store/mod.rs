@@ -1,13 +1,13 @@
-//! The one store of the tests.
+//! The store that the integration tests share.
 //!
 //! A [`FakeStore`] turns each call into a [`Request`], and a [`Transport`] carries that request to a [`Bucket`]. The bucket has the objects,
 //! and the transport decides which [`Fault`] a request meets, and how long it takes.
 //!
 //! | Store | Its transport |
 //! |---|---|
-//! | [`timed`] | has no faults and no latency, and lets a test write what the bucket policy denies |
+//! | [`timed`] | has no faults and no latency. Unlike the others, it does not enforce the bucket policy |
 //! | [`Faulty`] | injects the faults and latencies that the test names, and counts the requests |
-//! | that of a simulated process | injects the faults and latencies that the seed chooses |
+//! | `FakeStore<Connection>` in `simulation/network.rs` | injects the faults and latencies that the seed chooses |
 
 mod ages;
 mod bucket;
@@ -43,9 +43,9 @@ pub(crate) trait Transport: Debug + Send + Sync + 'static {
 
 /// A bucket, as a process sees it through a transport.
 #[derive(Clone, Debug)]
-pub(crate) struct FakeStore<N> {
+pub(crate) struct FakeStore<T> {
     bucket: Bucket,
-    transport: N,
+    transport: T,
 }
 
 /// A store in memory whose objects have the times of this clock, and expire by the lifecycle rules.
@@ -53,8 +53,8 @@ pub(crate) fn timed(clock: &Clock) -> Arc<dyn Store> {
     Bucket::timed(clock).into_store()
 }
 
-impl<N: Transport> FakeStore<N> {
-    pub(crate) fn new(bucket: Bucket, transport: N) -> Self {
+impl<T: Transport> FakeStore<T> {
+    pub(crate) fn new(bucket: Bucket, transport: T) -> Self {
         Self { bucket, transport }
     }
 
@@ -77,7 +77,7 @@ impl<N: Transport> FakeStore<N> {
 }
 
 #[async_trait]
-impl<N: Transport> Store for FakeStore<N> {
+impl<T: Transport> Store for FakeStore<T> {
     async fn get(&self, key: &str) -> Result<Option<Object>> {
         match self.send(key, Action::Get).await? {
             Response::Object(found) => Ok(found),
