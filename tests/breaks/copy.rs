@@ -123,7 +123,7 @@ fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
 }
 
 /// Makes each old expression the `else` of a switch. It may contain others.
-fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
+pub(crate) fn with_switches(path: &Path, mut text: String, breaks: &[Break]) -> String {
     let mut insertions = Vec::new();
     for Break { name, edits, .. } in breaks {
         for edit in edits.iter().filter(|edit| *path == *edit.file) {

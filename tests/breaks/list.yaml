@@ -839,8 +839,8 @@
   test: *events
   edits:
     - file: src/storage/format/submission.rs
-      old: 'ids: ids.clone()'
-      new: 'ids: ids.iter().take(1).cloned().collect()'
+      old: 'ids.clone()'
+      new: 'ids.iter().take(1).cloned().collect()'
 
 - name: submission-without-guard
   invariant: I-36
@@ -932,8 +932,9 @@
   test: *events
   edits:
     - file: src/storage/format/submission.rs
-      old: 'Some(_) => INDEXED_WRITER'
-      new: 'Some(_) => WRITER'
+      function: min_writer
+      old: INDEXED_WRITER
+      new: WRITER
 
 - name: erasure-without-marker
   invariant: I-38

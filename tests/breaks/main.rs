@@ -15,7 +15,7 @@ mod list;
 mod runs;
 mod seeds;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZero;
 use std::path::Path;
 use std::time::Instant;
@@ -49,6 +49,30 @@ fn each_edit_finds_its_text_exactly_once() {
         misses.is_empty(),
         "adapt tests/breaks/list.yaml to the code:\n{}",
         misses.join("\n")
+    );
+}
+
+/// A switch fits only around an expression, and one misplaced switch would keep all breaks from being built.
+#[test]
+fn each_file_is_valid_rust_with_its_switches() {
+    let breaks = list::load();
+    let edits = breaks.iter().flat_map(|of| &of.edits);
+    let files: BTreeSet<_> = edits.map(|edit| &edit.file).collect();
+    let mut problems = Vec::new();
+    for file in files {
+        let text = copy::with_switches(Path::new(file), read(file), &breaks);
+        if let Err(error) = syn::parse_file(&text) {
+            let line = text.lines().nth(error.span().start().line - 1);
+            problems.push(format!(
+                "{file}: {error}: {}",
+                line.unwrap_or_default().trim()
+            ));
+        }
+    }
+    assert!(
+        problems.is_empty(),
+        "`old` and `new` in tests/breaks/list.yaml must be expressions:\n{}",
+        problems.join("\n")
     );
 }
 
