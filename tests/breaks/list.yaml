@@ -612,6 +612,10 @@
     - file: src/service/feed/tail.rs
       old: Box::pin(reader.refresh(max_age)).await
       new: Box::pin(reader.refresh(max_age)).await.or(Ok(()))
+    - file: src/service/s2/read_session.rs
+      function: adopt_recent_version
+      old: adopted.map_err(|error| self.stream_error(error))
+      new: adopted.or(Ok(()))
 
 - name: records-of-abandoned-session
   invariant: none

@@ -117,9 +117,12 @@ impl Fleet {
             .to_owned()
     }
 
-    /// Sweeps a day later, when small chunks are due to be merged.
-    pub(crate) async fn sweep(&self) -> Report {
+    /// Moves the clock on by a day, so that small chunks are due to be merged, and readers check their versions.
+    pub(crate) fn skip_a_day(&self) {
         self.clock.advance_ms(26 * 3_600_000);
+    }
+
+    pub(crate) async fn sweep(&self) -> Report {
         let sweeper = Sweeper::new(self.node(Host::Server).service, sweeper::Options::default());
         Box::pin(sweeper.sweep(None)).await.unwrap()
     }

@@ -9,8 +9,12 @@ use crate::support::client::{records, seq_nums};
 
 #[apply(simulated_test!)]
 async fn after_a_merge_no_tail_is_before_a_delivered_record() {
-    // The second read learns of the newer version only from a missing chunk.
-    for query in ["seq_num=0", "seq_num=0&max_age_ms=3600000"] {
+    // After a long pause, a read checks its version. After a short one, it learns of the newer version only from a missing chunk.
+    let queries = ["seq_num=0", "seq_num=0&max_age_ms=3600000"];
+    for (query, is_pause_long) in queries
+        .into_iter()
+        .flat_map(|query| [(query, true), (query, false)])
+    {
         let fleet = Fleet::start().await;
         for _ in 0..40 {
             fleet
@@ -18,8 +22,12 @@ async fn after_a_merge_no_tail_is_before_a_delivered_record() {
                 .append_bodies("s", &[&"x".repeat(CHUNK_BYTES)])
                 .await;
         }
+        fleet.skip_a_day();
         let mut paused = fleet.node(Host::Server).client.follow("s", query).await;
         fleet.writer.append_bodies("s", &["new"; 3]).await;
+        if is_pause_long {
+            fleet.skip_a_day();
+        }
         assert!(fleet.sweep().await.chunks_merged > 0);
         let batch = paused.next().await.unwrap().json();
         assert_eq!(seq_nums(&batch), Vec::from_iter(0..43));

@@ -103,8 +103,15 @@ impl Scenario {
                 _ => self.random.usize(..2),
             };
             self.append(backlog).await;
-            self.read_and_pause().await;
-            self.append(1).await;
+            if disturbance == Disturbance::Merge {
+                self.fleet.skip_a_day();
+                self.read_and_pause().await;
+                // A new chunk would keep the sweeper from merging for a minute.
+                self.append_one(1).await;
+            } else {
+                self.read_and_pause().await;
+                self.append(1).await;
+            }
             self.disturb(disturbance, host).await;
             self.catch_up().await;
         }
@@ -115,18 +122,23 @@ impl Scenario {
         matches!(self.kind, Kind::DurableClient | Kind::DurablePage)
     }
 
+    /// Appends records that each fill a chunk.
     async fn append(&mut self, count: usize) {
         for _ in 0..count {
-            let text = format!("{:CHUNK_BYTES$}", self.appended.len()).replace(' ', "x");
-            if self.is_durable() {
-                self.fleet.append_message(&text).await;
-            } else if self.kind == Kind::EventsPage {
-                self.fleet.append_event(&text).await;
-            } else {
-                self.fleet.writer.append_bodies("s", &[&text]).await;
-            }
-            self.appended.push(text);
+            self.append_one(CHUNK_BYTES).await;
         }
+    }
+
+    async fn append_one(&mut self, bytes: usize) {
+        let text = format!("{:bytes$}", self.appended.len()).replace(' ', "x");
+        if self.is_durable() {
+            self.fleet.append_message(&text).await;
+        } else if self.kind == Kind::EventsPage {
+            self.fleet.append_event(&text).await;
+        } else {
+            self.fleet.writer.append_bodies("s", &[&text]).await;
+        }
+        self.appended.push(text);
     }
 
     /// Lets the follower reconnect, so that its response rests on the current version, and perhaps read one event.
@@ -139,7 +151,13 @@ impl Scenario {
 
     async fn disturb(&mut self, disturbance: Disturbance, host: Host) {
         match disturbance {
-            Disturbance::Merge => assert!(self.fleet.sweep().await.chunks_merged > 0),
+            Disturbance::Merge => {
+                // After a short pause, the follower learns of the merge only from a missing chunk.
+                if self.random.bool() {
+                    self.fleet.skip_a_day();
+                }
+                assert!(self.fleet.sweep().await.chunks_merged > 0);
+            }
             Disturbance::Copy => {
                 let config = json!({"retention_policy": {"infinite": {}}});
                 self.fleet
@@ -149,6 +167,7 @@ impl Scenario {
                     .send()
                     .await
                     .is(200);
+                self.fleet.skip_a_day();
                 assert!(self.fleet.sweep().await.chunks_copied > 0);
             }
             Disturbance::TimeLimit => sleep(TIME_LIMIT * 3).await,
