@@ -110,7 +110,7 @@ impl Faulty {
         self.inject_after((0, times), operation, prefix, fault);
     }
 
-    /// The same, after `skip` such requests have passed.
+    /// Like [`Faulty::inject`], but lets `skip` such requests pass first.
     #[allow(
         clippy::too_many_arguments,
         reason = "each says what a request must be to meet the fault"
