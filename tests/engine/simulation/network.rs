@@ -223,7 +223,10 @@ impl Connection {
         let execute = move |trace: &Trace| {
             let is_executed = !matches!(fault, Some(Fault::Unavailable | Fault::Conflict));
             let execution = || bucket.execute(request).now_or_never().expect("in memory");
-            let outcome = is_executed.then(execution).inspect(on_execution);
+            let outcome = is_executed.then(execution);
+            if let Some(outcome) = &outcome {
+                on_execution(outcome);
+            }
             let line = fmt::from_fn(|f| {
                 let outcome = outcome.as_ref().map_or("-", describe);
                 write!(
