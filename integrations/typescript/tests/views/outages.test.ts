@@ -226,7 +226,9 @@ inEachPlace(() => {
   test("a server that closes the idle connections of a pool without a listener ends no process", async (context) => {
     const warned = barrier();
     const warn = context.mock.method(console, "warn", warned.open);
-    const own = new pg.Pool({ application_name: "restarted", max: 1, allowExitOnIdle: true });
+    // Only the idle connection keeps the process alive until the warning, so `allowExitOnIdle` would cancel the test.
+    const own = new pg.Pool({ application_name: "restarted", max: 1, idleTimeoutMillis: 0 });
+    context.after(() => own.end());
     const { define, recovers } = await setUpHindered("postgres", { pool: own });
     define({ version: 2 });
     await pool!.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'restarted'");
