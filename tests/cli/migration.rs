@@ -328,7 +328,7 @@ fn what_looks_like_a_mistake_is_reported_and_errors_name_their_field() {
         (
             "l",
             r#"{"type":"t","seq_num":8}"#,
-            "began 1 stream after `seq_num` 1",
+            "began 1 stream at a `seq_num` greater than 1",
         ),
         (
             "d",

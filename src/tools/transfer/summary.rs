@@ -182,9 +182,9 @@ impl fmt::Display for Summary {
                 ),
                 Note::FromLater => write!(
                     f,
-                    "warning: began {streams} after `seq_num` 1, as if the records before were trimmed, so that conditions \
-                     and commands that need all events fail; if none is missing, as after a compaction, delete these streams \
-                     and import with --start-at 0"
+                    "warning: began {streams} at a `seq_num` greater than 1, as if the records before were trimmed, so that \
+                     conditions and commands that need all events fail; if none is missing, as after a compaction, delete \
+                     these streams and import with --start-at 0"
                 ),
                 Note::Backwards => write!(
                     f,
