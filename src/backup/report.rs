@@ -259,7 +259,7 @@ impl fmt::Display for Pruned {
             f,
             "{removed} {generations} and {objects} with {bytes}, and {kept} {rest}."
         )?;
-        let why = "in case the clock is wrong. --keep-days 0 leaves only the newest generation";
+        let why = "in case the clock is wrong. --keep-days 0 skips this precaution";
         if let Some(from) = &self.age_counted_from {
             writeln!(f, "Ages were counted from generation {from}, {why}.")?;
         }
@@ -372,7 +372,7 @@ impl fmt::Display for Restored {
         } else if self.is_empty() && self.problems.count == 0 {
             writeln!(
                 f,
-                "Streams that exist are never changed. An earlier generation may have others: choose it with --at."
+                "Streams that exist are never changed. A stream that is still missing may be in another generation: `leat generations` lists the times for --at."
             )?;
         }
         self.write_findings(f)

@@ -86,7 +86,7 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     moved: bool,
 
-    /// Remove generations that are older than this, except for the newest one: 0 to 36500
+    /// Remove generations that are older than this: 0 to 36500. The newest one stays, and so do those that a restore may need after damage or a loss
     #[arg(long, value_name = "DAYS")]
     keep_days: Option<String>,
 
@@ -122,7 +122,7 @@ pub(crate) struct GenerationsArgs {
     #[arg(long, conflicts_with = "keep_days")]
     verify: bool,
 
-    /// Remove generations that are older than this, except for the newest one: 0 to 36500
+    /// Remove generations that are older than this: 0 to 36500. The newest one stays, and so do those that a restore may need after damage or a loss
     #[arg(long, value_name = "DAYS")]
     keep_days: Option<String>,
 
