@@ -21,7 +21,7 @@ use crate::fixture::{
 use crate::support::client::Client;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 22] = [
+const RELEASES: [&str; 24] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -44,6 +44,8 @@ const RELEASES: [&str; 22] = [
     "5e423c38-folder",
     "38848ca3",
     "38848ca3-folder",
+    "d72cf235",
+    "d72cf235-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
