@@ -15,6 +15,8 @@ use crate::types::query::{Pattern, QueryItem};
 
 /// Items of a query, and terms of an item, that are looked up in one span at the same time.
 const TERMS_AT_ONCE: usize = 8;
+/// Shards of one span that a pattern with a single item loads at the same time, such as the ids of a large batch.
+const SHARDS_AT_ONCE: usize = 32;
 
 /// Hashes of terms: a match has all of `all`, and one of `any` unless that is empty.
 pub(super) struct Hashes {
@@ -66,7 +68,7 @@ impl Hashes {
         }
     }
 
-    pub(super) fn count(&self) -> usize {
+    fn count(&self) -> usize {
         self.all.len() + self.any.len()
     }
 
@@ -75,14 +77,17 @@ impl Hashes {
         &self,
         segments: Segments<'_>,
         span: Span,
+        at_once: usize,
     ) -> Result<RoaringBitmap, SegmentLoadError> {
         let known_to_lack = |hash: &u64| segments.known_to_lack(span, *hash);
         if let Some(always) = self.all.iter().find_map(known_to_lack) {
             return Ok(always);
         }
         let hashes = self.all.iter().chain(&self.any);
-        let lookups: Vec<_> = hashes.map(|hash| segments.look_up(span, *hash)).collect();
-        let mut lookups = stream::iter(lookups).buffered(TERMS_AT_ONCE).enumerate();
+        let look_up = |(index, hash)| async move { (index, segments.look_up(span, hash).await) };
+        let lookups: Vec<_> = hashes.copied().enumerate().map(look_up).collect();
+        // In order, the terms of loaded shards would keep their places while they wait for an earlier term.
+        let mut lookups = stream::iter(lookups).buffer_unordered(at_once);
         let mut common = None::<RoaringBitmap>;
         let mut united = RoaringBitmap::new();
         let mut always = RoaringBitmap::new();
@@ -106,6 +111,16 @@ impl Hashes {
     }
 }
 
+/// An upper bound for the lookups that [`candidates_in`] runs at the same time; at least 1.
+pub(super) fn lookups_at_once(segments: Segments<'_>, span: Span, items: &[Hashes]) -> usize {
+    let terms = items.iter().map(Hashes::count).sum::<usize>().max(1);
+    if items.len() > 1 {
+        return terms;
+    }
+    let shards = segments.index.segments(span).take(SHARDS_AT_ONCE).count();
+    terms.min(shards.max(TERMS_AT_ONCE))
+}
+
 /// The candidates that the segments of a span name.
 pub(super) async fn candidates_in(
     segments: Segments<'_>,
@@ -113,11 +128,12 @@ pub(super) async fn candidates_in(
     items: &[Hashes],
 ) -> Result<RoaringBitmap, SegmentLoadError> {
     if let [item] = items {
-        return item.candidates_in(segments, span).await;
+        let at_once = lookups_at_once(segments, span, items);
+        return item.candidates_in(segments, span, at_once).await;
     }
     let lookups: Vec<_> = items
         .iter()
-        .map(|item| item.candidates_in(segments, span))
+        .map(|item| item.candidates_in(segments, span, TERMS_AT_ONCE))
         .collect();
     stream::iter(lookups)
         .buffer_unordered(TERMS_AT_ONCE)

@@ -21,7 +21,7 @@ use crate::engine::Shared;
 use crate::engine::error::Result;
 use crate::engine::objects::cache::SegmentLoadError;
 use crate::engine::objects::upload::load_page;
-use crate::engine::query::candidates::{Hashes, candidates_in};
+use crate::engine::query::candidates::{Hashes, candidates_in, lookups_at_once};
 use crate::engine::query::indexer::Indexer;
 use crate::engine::query::segments::Segments;
 use crate::engine::query::weight::refs_within;
@@ -37,9 +37,9 @@ use crate::types::query::{Pattern, Terms};
 use crate::types::record::SequencedRecord;
 use crate::types::time::Deadline;
 
-/// Spans that one step looks up at the same time. They are fewer if the terms would need more than `LOOKUPS_PER_STEP` segments.
+/// Spans that one step looks up at the same time. They are fewer if more than `LOOKUPS_AT_ONCE` lookups would run together.
 const SPANS_AT_ONCE: usize = 16;
-const LOOKUPS_PER_STEP: usize = 128;
+const LOOKUPS_AT_ONCE: usize = 128;
 /// Steps of one search. Each loads some segments and a few MiB of records.
 const STEPS_MAX: u32 = 32;
 /// Time after which a search that has made progress begins no further step.
@@ -403,8 +403,7 @@ impl Search<'_> {
             Candidates::In { span, .. } => Some(candidates_in(segments, span, hashes).await),
             _ => None,
         };
-        let terms: usize = hashes.iter().map(Hashes::count).sum();
-        let spans = (LOOKUPS_PER_STEP / terms.max(1)).clamp(1, SPANS_AT_ONCE);
+        let spans = fitting_into_step(segments, parts, hashes);
         let outcomes = join_all(parts.iter().take(spans).map(look_up)).await;
         let first: Vec<_> = parts.drain(..outcomes.len()).collect();
         let mut known = Vec::new();
@@ -559,6 +558,20 @@ impl Search<'_> {
         self.advance(&mut found.rest, &range);
         Ok(())
     }
+}
+
+/// How many of the leading parts one step looks up; at least one.
+fn fitting_into_step(segments: Segments<'_>, parts: &VecDeque<Part>, hashes: &[Hashes]) -> usize {
+    let mut lookups = 0;
+    for (index, part) in parts.iter().take(SPANS_AT_ONCE).enumerate() {
+        if let Candidates::In { span, .. } = part.candidates {
+            lookups += lookups_at_once(segments, span, hashes);
+        }
+        if lookups > LOOKUPS_AT_ONCE {
+            return index.max(1);
+        }
+    }
+    SPANS_AT_ONCE
 }
 
 /// The end of the last part that needs segments, if there is one.

@@ -35,9 +35,9 @@ use crate::types::record::{SequencedRecord, have_many_headers};
 
 /// A load takes no further blocks once it has this many bytes.
 const LOAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Chunks up to this size are always fetched whole. For a larger one, it is cheaper to fetch the footer and then the
-/// wanted block.
-const WHOLE_CHUNK_BYTES_MAX: u64 = 2 * BLOCK_BYTES_TARGET as u64;
+/// Chunks up to this size are always fetched whole, in one round trip. Of larger ones, so few fit into a load that it is
+/// faster to fetch their footers and then the wanted blocks.
+const WHOLE_CHUNK_BYTES_MAX: u64 = 2 * LOAD_BYTES_MAX / FETCHES_AT_ONCE as u64;
 
 /// Consecutive encoded records: a block of a chunk, or a commit of the inline tail.
 #[derive(Debug)]
@@ -137,15 +137,15 @@ fn is_mostly_wanted(chunk_ref: &Ref, wanted: &[Range<u64>]) -> bool {
     2 * needed > blocks
 }
 
-/// How many of the leading `refs` fit into one load; at least one. Only chunks that are mostly wanted count towards the
-/// size, because the blocks of the others are limited later.
+/// How many of the leading `refs` fit into one load; at least one. Only chunks that are small or mostly wanted count
+/// towards the size, because the blocks of the others are limited later.
 fn fitting_into_load(refs: &[Ref], wanted: &[Range<u64>]) -> usize {
     let mut bytes = 0;
     for (index, chunk_ref) in refs.iter().enumerate() {
         if bytes >= LOAD_BYTES_MAX {
             return index;
         }
-        if is_mostly_wanted(chunk_ref, wanted) {
+        if chunk_ref.metered_bytes <= WHOLE_CHUNK_BYTES_MAX || is_mostly_wanted(chunk_ref, wanted) {
             bytes += chunk_ref.metered_bytes;
         }
     }

@@ -32,6 +32,7 @@ use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::read::waiting::wait_with_records;
 use crate::engine::stream::Stream;
+use crate::engine::stream::id_search::IdSearch;
 use crate::engine::stream::repeat::{compare_events, id_of};
 use crate::engine::stream::selection::Selection;
 use crate::engine::versions::ManifestVersion;
@@ -41,6 +42,7 @@ use crate::types::error::Invalid;
 use crate::types::event::{Appended, AppendedBatch, Condition, Declined, Direction, History};
 use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
+use crate::types::overload;
 use crate::types::query::{Guard, Pattern, Query, Source};
 use crate::types::record::{AppendInput, Header, Rejection, SequencedRecord};
 use crate::types::time::Deadline;
@@ -174,6 +176,7 @@ impl StreamEvents<'_> {
         let versions = &self.0.versions;
         let arrived = Ticket::take();
         let mut missing = None;
+        let mut id_search = None;
         while !deadline.has_passed() {
             let is_current = versions.is_known_since(arrived);
             let checked = match versions.known_live() {
@@ -184,7 +187,7 @@ impl StreamEvents<'_> {
                         request,
                         missing,
                     };
-                    in_time(deadline, check.run()).await
+                    in_time(deadline, check.run(&mut id_search)).await
                 }
                 Err(error) => Err(error),
             };
@@ -211,6 +214,12 @@ impl StreamEvents<'_> {
                 Err(Error::Missing(id)) if missing != Some(id) => {
                     missing = Some(id);
                     in_time(deadline, versions.reload()).await?;
+                }
+                // Many ids can take that long on a healthy store.
+                Err(Error::Overloaded(overload::SLOW_APPEND))
+                    if id_search.is_some() && request.input.records().len() > 1 =>
+                {
+                    return Err(Error::Overloaded(overload::SLOW_ID_SEARCH));
                 }
                 Err(error @ Error::Overloaded(_)) => return Err(error),
                 // The cached version may be stale. Refresh it and check again before reporting a refusal, a repeat or
@@ -271,7 +280,7 @@ impl Passed<'_> {
     fn skips_stored_event(&self) -> bool {
         self.selection
             .as_ref()
-            .is_some_and(Selection::has_found_stored)
+            .is_some_and(|selection| selection.first_stored().is_some())
     }
 
     /// The result of the append, after a commit has stored the guarded events at these positions. `known` is the history
@@ -301,7 +310,8 @@ struct Check<'a, 'v> {
 }
 
 impl<'a> Check<'a, '_> {
-    async fn run(&self) -> Result<CheckOutcome<'a>> {
+    /// Searches the version. With `skip_stored`, `id_search` keeps the progress for the next check of the batch.
+    async fn run(&self, id_search: &mut Option<IdSearch<'a>>) -> Result<CheckOutcome<'a>> {
         let EventAppend {
             input,
             condition,
@@ -360,7 +370,10 @@ impl<'a> Check<'a, '_> {
             ids: Vec::new(),
         };
         if let Some(selection) = selection {
-            return Box::pin(self.select_new(selection.clone(), range, guard)).await;
+            id_search.take_if(|search| !search.holds_in(manifest, oldest));
+            let search =
+                id_search.get_or_insert_with(|| IdSearch::new(selection.clone(), manifest, oldest));
+            return Box::pin(self.select_new(search, guard)).await;
         }
 
         // The condition cannot be checked if events of its range were trimmed or have expired. An idempotent retry is
@@ -397,14 +410,15 @@ impl<'a> Check<'a, '_> {
         })
     }
 
-    /// Leaves out the events whose ids the stream has in a range, and adds the ids of the others to the guard.
+    /// Leaves out the events whose ids the stream has, and adds the ids of the others to the guard.
     async fn select_new(
         &self,
-        mut selection: Selection<'a>,
-        mut rest: Range<u64>,
+        search: &mut IdSearch<'a>,
         guard: Guard,
     ) -> Result<CheckOutcome<'a>> {
         let now_ms = self.stream.shared().clock.now_ms();
+        let mut rest = search.searched.end..guard.searched_to;
+        let mut selection = search.selection.clone();
         let mut ids = selection.new_ids();
         while !rest.is_empty() && !ids.is_empty() {
             for stored in self.next_with_ids(&ids, &mut rest).await? {
@@ -412,6 +426,9 @@ impl<'a> Check<'a, '_> {
                     return Ok(CheckOutcome::Declined(why));
                 }
             }
+            // A page that declines the batch is no progress, so the next check meets its events again.
+            search.selection.clone_from(&selection);
+            search.searched.end = rest.start;
             ids = selection.new_ids();
         }
         if ids.is_empty() {

@@ -9,6 +9,7 @@
 pub(super) mod erase;
 pub(super) mod events;
 pub(super) mod follow;
+mod id_search;
 pub(super) mod index;
 pub(super) mod owner_hints;
 pub(super) mod pollers;

@@ -107,10 +107,13 @@ impl<'a> Selection<'a> {
         Ok(())
     }
 
-    /// Whether an event is skipped because the stream has it.
-    pub(super) fn has_found_stored(&self) -> bool {
-        let is_stored = |verdict: &Verdict| matches!(verdict, Verdict::Stored(_));
-        self.verdicts.iter().any(is_stored)
+    /// The lowest position of an event that is skipped because the stream has it.
+    pub(super) fn first_stored(&self) -> Option<u64> {
+        let position = |verdict: &Verdict| match verdict {
+            Verdict::Stored(position) => Some(*position),
+            Verdict::New | Verdict::Twice(_) => None,
+        };
+        self.verdicts.iter().filter_map(position).min()
     }
 
     /// The records to store, in the order of the batch.

@@ -45,6 +45,7 @@ use crate::types::event::{
 };
 use crate::types::feed::FeedConfig;
 use crate::types::name::{BasinName, StreamName};
+use crate::types::overload::SLOW_ID_SEARCH;
 use crate::types::query::{Pattern, Query};
 use crate::types::record::{AppendInput, Record, Rejection, check_record_count};
 use crate::types::time::Deadline;
@@ -151,7 +152,9 @@ impl Events {
                     Err(engine::Error::Rejected(Rejection::OtherEncryption)) => {
                         Ok(Err(encrypted(name)))
                     }
-                    Err(engine::Error::Overloaded(_)) if is_being_indexed(&stream) => {
+                    Err(engine::Error::Overloaded(why))
+                        if why != SLOW_ID_SEARCH && is_being_indexed(&stream) =>
+                    {
                         Ok(Err(being_indexed(name)))
                     }
                     outcome => outcome.map(Ok),

@@ -11,10 +11,12 @@ use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::id::Incarnation;
 use leat::types::record::Record;
 use leat::{AppendedBatch, NewEvent, Query, engine};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::helpers::backups::keeping;
-use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
+use crate::helpers::cluster::{
+    Cluster, Process, ROUND_TRIP, SMALL, basin, batch, distant, name, target,
+};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::requests::read;
@@ -132,6 +134,21 @@ async fn no_event_is_skipped_for_one_that_another_process_has_trimmed() {
 }
 
 #[apply(simulated_test!)]
+async fn no_event_is_skipped_for_one_of_a_deleted_stream() {
+    let cluster = Cluster::timed();
+    let [stale, other] = [keeping(&cluster).await, cluster.process()];
+    store(&stale, [0]).await;
+    other
+        .service
+        .delete_stream(&basin(), &name("s"))
+        .await
+        .expect("deleted");
+    store(&other, [5, 1]).await;
+    assert_eq!(store(&stale, [0, 1]).await.skipped, [1]);
+    assert_eq!(stored(&other).await, [5, 1, 0]);
+}
+
+#[apply(simulated_test!)]
 async fn an_id_counts_until_it_expires_by_the_current_retention() {
     for (retention, skipped) in [
         (RetentionPolicy::Age(10), vec![]),
@@ -173,6 +190,82 @@ async fn a_warm_batch_of_new_ids_needs_only_its_put() {
         1,
         "nothing is written"
     );
+}
+
+/// A stream of 96 readings, each in a chunk of three blocks. The cache of its processes is too small for those chunks.
+async fn scattered_readings() -> Cluster {
+    let mut cluster = Cluster::timed();
+    let writer = keeping(&cluster).await;
+    for number in 0..96 {
+        let mut events = vec![NewEvent::new("other", vec![b'x'; 10_000]); 15];
+        events.push(reading(number));
+        let stream = target("s");
+        let appended = writer.service.events().append(&stream, events, None).await;
+        appended.expect("answered").expect("stored");
+        writer.service.wait_until_idle().await;
+    }
+    cluster.options.cache_bytes_max = 12 << 20;
+    cluster
+}
+
+#[apply(simulated_test!)]
+async fn a_resent_history_fetches_each_chunk_once_also_if_its_guard_fails() {
+    let cluster = scattered_readings().await;
+    let [slow, fast] = [cluster.process(), cluster.process()];
+    slow.tail("s").await.expect("readable");
+    slow.faults.hold(Operation::Replace, "manifest/");
+    let overtake = async {
+        slow.faults.seen(1, Operation::Replace, "manifest/").await;
+        store(&fast, [96]).await;
+        slow.faults.release();
+    };
+    let (batch, ()) = tokio::join!(store(&slow, 0..98), overtake);
+    assert_eq!(batch.skipped, Vec::from_iter(0..97));
+    let mut requests = slow.faults.log();
+    requests.retain(|(_, key)| key.starts_with("data/"));
+    assert_eq!(requests.len(), 96);
+}
+
+#[apply(simulated_test!)]
+async fn a_batch_whose_search_outlasts_the_timeout_is_advised_to_be_smaller() {
+    let mut cluster = scattered_readings().await;
+    cluster.options.write_timeout = 5 * ROUND_TRIP;
+    let process = distant(&cluster);
+    process.tail("s").await.expect("readable");
+    let stream = target("s");
+    let events = (0..97).map(reading).collect();
+    let append = process
+        .service
+        .events()
+        .append_skipping_stored(&stream, events);
+    let error = Box::pin(append).await.unwrap_err().to_string();
+    assert!(error.contains("smaller batches"), "{error}");
+    assert_eq!(store(&process, [95, 96]).await.skipped, [0]);
+}
+
+#[apply(simulated_test!)]
+async fn a_new_process_loads_the_shards_for_many_ids_concurrently() {
+    let mut cluster = Cluster::timed();
+    cluster.options.manifest_limits = SMALL;
+    let writer = keeping(&cluster).await;
+    // With a tiny index, these readings need 127 shards in ten spans.
+    store(&writer, 0..16).await;
+    store(&writer, 16..1_016).await;
+    let stream = target("s");
+    while !writer
+        .service
+        .events()
+        .index(&stream)
+        .await
+        .unwrap()
+        .is_complete
+    {}
+    cluster.options.write_timeout = 60 * SECOND;
+    let process = distant(&cluster);
+    process.tail("s").await.expect("readable");
+    let start = Instant::now();
+    store(&process, 2_000..3_000).await;
+    assert!(start.elapsed() <= 10 * ROUND_TRIP, "{:?}", start.elapsed());
 }
 
 /// The submission of a batch, on a stream that has the readings 0 and 1.
