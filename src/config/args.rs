@@ -12,7 +12,7 @@ use clap::{Args, Command};
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct ServeArgs {
-    /// Send the store no write, run no background work, and refuse all changes
+    /// Never write to the store, run no background work, and refuse all changes. LEAT_READ_ONLY=true does the same
     #[arg(long)]
     pub(crate) read_only: bool,
 

@@ -10,7 +10,7 @@ use std::{env, path::Path, process::Command};
 
 use clap::CommandFactory as _;
 
-use crate::config::{command_line::CommandLine, web_function};
+use crate::config::{command_line::CommandLine, read_only, web_function};
 use crate::types::spelling::correction;
 
 /// Beginnings of the names of variables that Leat or its libraries read.
@@ -25,13 +25,14 @@ const PREFIXES: [&str; 8] = [
     "NO_PROXY",
 ];
 /// Variables that have no flag.
-const WITHOUT_FLAG: [&str; 8] = [
+const WITHOUT_FLAG: [&str; 9] = [
     "LEAT_ROOT_TOKEN",
     "LEAT_TOKEN",
     "LEAT_ROLE",
     "LEAT_DELIVERY_QUEUE",
     "LEAT_BACKUP_INTERVAL_HOURS",
     "LEAT_BACKUP_KEEP_DAYS",
+    read_only::VARIABLE,
     web_function::TIMEOUT,
     web_function::NAME,
 ];

@@ -15,6 +15,7 @@ mod check;
 mod command_line;
 pub(crate) mod environment;
 pub(crate) mod library;
+mod read_only;
 pub mod root_token;
 mod short_help;
 pub(crate) mod stores;
@@ -319,6 +320,7 @@ impl Invocation {
             None => RoleArgs::Serve(command_line.serve),
         };
         let invocation = Self::of_args(&mut checker, args, lookup)?;
+        read_only::check_command(&mut checker, &invocation.command, lookup);
         checker.finish(invocation).map_err(UsageError::Values)
     }
 
@@ -335,7 +337,11 @@ impl Invocation {
                 return Ok(Self::without_store(checker, tool, "leat=warn"));
             }
             RoleArgs::WebFunction(args) => return Ok(web_function::check(checker, args, lookup)),
-            RoleArgs::Serve(args) if args.read_only => return Ok(read_only_server(checker, args)),
+            RoleArgs::Serve(args)
+                if args.read_only || read_only::check_variable(checker, lookup) =>
+            {
+                return Ok(read_only_server(checker, args));
+            }
             RoleArgs::Serve(args) => {
                 let (config, stores, log) = serve(checker, args);
                 let role = Role::Serve(config);
