@@ -168,16 +168,6 @@ fn tag(unit: char, number: u64) -> Bytes {
         .into()
 }
 
-/// Parses a time in the forms of [`DueTime::parse`], and rounds it up to milliseconds since 1970.
-pub(crate) fn parse_time_ms(text: &str) -> Result<u64, Invalid> {
-    if let Ok(ms) = text.parse() {
-        return Ok(ms);
-    }
-    let time = parse_date(text).map_err(|why| Invalid(why.to_owned()))?;
-    let nanos = u128::try_from(time.unix_timestamp_nanos()).unwrap_or(0);
-    Ok(u64::try_from(nanos.div_ceil(1_000_000)).unwrap_or(u64::MAX))
-}
-
 /// Parses a time in RFC 3339. The error says what is wrong with the text.
 fn parse_date(text: &str) -> Result<OffsetDateTime, &'static str> {
     match OffsetDateTime::parse(text, &Rfc3339) {

@@ -24,6 +24,7 @@
 //! | [`durable`] | what Durable Streams have in addition: content type, lifetime, producers |
 //! | [`id`] | identifiers and random numbers |
 //! | [`time`], `store_time` | clocks and deadlines; what responses say about the time of the store |
+//! | `date` | the spellings of dates in flags and imports |
 //! | `machine` | lets the simulation replace the wall clock and the source of randomness |
 //! | [`usage`] | what is counted for metrics |
 //! | [`limits`], `capped` | limits of names, requests, streams and stored objects; lists whose parsers enforce them |
@@ -37,6 +38,7 @@
 pub mod access;
 pub(crate) mod capped;
 pub mod config;
+pub(crate) mod date;
 pub mod details;
 pub mod display;
 pub(crate) mod due;

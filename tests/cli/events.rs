@@ -220,6 +220,10 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
     assert_eq!(user.positions(&format!("read {period} --after 3")), [0; 0]);
     let in_ms = format!("read --from-time {}", new_year + 2);
     assert_eq!(user.positions(&in_ms), [2, 3]);
+    let day = "read --from-time 2026-01-01 --until 2026-01-02";
+    assert_eq!(user.positions(day), [0, 1, 2, 3]);
+    user.fails("read --from-time 20260101", "", "write 2026-01-01");
+    user.fails("read --until 2026", "", "write 2026-01-01");
     user.fails("read --from-time 1767225600", "", "like seconds");
     let without_zone = user.run("read --until 2026-01-01T00:00:00", "");
     assert!(stderr(&without_zone).contains("lacks its time zone"));
@@ -229,6 +233,20 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
         "follow --after=-1 --limit 4",
     ] {
         assert_eq!(user.positions(words), [0, 1, 2, 3], "{words}");
+    }
+}
+
+#[tokio::test]
+async fn an_append_warns_that_it_drops_the_timestamp_of_a_new_event() {
+    let (_server, _client, user) = start().await;
+    for (fields, warns) in [
+        (r#""timestamp":1767225600000"#, true),
+        (r#""timestamp":1767225600000,"position":0"#, false),
+        (r#""timestamp":null"#, false),
+    ] {
+        let output = user.run("append", &format!(r#"{{"type":"a",{fields}}}"#));
+        assert!(output.status.success(), "{fields}");
+        assert_eq!(stderr(&output).contains("`leat import`"), warns, "{fields}");
     }
 }
 

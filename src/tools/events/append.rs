@@ -41,8 +41,8 @@ struct Event {
     due_at: Option<Value>,
     #[serde(skip_serializing)]
     position: Option<u64>,
-    #[serde(rename = "timestamp", skip_serializing)]
-    _timestamp: Option<u64>,
+    #[serde(skip_serializing)]
+    timestamp: Option<u64>,
     #[serde(rename = "commands_before", skip_serializing)]
     _commands_before: Option<u64>,
     #[serde(skip_serializing)]
@@ -58,6 +58,11 @@ impl Event {
         self.metadata
             .as_ref()
             .is_some_and(|metadata| metadata.contains_key(VERSION))
+    }
+
+    /// Whether the user has chosen a timestamp. An event with a position has its timestamp from a read.
+    fn has_own_timestamp(&self) -> bool {
+        self.timestamp.is_some() && self.position.is_none()
     }
 
     /// Whether the user may have forgotten the event's schema version. An event with a position was printed by a read,
@@ -164,6 +169,12 @@ impl<'a> Append<'a> {
     }
 
     pub(crate) async fn send(&self, client: &Client<'_>) -> Result<(), BoxError> {
+        if self.events.iter().any(Event::has_own_timestamp) {
+            note(
+                "warning: `timestamp` is ignored, because an append gives its events the current time; \
+                 to keep their timestamps, use `leat import`",
+            );
+        }
         let body = serde_json::to_string(self)?;
         let call = client.call::<AppendResponse>("events", "", Some(&body), Patience::Short);
         let answer = match call.await {

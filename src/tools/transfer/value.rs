@@ -6,7 +6,7 @@
 use serde_json::value::RawValue;
 
 use crate::tools::transfer::summary::Note;
-use crate::types::{due::DueTime, error::Invalid, time::parse_rfc3339_ns};
+use crate::types::{date::parse_date_ns, due::DueTime, error::Invalid};
 
 const NS_PER_MS: u64 = 1_000_000;
 /// The plausible timestamps in milliseconds: the years 1973 to 2286. A present-day time in seconds, microseconds or
@@ -122,32 +122,7 @@ pub(super) fn due_time(raw: &RawValue) -> Result<DueTime, Invalid> {
     })
 }
 
-/// Parses RFC 3339, and what databases and languages make of it, such as `2026-01-31 13:00:00,5 +01`.
+/// Cuts off what is finer than a millisecond.
 fn date_ms(text: &str) -> Option<u64> {
-    // Refuse dates before 1970, which the parser would silently turn into 0.
-    let (date, rest) = text
-        .split_once(['T', 't', ' '])
-        .filter(|(date, _)| *date >= "1970")?;
-    let (clock, zone) =
-        rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
-    let seconds = if clock.len() == "12:00".len() {
-        ":00"
-    } else {
-        ""
-    };
-    let offset = match zone.trim_start() {
-        "UTC" | "GMT" => "Z".to_owned(),
-        // Java and Go add the name of the zone to its offset.
-        zone => match zone.split(['[', ' ']).next()? {
-            hours if hours.len() == "+01".len() => format!("{hours}:00"),
-            both if both.len() == "+0100".len() => format!("{}:{}", both.get(..3)?, both.get(3..)?),
-            offset => offset.to_owned(),
-        },
-    };
-    let ns = parse_rfc3339_ns(&format!(
-        "{date}T{}{seconds}{offset}",
-        clock.replace(',', ".")
-    ))?;
-    // PostgreSQL writes the era after the zone.
-    (!zone.ends_with(" BC")).then_some(ns / NS_PER_MS)
+    Some(parse_date_ns(text)? / NS_PER_MS)
 }
