@@ -58,7 +58,7 @@ impl OpenStream {
     /// Narrows `after` and `before` to the times of a read. `name` is one of those bounds, for the error.
     ///
     /// Returns [`Declined::EventsGone`] if the stream may have lost events since `from_time`. The timestamps of removed
-    /// events are unknown, so only a kept event from before that time shows that none is missing.
+    /// events are unknown, so a kept event or the last event of the stream must be from before that time.
     pub(super) async fn turn_times_into_positions(
         &self,
         name: &str,
@@ -82,6 +82,9 @@ impl OpenStream {
             return Ok(None);
         }
         read.after = Some(start - 1);
+        if self.last_timestamp().is_some_and(|last| last < from_time) {
+            return Ok(None);
+        }
         let oldest = self.first_position_from(0).await?;
         Ok((start <= oldest).then_some(Declined::EventsGone { oldest }))
     }

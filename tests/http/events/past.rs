@@ -1,5 +1,7 @@
 //! Reads that begin or end at a time.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::losses::trim;
@@ -105,6 +107,23 @@ async fn from_time_needs_an_earlier_event_once_the_stream_has_lost_its_start() {
         let found = page(&client, &format!("type=a&{query}")).await;
         assert_eq!(positions(&found), expected, "{query}");
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_period_after_the_last_event_is_empty_although_all_events_have_expired() {
+    let client = server().await;
+    let config = json!({"retention_policy": {"age": 20}});
+    client.put("/streams/s").json(&config).send().await.is(201);
+    fill(&client, &[10, 20]).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    for rest in ["", "&after=-1", "&after=0", "&backwards=true", "&before=0"] {
+        let found = page(&client, &format!("from_time=21{rest}")).await;
+        assert_eq!(found["events"], json!([]), "{rest}");
+    }
+    let refused = get(&client, "from_time=20").await;
+    refused.refused(409, "events_gone", "`after` must be at least 1");
+    fill(&client, &[30]).await;
+    assert_eq!(positions(&page(&client, "from_time=20&after=1").await), [2]);
 }
 
 #[apply(simulated_test!)]
