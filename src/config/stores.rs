@@ -264,7 +264,7 @@ impl UncheckedStore<'_> {
         let opened = match opened {
             Err(StartupError::NotFound) => {
                 return Err(format!(
-                    "there is no Leat store at `{url}`: check --store, or start `leat serve` once to create it"
+                    "there is no Leat store at `{url}`: check --store (LEAT_STORE)"
                 )
                 .into());
             }

@@ -200,8 +200,8 @@ pub(crate) async fn run_for(
     }
 }
 
-/// Returns the text that a server prints when it is ready: address, store, access and a first request to try. `token` is how a
-/// shell gets the root token.
+/// Returns the text that a server prints when it is ready: address, store, access, a first request and the console. `token` is
+/// how a shell gets the root token.
 #[must_use]
 pub fn banner(url: &str, store: &str, auth: &Auth, token: &str) -> String {
     banner_in_mode(Mode::Write, url, store, auth, token)
@@ -234,7 +234,7 @@ pub(crate) fn banner_in_mode(
     let reachable = url
         .replace("//0.0.0.0:", "//127.0.0.1:")
         .replace("//[::]:", "//[::1]:");
-    // Scripts find the other lines by their numbers, so this one comes last.
+    // Scripts find the lines by their numbers, so a line that may be absent comes last.
     let build = if cfg!(debug_assertions) {
         "build:  debug, which is slow; for real loads and for measuring, use `cargo run --release`\n"
     } else {
@@ -245,6 +245,7 @@ pub(crate) fn banner_in_mode(
          data:   {store}\n\
          access: {clients}{limit}\n\
          try:    curl {insecure}{reachable}/v1/basins{token}{body}\n\
+         open:   {reachable} in a browser, for the console\n\
          {build}",
         version = env!("CARGO_PKG_VERSION"),
     )
@@ -529,6 +530,15 @@ mod tests {
         let last = text.lines().last().expect("several lines");
         let has_hint = last.starts_with("build:  debug") && last.contains("cargo run --release");
         assert_eq!(has_hint, cfg!(debug_assertions), "{text}");
+    }
+
+    #[test]
+    fn the_banner_names_the_console() {
+        let text = banner("http://0.0.0.0:4437", "memory:", &Auth::Open, "");
+        assert!(
+            text.contains("http://127.0.0.1:4437 in a browser, for the console"),
+            "{text}"
+        );
     }
 
     #[test]

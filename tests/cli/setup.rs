@@ -1100,3 +1100,16 @@ async fn the_root_token_can_come_from_secrets_manager() {
         server.banner
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ignored_condition_is_not_blamed_on_permissions() {
+    for (ignored, header) in [
+        (Ignored::IfNoneMatch, "If-None-Match"),
+        (Ignored::IfMatch, "If-Match"),
+    ] {
+        let server = S3::in_process(ignored);
+        let ran = setup("s3://careless", &[], &server.variables()).await;
+        assert!(ran.step("probe").contains(header), "{}", ran.out);
+        assert!(!ran.step("probe").contains("permissions"), "{}", ran.out);
+    }
+}

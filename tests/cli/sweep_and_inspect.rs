@@ -168,11 +168,12 @@ fn commands_for_an_existing_store_fail_without_one_and_create_nothing() {
         &["inspect", "--verify"],
         &["sweep", "--dry-run"],
         &["sweep"],
+        &["serve", "--read-only", "--listen", "127.0.0.1:0"],
     ] {
         let refused = leat(&folder, args);
         assert_eq!(refused.status.code(), Some(1), "{args:?}");
         let expected = format!(
-            "there is no Leat store at `file://{}`: check --store, or start `leat serve` once to create it",
+            "there is no Leat store at `file://{}`: check --store (LEAT_STORE)\n",
             folder.display()
         );
         assert!(text(&refused).contains(&expected), "{}", text(&refused));

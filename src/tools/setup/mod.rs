@@ -17,7 +17,7 @@ use std::io::{self, Write};
 
 use crate::config::SetupConfig;
 use crate::storage::startup::{OpenedStore, StartupError};
-use crate::store::{S3Options, Source, StoreUrl, profile_config};
+use crate::store::{ProbeError, S3Options, Source, StoreUrl, profile_config};
 use crate::tools::setup::client::{Client, Failure};
 use crate::tools::setup::report::{Outcome, Report};
 use crate::tools::setup::{bucket::Bucket, plan::Target};
@@ -135,7 +135,11 @@ impl Setup {
                 ),
             ),
             Err(error) => {
-                let needed = self.target.as_ref().map(|target| {
+                let target = self
+                    .target
+                    .as_ref()
+                    .filter(|_| may_lack_permissions(&*error));
+                let needed = target.map(|target| {
                     format!(
                         "; Leat needs the permissions {}",
                         target.object_permissions()
@@ -217,4 +221,12 @@ async fn target(url: &StoreUrl, profile: Option<&str>) -> Option<Target> {
         region: region.unwrap_or_default(),
         endpoint,
     })
+}
+
+/// Whether missing permissions can explain why a store was not opened. They cannot if the probe got wrong responses or none.
+fn may_lack_permissions(error: &(dyn Error + 'static)) -> bool {
+    match error.downcast_ref() {
+        Some(StartupError::Probe(why)) => matches!(why, ProbeError::Refused { .. }),
+        _ => true,
+    }
 }
