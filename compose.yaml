@@ -2,6 +2,8 @@
 services:
   leat:
     build: .
+    # A shutdown of Leat can take 40 s, and the default is 10 s.
+    stop_grace_period: 45s
     ports: ['127.0.0.1:4437:4437']
     environment:
       LEAT_STORE: s3://leat/leat

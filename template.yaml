@@ -505,7 +505,8 @@ Resources:
             Endpoint: !Ref AlarmEmail
         - !Ref AWS::NoValue
 
-  # One failure is enough, because a quiet application makes few requests. The alarm ends after an hour without one.
+  # A single 5xx also occurs on a healthy day, for example if a stream is deleted during an append. So this alarm needs
+  # two failing minutes in an hour. More would hide the outage of a quiet application.
   FailuresAlarm:
     Type: AWS::CloudWatch::Alarm
     Properties:
@@ -522,7 +523,7 @@ Resources:
       Statistic: Sum
       Period: 60
       EvaluationPeriods: 60
-      DatapointsToAlarm: 1
+      DatapointsToAlarm: 2
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching
@@ -534,7 +535,7 @@ Resources:
     Type: AWS::Logs::MetricFilter
     Properties:
       LogGroupName: !Ref Logs
-      FilterPattern: '{ $.cause = "internal" || $.cause = "unavailable" || $.cause = "memory" }'
+      FilterPattern: '{ $.cause = "unavailable" }'
       MetricTransformations:
         - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
           MetricName: LoggedFailures
@@ -544,10 +545,39 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Properties:
       AlarmDescription: >-
-        Requests or followers fail, perhaps without a 5xx: data is damaged, the bucket fails, or the memory is full. Search
-        the log for the field "cause"
+        Requests or followers fail, perhaps without a 5xx, because the bucket fails or is slow. Search the log for the
+        cause "unavailable"
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: LoggedFailures
+      Statistic: Sum
+      Period: 60
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 2
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!Ref AlarmTopic]
+      OKActions: [!Ref AlarmTopic]
+
+  # One such line raises the alarm, which ends after an hour without another.
+  InternalFailures:
+    Type: AWS::Logs::MetricFilter
+    Properties:
+      LogGroupName: !Ref Logs
+      FilterPattern: '{ $.cause = "internal" || $.cause = "memory" }'
+      MetricTransformations:
+        - MetricNamespace: !Sub 'Leat/${AWS::StackName}'
+          MetricName: InternalFailures
+          MetricValue: '1'
+
+  InternalFailuresAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: >-
+        A request or follower has failed because of damaged data, a defect or full memory. Search the log for the causes
+        "internal" and "memory"
+      Namespace: !Sub 'Leat/${AWS::StackName}'
+      MetricName: InternalFailures
       Statistic: Sum
       Period: 60
       EvaluationPeriods: 60

@@ -145,7 +145,7 @@ WEB_MEMORY_GB, WEB_CPU_MS = 0.2, 1
 # Environments under steady load, and the seconds for which an idle one lives.
 WEB_ENVIRONMENTS, WEB_IDLE_SECONDS = 2, 375
 # Metrics in the alarms of infra/web-function.yaml, and the seconds of a live read with its default Timeout.
-WEB_ALARM_METRICS, WEB_LIVE_READ_SECONDS = 11, 54
+WEB_ALARM_METRICS, WEB_LIVE_READ_SECONDS = 12, 54
 # 20 commands a second on one stream: dollars per million for S3 with classic functions, two processes and one, and the
 # milliseconds of a command on classic functions: `just bench-few-writers`.
 SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS, SALE_FUNCTION_MS = 10.77, 5.06, 4.03, 314
@@ -215,7 +215,7 @@ IDLE_SWEEP = function(OPERATIONS["a sweep that finds nothing to do"])
 # Dollars a month for template.yaml without traffic, and what its subscriptions add to that.
 IDLE = {
     "secret with the root token": SECRET,
-    "alarms, on nine metrics": 9 * ALARM,
+    "alarms, on ten metrics": 10 * ALARM,
     "metric of the sweeper": CUSTOM_METRIC,
     f"{SWEEPS_MONTH:,} sweeps": SWEEPS_MONTH / MILLION * IDLE_SWEEP,
 }

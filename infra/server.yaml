@@ -169,6 +169,8 @@ Resources:
       ContainerDefinitions:
         - Name: leat
           Image: !Ref Image
+          # A shutdown of Leat can take 40 s, and the default is 30 s.
+          StopTimeout: 45
           PortMappings:
             - ContainerPort: 4437
           Environment:
@@ -293,7 +295,7 @@ Resources:
           Dimensions:
             - { Key: Cause, Value: $.cause }
 
-  # One failure is enough, because a quiet application makes few requests. Each alarm ends after an hour without one.
+  # One failure is enough, because a quiet application makes few requests. The alarm ends after an hour without one.
   InternalErrorsAlarm:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
@@ -313,6 +315,7 @@ Resources:
       AlarmActions: [!Ref AlarmTopicArn]
       OKActions: [!Ref AlarmTopicArn]
 
+  # One such failure also occurs on a healthy day, so this alarm needs two failing minutes in an hour.
   UnavailableAlarm:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
@@ -325,7 +328,7 @@ Resources:
       Statistic: Sum
       Period: 60
       EvaluationPeriods: 60
-      DatapointsToAlarm: 1
+      DatapointsToAlarm: 2
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching

@@ -1,7 +1,8 @@
-"""Tests the permissions boundary of all templates, and the size of template.yaml. `infra/package check` runs this."""
+"""Tests the permissions boundaries, alarms, timeouts and size of the templates. `infra/package check` runs this."""
 
 import json
 import logging
+import re
 import unittest
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,8 @@ from transform import transform
 RELEASE = ROOT / "tests/compatibility/templates/a63531e8.yaml"
 CHANGED_SINCE_RELEASE = {
     "FailuresAlarm",
+    "InternalFailures",
+    "InternalFailuresAlarm",
     "LoggedFailures",
     "LoggedFailuresAlarm",
     "LostEvents",
@@ -30,12 +33,17 @@ ROLES = {
     "examples/shop-python/template.yaml": 3,
     "examples/shop-rust/template.yaml": 3,
 }
-# A quiet application makes too few requests for an alarm that needs several failures.
+# The failing minutes in an hour that raise each alarm. A quiet application makes few requests, so one is enough,
+# except for 5xx and `unavailable`, which also occur on a healthy day.
+FUNCTION_ALARMS = {"FailuresAlarm": 2, "LoggedFailuresAlarm": 2, "InternalFailuresAlarm": 1, "ThrottlesAlarm": 1}
+SERVER_ALARMS = {"UnavailableAlarm": 2, "InternalErrorsAlarm": 1, "MemoryFullAlarm": 1, "ExpiredTokenInUseAlarm": 1}
 REQUEST_ALARMS = {
-    "template.yaml": ["FailuresAlarm", "LoggedFailuresAlarm", "ThrottlesAlarm"],
-    "infra/web-function.yaml": ["FailuresAlarm", "LoggedFailuresAlarm", "ThrottlesAlarm"],
-    "infra/server.yaml": ["InternalErrorsAlarm", "UnavailableAlarm", "MemoryFullAlarm", "ExpiredTokenInUseAlarm"],
+    "template.yaml": FUNCTION_ALARMS,
+    "infra/web-function.yaml": FUNCTION_ALARMS,
+    "infra/server.yaml": SERVER_ALARMS,
+    "examples/shop-rust/template.yaml": {"FailuresAlarm": 2},
 }
+SHUTDOWN_SECONDS_MAX = 40
 BOUNDARY = {"Ref": "PermissionsBoundary"}
 BOUNDARY_IF_SET = {"Fn::If": ["HasPermissionsBoundary", BOUNDARY, {"Ref": "AWS::NoValue"}]}
 TEMPLATE_BODY_BYTES_MAX = 51_200
@@ -81,13 +89,32 @@ class Templates(unittest.TestCase):
         for name, condition in released["Conditions"].items():
             self.assertEqual(current["Conditions"][name], condition, name)
 
-    def test_one_failed_request_raises_its_alarm_for_an_hour(self) -> None:
-        for path, names in REQUEST_ALARMS.items():
+    def test_alarms_count_the_failing_minutes_of_an_hour(self) -> None:
+        for path, expected in REQUEST_ALARMS.items():
             alarms = properties_of("AWS::CloudWatch::Alarm", transformed(ROOT / path))
-            for name in names:
+            for name, minutes in expected.items():
                 with self.subTest(f"{name} of {path}"):
                     limits = [alarms[name][key] for key in ("Threshold", "DatapointsToAlarm", "EvaluationPeriods")]
-                    self.assertEqual(limits, [0, 1, 60])
+                    self.assertEqual(limits, [0, minutes, 60])
+
+    def test_each_cause_in_the_log_of_a_function_reaches_one_alarm(self) -> None:
+        for path in ("template.yaml", "infra/web-function.yaml"):
+            template = transformed(ROOT / path)
+            minutes = [
+                (cause, alarm["DatapointsToAlarm"])
+                for log_filter in properties_of("AWS::Logs::MetricFilter", template).values()
+                for cause in re.findall(r'cause = "(\w+)"', log_filter["FilterPattern"])
+                for alarm in properties_of("AWS::CloudWatch::Alarm", template).values()
+                if alarm.get("MetricName") == log_filter["MetricTransformations"][0]["MetricName"]
+            ]
+            self.assertCountEqual(minutes, [("internal", 1), ("memory", 1), ("unavailable", 2)], path)
+
+    def test_a_container_has_time_to_shut_down(self) -> None:
+        [task] = properties_of("AWS::ECS::TaskDefinition", transformed(ROOT / "infra/server.yaml")).values()
+        self.assertGreater(task["ContainerDefinitions"][0]["StopTimeout"], SHUTDOWN_SECONDS_MAX)
+        compose = yaml_parse((ROOT / "compose.yaml").read_text(encoding="utf-8"))
+        grace_period = compose["services"]["leat"]["stop_grace_period"]
+        self.assertGreater(int(grace_period.removesuffix("s")), SHUTDOWN_SECONDS_MAX)
 
     def test_the_template_fits_into_the_request_of_the_terraform_module(self) -> None:
         # The longest name of a bucket, and twice the usual length of a version id.

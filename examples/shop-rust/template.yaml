@@ -111,8 +111,10 @@ Resources:
         - Name: FunctionName
           Value: !Ref Api
       Statistic: Sum
-      Period: 300
-      EvaluationPeriods: 1
+      Period: 60
+      # A single 5xx also occurs on a healthy day.
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 2
       Threshold: 0
       ComparisonOperator: GreaterThanThreshold
       TreatMissingData: notBreaching

@@ -13,11 +13,13 @@ groups:
           summary: Prometheus cannot scrape {{ or $labels.instance $labels.job }}
           runbook_url: docs/monitor.md#leatdown
 
-      # A restart can be too fast for LeatDown. The second line finds servers that get a new address at each start.
+      # A restart can be too fast for LeatDown. The second part is for servers that get a new address at each start.
+      # It compares those that came and went with the job's largest size, so that scaling in is not taken for crashes.
       - alert: LeatRestarts
         expr: |
           changes(leat_start_timestamp_seconds[1h]) > 2
-          or count by (job) (last_over_time(leat_start_timestamp_seconds[1h]) > time() - 3600) > 3 * count by (job) (leat_start_timestamp_seconds)
+          or count by (job) (last_over_time(leat_start_timestamp_seconds[1h]) > time() - 3600 unless leat_start_timestamp_seconds)
+            >= 3 * max_over_time(count by (job) (leat_start_timestamp_seconds)[1h:])
         labels: { severity: warning }
         annotations:
           summary: "{{ or $labels.instance $labels.job }} keeps restarting"

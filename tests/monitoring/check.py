@@ -28,6 +28,11 @@ class Trial:
     # The names of the alerts that fire or are pending now, and of those that have ended.
     active: set[str] = field(default_factory=set)
     ended: set[str] = field(default_factory=set)
+    has_finished: bool = False
+
+    async def cause(self) -> None:
+        await self.incident.cause(self.stack)
+        self.has_finished = True
 
     def note_active(self, active: set[str]) -> None:
         self.ended = (self.ended | self.active) - active
@@ -39,6 +44,8 @@ class Trial:
 
     def missing(self) -> list[str]:
         problems = []
+        if self.incident.must_finish and not self.has_finished:
+            problems.append("its steps have not finished")
         if isinstance(self.stack, Servers):
             for alert, text in self.incident.alerts.items():
                 if not any(name == alert and text in summary for name, summary in self.fired):
@@ -76,7 +83,7 @@ async def observe(prometheus: Prometheus, trials: list[Trial]) -> None:
     async with asyncio.TaskGroup() as group:
         tasks = []
         for trial in trials:
-            tasks.append(group.create_task(trial.incident.cause(trial.stack)))
+            tasks.append(group.create_task(trial.cause()))
             if isinstance(trial.stack, Functions):
                 tasks.append(group.create_task(trial.stack.sweep_regularly()))
             await asyncio.sleep(0.5)

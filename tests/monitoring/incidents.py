@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
@@ -12,7 +13,7 @@ from benches.harness.cloud import TOKEN
 from benches.harness.s3 import encode_head
 from benches.harness.servers import HEADERS
 from tests.monitoring.certificates import write_certificate
-from tests.monitoring.stacks import FEED, FEED_TAIL, RECORDS, SUBSCRIPTION, Host, Servers, Stack
+from tests.monitoring.stacks import FEED, FEED_TAIL, RECORD, RECORDS, SUBSCRIPTION, Host, Servers, Stack
 
 
 @dataclass(frozen=True)
@@ -31,6 +32,8 @@ class Incident:
     host: Host = field(default_factory=Host)
     # Alerts that must become pending or fire, and then end.
     passing: set[str] = field(default_factory=set)
+    # Whether the drill waits for the end of `cause`.
+    must_finish: bool = False
 
     @property
     def name(self) -> str:
@@ -61,6 +64,30 @@ async def healthy(stack: Stack) -> None:
     await stack.send("GET", "/v1/streams/missing/records/tail")
     await stack.send("POST", RECORDS, {"records": [{}], "match_seq_num": 99})
     await keep_appending(stack)
+
+
+async def ordinary_work(stack: Stack, seconds: float) -> None:
+    """Appends, trims what the subscription has delivered, and deletes streams that are no longer written."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        await stack.expect("PUT", "/v1/streams/chat", {})
+        await stack.expect("POST", "/v1/streams/chat/records", {"records": [{"body": RECORD}]})
+        await stack.expect("POST", RECORDS, {"records": [{"body": RECORD}]})
+        await asyncio.sleep(3)
+        await stack.trim((await stack.expect("GET", SUBSCRIPTION))["position"])
+        await stack.expect("DELETE", "/v1/streams/chat")
+
+
+async def healthy_day(stack: Stack) -> None:
+    """Servers scale from one to five and back, and two deployments follow. Functions only get the ordinary work."""
+    await stack.subscribe()
+    for added, removed in [(4, 0), (0, 4), (1, 1), (1, 1)]:
+        if isinstance(stack, Servers):
+            for _ in range(added):
+                await stack.add_server({})
+            for _ in range(removed):
+                assert await stack.stop_oldest() == 0
+        await ordinary_work(stack, DISCOVERY_SECONDS)
 
 
 async def another_server_sweeps(stack: Stack) -> None:
@@ -244,6 +271,8 @@ def failed_request(cause: str, *texts: str) -> list[str]:
     return [f'"cause":"{cause}"', '"request_id":', *texts]
 
 
+# In this time, Prometheus notices that a server has come or gone.
+DISCOVERY_SECONDS = 22
 UPLOADS = 20
 OPEN_FILES = 128
 NO_SWEEPS = {"LEAT_SWEEP_INTERVAL_MS": "0"}
@@ -254,6 +283,7 @@ LOST_EVENT = ["mails", '"lost_events":1']
 
 INCIDENTS = [
     Incident(healthy, {}, []),
+    Incident(healthy_day, {}, [], must_finish=True),
     Incident(another_server_sweeps, {}, ["does not sweep"], servers=[{}, NO_SWEEPS], function=None),
     # A function that does not run logs nothing. The template raises its alarm for that absence.
     Incident(no_sweeper, {"LeatNoSweep": ""}, ["--sweep-interval-ms is 0"], servers=[NO_SWEEPS], function=None),

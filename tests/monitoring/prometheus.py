@@ -25,10 +25,10 @@ SHORTER = {
     "30m": "40s",
     "1h": "50s",
     "900": "30",
-    "3600": "30",
+    "3600": "50",
 }
 # After this time, each rule has had the chance to fire.
-LONGEST_RULE_SECONDS = 80
+LONGEST_RULE_SECONDS = 100
 
 
 class Prometheus:
@@ -45,8 +45,7 @@ class Prometheus:
                     "authorization": {"credentials": servers.scraper_token},
                     "scheme": servers.scheme,
                     "tls_config": {"insecure_skip_verify": True},
-                    # The Prometheus Operator adds this label, which displaces that of Leat.
-                    "static_configs": [{"targets": servers.addresses, "labels": {"container": "server"}}],
+                    "file_sd_configs": [{"files": [str(servers.targets)]}],
                 }
                 for job, servers in jobs.items()
             ],

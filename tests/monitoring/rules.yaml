@@ -133,6 +133,53 @@ tests:
         exp_samples:
           - { labels: '{alertname="LeatRestarts"}', value: 1 }
 
+  - name: Scaling from one server to five and back, and two deployments, raise no alert
+    interval: 1m
+    input_series:
+      - series: leat_start_timestamp_seconds{job="leat", instance="first"}
+        values: 0+0x130 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="added-1"}
+        values: _x100 6000+0x14 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="added-2"}
+        values: _x101 6060+0x14 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="added-3"}
+        values: _x102 6120+0x14 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="added-4"}
+        values: _x103 6180+0x14 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="second"}
+        values: _x130 7800+0x10 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="third"}
+        values: _x140 8400+0x99 stale
+    promql_expr_test:
+      - expr: count_over_time(ALERTS[4h])
+        eval_time: 220m
+        exp_samples: []
+
+  - name: One of two servers keeps crashing, and the alert lasts while it is replaced
+    interval: 1m
+    input_series:
+      - series: leat_start_timestamp_seconds{job="leat", instance="steady"}
+        values: 0+0x140
+      - series: leat_start_timestamp_seconds{job="leat", instance="a"}
+        values: _x100 6000+0x1 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="b"}
+        values: _x104 6240+0x1 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="c"}
+        values: _x108 6480+0x1 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="d"}
+        values: _x112 6720+0x1 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="e"}
+        values: _x116 6960+0x1 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="f"}
+        values: _x120 7200+0x1 stale
+      - series: leat_start_timestamp_seconds{job="leat", instance="g"}
+        values: _x124 7440+0x1 stale
+    promql_expr_test:
+      - expr: sum by (alertname) (count_over_time(ALERTS{alertstate="firing"}[450s]))
+        eval_time: 130m
+        exp_samples:
+          - { labels: '{alertname="LeatRestarts"}', value: 8 }
+
   - name: A certificate for two hours raises its alerts only near its end
     interval: 1m
     input_series:

@@ -158,6 +158,34 @@ class Servers(Stack):
         self.scheme = "https" if host.has_certificate else "http"
         self.tls_folder = log.with_suffix(".tls")
         self.flags: list[str] = []
+        # The running servers by their addresses, with the oldest first.
+        self.running: dict[str, subprocess.Popen[bytes]] = {}
+        # Prometheus discovers the servers in this file.
+        self.targets = log.with_suffix(".json")
+
+    @property
+    def addresses(self) -> list[str]:
+        return list(self.running)
+
+    def write_targets(self) -> None:
+        draft = self.targets.with_suffix(".draft")
+        # The Prometheus Operator adds this label, which displaces that of Leat.
+        draft.write_text(json.dumps([{"targets": self.addresses, "labels": {"container": "server"}}]))
+        draft.replace(self.targets)
+
+    async def add_server(self, settings: dict[str, str]) -> None:
+        address = f"127.0.0.1:{free_port()}"
+        self.last_variables = self.variables | {"LEAT_LISTEN": address, "LEAT_SWEEP_INTERVAL_MS": "3000"} | settings
+        self.url = f"{self.scheme}://{address}"
+        await self.start_last()
+        self.write_targets()
+
+    async def stop_oldest(self) -> int:
+        """Takes a server out of the service discovery, stops it, and returns its exit code."""
+        process = self.running.pop(self.addresses[0])
+        self.write_targets()
+        process.terminate()
+        return await asyncio.to_thread(process.wait)
 
     def command(self, leat: Path) -> list[str]:
         if self.host.open_files_max is None:
@@ -166,6 +194,7 @@ class Servers(Stack):
 
     async def start_last(self) -> None:
         self.process = self.spawn(self.leat, self.last_variables)
+        self.running[self.last_variables["LEAT_LISTEN"]] = self.process
         await wait_until_ready(self.url, "/health")
 
     async def restart_last(self) -> None:
@@ -180,14 +209,8 @@ class Servers(Stack):
             write_certificate(self.tls_folder, seconds_left=90 * 24 * 3600)
             self.variables["LEAT_TLS_CERT"] = str(self.tls_folder / "cert.pem")
             self.variables["LEAT_TLS_KEY"] = str(self.tls_folder / "key.pem")
-        self.addresses = []
         for settings in servers:
-            address = f"127.0.0.1:{free_port()}"
-            own = {"LEAT_LISTEN": address, "LEAT_SWEEP_INTERVAL_MS": "3000"}
-            self.last_variables = self.variables | own | settings
-            self.addresses.append(address)
-            self.url = f"{self.scheme}://{address}"
-            await self.start_last()
+            await self.add_server(settings)
         await self.create_stream()
         self.scraper_token = await self.issue("prometheus", "account-metrics")
 
