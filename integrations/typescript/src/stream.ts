@@ -2,7 +2,7 @@
 //
 // Its methods check their arguments, and pass the work on to the folders beside this file; docs/design/clients.md has
 // the map. The client owns what its calls share: the connection, the declared events, the cached states of models, and
-// the open views.
+// the open views. The clients from `forStream` share all of that except for the views.
 //
 // Consistency does not depend on that shared memory, because Leat checks the condition of each append. So any number of
 // clients and processes may use one stream, and a new process only has to read more.
@@ -14,13 +14,15 @@ import type { BySubject, ModelFor, OfType, Subject, TypedQuery } from "./common/
 import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendedBatch, AppendOptions, Batch, Cursor } from "./common/types.js";
-import type { DecideOptions, Decision } from "./common/types.js";
+import type { CatchUpOptions, DecideOptions, Decision, DirectedOptions } from "./common/types.js";
 import type { Erasure, FollowOptions, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
-import type { Query, RangeOptions, ReadEvent, ReadOptions, StateOptions, WatchOptions } from "./common/types.js";
+import type { Query, RangeOptions, ReadEvent, StateOptions, WatchOptions } from "./common/types.js";
 import { Warnings } from "./common/warnings.js";
 import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
 import { withFirstId, Writer } from "./events/append.js";
 import type { DeclaredEvents } from "./events/define.js";
+import { FeedSetup } from "./events/feed-setup.js";
+import { FEED_NAME } from "./events/feed.js";
 import { createLink } from "./events/links.js";
 import { checkTypedQuery } from "./events/matching.js";
 import type { Matching } from "./events/matching.js";
@@ -44,6 +46,9 @@ import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } 
 import type { ReactionContext, SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
 import { checkNotNested, OpenViews } from "./views/view.js";
 import type { EraseWithViewsOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
+
+/** Lets `forStream` pass the parts of its client to the constructor, beside the options that are the key. */
+const parents = new WeakMap<object, CommandClient & { receiver: Receiver }>();
 
 /**
  * A client of one stream, which reads events of the type `E`, and writes those of the type `In`. Both follow from the
@@ -69,31 +74,49 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   constructor(given: Options<OnErased> & { events?: DeclaredEvents<E, In, OnErased> }) {
     checkClientOptions(given);
     const options = { ...given };
-    const warnings = new Warnings();
-    const connection = new Connection(given);
-    const declarations = new Declarations(given.events, warnings, given.undeclared);
+    const parent = parents.get(given);
+    const warnings = parent?.warnings ?? new Warnings();
+    const connection = parent?.connection ?? new Connection(given);
+    const declarations = parent?.declarations ?? new Declarations(given.events, warnings, given.undeclared);
     const path = `streams/${encodeURIComponent(given.stream)}`;
     const reader = new Reader(connection, options, path, declarations, warnings);
-    const parts = { connection, declarations, reader, warnings, options, path };
-    const turns = new Turns(connection.timeoutMs);
-    this.#client = { ...parts, writer: new Writer(parts), states: new States(parts), turns };
+    const parts = { connection, declarations, reader, warnings, options, path, isChild: parent !== undefined };
+    const turns = parent?.turns ?? new Turns(connection.timeoutMs);
+    this.#client = { ...parts, writer: new Writer(parts), states: new States(parts, parent?.states), turns };
     this.#reads = new Reads(parts);
     this.#views = new OpenViews(parts);
     this.#subscriptions = new Subscriptions(parts);
-    this.#receiver = new Receiver(parts);
+    this.#receiver = new Receiver(parts, parent?.receiver);
     this.#warnAboutUnknown("EventStream", given);
+  }
+
+  /**
+   * Returns a client for another stream of the basin, with the same options. It sends no request, and shares the
+   * connection and the cached states, so you can call it for each command. It opens and closes its own views.
+   *
+   * @example
+   * await bank.forStream("account-ann").decide(balance, withdraw(900));
+   * @throws {TypeError} if no stream can have this name.
+   */
+  forStream(name: string): EventStream<E, OnErased, In> {
+    const options = { ...this.#client.options, stream: name } as Options<OnErased>;
+    parents.set(options, { ...this.#client, receiver: this.#receiver });
+    return new EventStream<E, OnErased, In>(options);
   }
 
   /**
    * Creates the basin and the stream with infinite retention, as far as they are missing. Warns if the stream will
    * delete events. For a token that may not create them, it is enough that the stream can be read.
    *
+   * For `$all`, it creates a basin that creates streams on append, and an indexed feed with history and infinite
+   * retention. It changes no existing setting, and warns about each that differs.
+   *
    * @throws {LeatError} `permission_denied` if the token can neither create nor read the stream.
    */
   setUp(): Promise<void>;
   setUp(options?: object): Promise<void> {
     this.#warnAboutUnknown("setUp", options);
-    return setUp(this.#client);
+    return this.#client.options.stream === FEED_NAME ? new FeedSetup(this.#client).run() : setUp(this.#client);
   }
 
   /**
@@ -105,9 +128,12 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {LeatError} `event_erased`, `event_lost`, `bad_event` or `unknown_version` at an event that cannot be read,
    * `events_gone` if the read would miss events, and `other_history` or `beyond_end` if `after` or `asOf` does not fit.
    */
-  async read(query: Query<E["type"]> = [], options: RangeOptions = {}): Promise<Batch<E, OnErased>> {
+  async read(query: Query<E["type"]> = [], options: DirectedOptions = {}): Promise<Batch<E, OnErased>> {
     this.#warnAboutUnknown("read", options);
-    return (await this.#reads.forwards(query, options)) as Batch<E, OnErased>;
+    const backwards = options.backwards ?? false;
+    if (typeof backwards !== "boolean") throw new TypeError("backwards must be true or false.");
+    const batch = backwards ? this.#reads.backwards(query, options) : this.#reads.forwards(query, options);
+    return (await batch) as Batch<E, OnErased>;
   }
 
   /**
@@ -298,15 +324,16 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Yields the events that match in batches of up to 1,000, and ends at the end of the stream. It requests the next
-   * batch while you handle the present one.
+   * Yields the events that match in batches of up to 1,000, and ends at the end of the stream or range. It requests the
+   * next batch while you handle the present one.
    *
    * @throws {LeatError} with the codes of {@link read}.
    */
-  catchUp(query: Query<E["type"]> = [], options: ReadOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
+  catchUp(query: Query<E["type"]> = [], options: CatchUpOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
     this.#warnAboutUnknown("catchUp", options);
-    const { after } = options;
-    const batches = abortable(options.signal, (signal) => this.#reads.batches(query, { after, signal }));
+    const { after, before, fromTime, until, asOf } = options;
+    const range = { after, before, fromTime, until, asOf };
+    const batches = abortable(options.signal, (signal) => this.#reads.batches(query, { ...range, signal }));
     return batches as AsyncGenerator<Batch<E, OnErased>, void>;
   }
 
@@ -503,8 +530,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Returns a webhook for a `Request`, which calls the reaction of a subscription for each event, one after the other.
    *
-   * With `concurrency` and `groupByTag`, it runs those that share no key at once. If a reaction throws, the handler
-   * logs the error and answers so that Leat continues with that event.
+   * With `concurrency`, it runs those at once that share no key of `groupByTag`, or by default no stream. If a reaction
+   * throws, the handler logs the error and answers so that Leat continues with that event.
    *
    * @example
    * export const POST = shop.fetchHandler({ mails: (event) => sendMail(event) });
@@ -556,6 +583,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Removes the data and metadata of the events that match, for good. It returns when no read has them any more.
    * Name the `views` that have these events, or new processes must build them again. One that fails causes a warning.
+   *
+   * On a feed, it erases only the copies, and warns. `forStream(name).erase` reaches both the stream and the feed.
    *
    * @example
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);

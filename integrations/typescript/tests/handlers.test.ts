@@ -471,7 +471,6 @@ test("the store in memory takes a leat-next only if it names an event of the cal
 
 test("concurrency needs a whole number, a tag and a webhook", async (context) => {
   const { stream, logged } = await setUp(context);
-  assert.throws(() => stream.nodeHandler(logged(), { concurrency: 2 }), /needs groupByTag/);
   assert.throws(() => stream.nodeHandler(logged(), { concurrency: 2, groupByTag: "" }), /start of a tag/);
   for (const concurrency of [0, 1.5, NaN]) {
     assert.throws(() => stream.nodeHandler(logged(), { concurrency, groupByTag: "a" }), /at least 1/);

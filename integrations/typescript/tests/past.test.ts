@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Model } from "leat-events";
+import type { CatchUpOptions, Model } from "leat-events";
 import { added, memory, MINE, numbers, range, setUp, TAG } from "./support.js";
 import type { Added, Fault } from "./support.js";
 
@@ -154,4 +154,37 @@ test("a read from a future time gets no event that is appended while it runs", a
   const fromTime = new Date(Date.now() + 86_400_000);
   assert.deepEqual(numbers(await faulty([thenAppend]).read(MINE, { fromTime })), []);
   assert.deepEqual(numbers(await faulty([thenAppend]).readBackwards(MINE, { fromTime })), []);
+});
+
+test("read goes backwards on request, and catchUp has the bounds of read", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  const { stream } = await setUp();
+  const times: Date[] = [];
+  for (const batch of [range(1_000), [1_000, 1_001], [1_002]]) {
+    await stream.append(added(...batch));
+    const { timestamp } = (await stream.last()).event!;
+    times.push(new Date(timestamp));
+    while (Date.now() <= timestamp) await sleep(1);
+  }
+  const { cursor } = await stream.read(MINE, { limit: 5 });
+  const cases: [CatchUpOptions, number[]][] = [
+    [{ before: 1_001 }, range(1_001)],
+    [{ asOf: 0 }, [0]],
+    [{ fromTime: times[1], until: times[2] }, [1_000, 1_001]],
+    [{ until: times[1], asOf: 1_001 }, range(1_000)],
+    [{ until: times[1], asOf: 1 }, [0, 1]],
+    [{ until: times[0] }, []],
+    [{ after: cursor, before: 2 }, []],
+    [{ fromTime: new Date(Date.now() + 86_400_000) }, []],
+  ];
+  for (const [bounds, expected] of cases) {
+    const caught: number[] = [];
+    for await (const batch of stream.catchUp(MINE, bounds)) caught.push(...numbers(batch));
+    assert.deepEqual(caught, expected);
+    assert.deepEqual(numbers(await stream.read(MINE, { ...bounds, backwards: false })), expected);
+    assert.deepEqual(numbers(await stream.read(MINE, { ...bounds, backwards: true, limit: 1 })), expected.slice(-1));
+  }
+  await assert.rejects(stream.read(MINE, { until: 5 as never }), /until must be a valid Date/);
+  await assert.rejects(stream.read(MINE, { backwards: "false" as never }), /true or false/);
+  assert.equal(mock.callCount(), 0);
 });

@@ -360,6 +360,10 @@ testOfLeat("a read that would miss expired events names the cursor with which it
     await assert.rejects(stream.last([], { after }), { code: "events_gone", oldest: 3 });
   }
   assert.deepEqual(await stream.last([], { after: next }), { event: undefined, cursor: next });
+  const fromTime = new Date("2020-01-01");
+  const advice = await stream.read([], { fromTime }).then(() => "", String);
+  const after = JSON.parse(/read after (.*)\.$/.exec(advice)![1]!);
+  assert.deepEqual(await stream.read([], { fromTime, after }), { events: [], cursor: next });
 });
 
 testOfLeat("a retention causes one warning, unless the first event makes it infinite", async (context) => {

@@ -377,3 +377,19 @@ test("wrong options and an earlier release are named", async (context) => {
     message: /"records".*from: 7/,
   });
 });
+
+test("the client of the feed subscribes to its events and timers, and unsubscribes", async (context) => {
+  context.mock.method(console, "warn", () => {});
+  const { stream, options, url, deliverUntil } = await setUpReceiver(context);
+  const all = stream.forStream("$all");
+  await all.setUp();
+  for (const batchEvents of [1, 2]) await all.subscribe("a", { url, query: MINE, batchEvents });
+  await all.subscribe("b", { url, query: MINE, when: "due" });
+  await assert.rejects(stream.unsubscribe("a"), { code: "other_subscription" });
+  await stream.append([{ type: "added", tags: [TAG], data: 1, dueAt: new Date("2020-01-01") }]);
+  const got = new Map<string, unknown>();
+  const note = (name: string) => (event: StoredEvent) => got.set(name, [event.stream, event.streamPosition]);
+  await deliverUntil(all.webhookHandler({ a: note("a"), b: note("b") }), () => got.size === 2);
+  assert.deepEqual(Object.fromEntries(got), { a: [options.stream, 0], b: [options.stream, 0] });
+  for (const name of ["a", "b"]) await all.unsubscribe(name);
+});

@@ -21,6 +21,7 @@ import { canonicalQuery, matches } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
 import type { Limits } from "../http/connection.js";
 import type { Folded } from "../models/fold.js";
+import { keyPrefixOf } from "../models/identity.js";
 import { isModel, strictItems } from "../models/model.js";
 import type { AnyModel } from "../models/model.js";
 import type { States } from "../models/states.js";
@@ -105,8 +106,8 @@ export class Command {
   }
 
   async #attempt(): Promise<Appended | undefined> {
-    const { connection, turns } = this.#client;
-    const keys = this.#models.map(({ name, query }) => canonicalQuery(query) + name);
+    const { connection, options, turns } = this.#client;
+    const keys = this.#models.map(({ name, query }) => keyPrefixOf(options) + canonicalQuery(query) + name);
     const arrivalMs = performance.now();
     const turn = await turns.take(keys, this.#startMs, this.#call.signal);
     if (turn.hasWaited) this.#limits.waitedMs += performance.now() - arrivalMs;

@@ -36,19 +36,29 @@ export type StoredEvent<E extends AnyEvent = AnyEvent> = E &
   EventFields & {
     tags: readonly string[];
     position: number;
-    /** Milliseconds since 1970. */
+    /** Milliseconds since 1970. In a feed, it is the original's, so it can be earlier than the one before it. */
     timestamp: number;
     /** The time of a timer in milliseconds since 1970, rounded up to a second. */
     dueAt?: number;
     /** In a feed, the stream from which the event comes. */
     stream?: string;
+    /** In a feed, the position of the event in its own stream. */
+    streamPosition?: number;
   };
 
 /** What an erasure leaves of an event. */
 export type ErasedEvent<E extends AnyEvent = AnyEvent> = E extends AnyEvent
   ? Pick<
       StoredEvent<E>,
-      "type" | "tags" | "id" | "position" | "timestamp" | "dueAt" | "stream" | (keyof E & "commandId")
+      | "type"
+      | "tags"
+      | "id"
+      | "position"
+      | "timestamp"
+      | "dueAt"
+      | "stream"
+      | "streamPosition"
+      | (keyof E & "commandId")
     > & {
       erased: true;
       data?: undefined;
@@ -186,9 +196,20 @@ export type RangeOptions = ReadOptions & {
   before?: number;
   /** Only the events at or after this time are read. */
   fromTime?: Date;
+  /** Only the events before this time are read. */
+  until?: Date;
   /** Only the events up to this moment are read. */
   asOf?: AsOf;
 };
+
+/** The options of `read`. */
+export type DirectedOptions = RangeOptions & {
+  /** With `true`, the newest events come first, as in `readBackwards`. */
+  backwards?: boolean;
+};
+
+/** The options of `catchUp`. */
+export type CatchUpOptions = Omit<RangeOptions, "limit">;
 
 /** The options of `readBackwards`. */
 export type BackwardsOptions = RangeOptions;

@@ -17,6 +17,7 @@ import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { COMMAND_KEYS, withoutCopiedTags } from "./command-tag.js";
 import type { StoredDueTime } from "./due-time.js";
+import { withoutFeedKeys } from "./feed.js";
 import { checkMetadata } from "./options.js";
 import { checkCursor } from "./pages.js";
 import { VERSION_KEY } from "./stored-form.js";
@@ -73,7 +74,7 @@ export class Writer {
   prepare(events: readonly NewEvent[], query: Query, metadata: Record<string, string> | undefined): NewEvent[] {
     return events.map((given) => {
       const event = this.#declarations.encode(withoutCopiedTags(given, query));
-      return metadata ? { ...event, metadata: { ...metadata, ...event.metadata } } : event;
+      return withoutFeedKeys(metadata ? { ...event, metadata: { ...metadata, ...event.metadata } } : event);
     });
   }
 

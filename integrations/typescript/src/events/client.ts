@@ -13,4 +13,6 @@ export type Client = {
   warnings: Warnings;
   options: Options<"deliver">;
   path: string;
+  /** Whether the client comes from `forStream`, so that its link was made for another client. */
+  isChild: boolean;
 };

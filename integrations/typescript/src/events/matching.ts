@@ -2,7 +2,7 @@
 
 import type { TypedQuery } from "../common/narrowing.js";
 import type { AnyEvent, Appended, Batch, Cursor, DecideOptions, Decision, FollowOptions } from "../common/types.js";
-import type { RangeOptions, ReadEvent, ReadOptions } from "../common/types.js";
+import type { CatchUpOptions, DirectedOptions, RangeOptions, ReadEvent } from "../common/types.js";
 import { isQuery } from "./queries.js";
 
 /**
@@ -10,10 +10,10 @@ import { isQuery } from "./queries.js";
  * A command can append any of the events `In`.
  */
 export type Matching<E extends AnyEvent, OnErased extends "deliver" = never, In extends AnyEvent = E> = {
-  read(options?: RangeOptions): Promise<Batch<E, OnErased>>;
+  read(options?: DirectedOptions): Promise<Batch<E, OnErased>>;
   readBackwards(options?: RangeOptions): Promise<Batch<E, OnErased>>;
   last(options?: Omit<RangeOptions, "limit">): Promise<{ event: ReadEvent<E, OnErased> | undefined; cursor: Cursor }>;
-  catchUp(options?: ReadOptions): AsyncGenerator<Batch<E, OnErased>, void>;
+  catchUp(options?: CatchUpOptions): AsyncGenerator<Batch<E, OnErased>, void>;
   follow(options?: FollowOptions): AsyncGenerator<Batch<E, OnErased>, void>;
   decide(decision: Decision<ReadEvent<E, OnErased>[], In>, options?: DecideOptions): Promise<Appended | undefined>;
 };

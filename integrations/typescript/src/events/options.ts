@@ -5,7 +5,7 @@ import type { Warnings } from "../common/warnings.js";
 import { checkArray, checkWholeNumber, isOptions } from "../errors.js";
 import { withoutCopiedTag } from "./command-tag.js";
 
-const PAST = ["after", "before", "fromTime", "asOf"];
+const PAST = ["after", "before", "fromTime", "until", "asOf"];
 /** A link from the client for Python has these further fields. */
 const FIELDS_OF_PYTHON = ["expires_at", "events_url"];
 const INTERVAL_MS_MAX = 86_400_000;
@@ -20,10 +20,10 @@ const KNOWN = {
     ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch", "whileHidden"],
   ],
   setUp: [],
-  read: [...PAST, "limit", "signal"],
+  read: [...PAST, "limit", "backwards", "signal"],
   readBackwards: [...PAST, "limit", "signal"],
   last: [...PAST, "signal"],
-  catchUp: ["after", "signal"],
+  catchUp: [...PAST, "signal"],
   follow: ["after", "intervalMs", "signal"],
   state: ["asOf", "signal"],
   dropStates: ["signal"],
@@ -64,8 +64,8 @@ function checkNotBare(warnings: Warnings, method: LenientMethod, options: object
 }
 
 /** It only warns, because a writer can give its events any timestamp, and a stream can be that long. */
-function warnAboutUnits(warnings: Warnings, { asOf, fromTime, before = 0 }: RangeOptions): void {
-  for (const [name, time] of Object.entries({ asOf, fromTime })) {
+function warnAboutUnits(warnings: Warnings, { asOf, fromTime, until, before = 0 }: RangeOptions): void {
+  for (const [name, time] of Object.entries({ asOf, fromTime, until })) {
     const timeMs = (time as Date | undefined)?.getTime?.() ?? 0;
     if (!isNearNow(timeMs * 1_000) && !isNearNow(timeMs / 1_000)) continue;
     const fact = `${name} is a date in the year ${new Date(timeMs).getUTCFullYear()}.`;

@@ -10,12 +10,13 @@
 
 import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
+import { checkWholeNumber, hasCode, isUnknownField, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
 import type { Pause } from "../http/refreshes.js";
 import { withWholeCharacters } from "./data.js";
+import { FEED_NAME, noFeedForTenant } from "./feed.js";
 import type { Found } from "./found.js";
 import { queryOfLink } from "./queries.js";
 import type { Declarations } from "./stored-form.js";
@@ -138,13 +139,13 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 
   /** Yields batches of up to 1,000 events, and at least one. */
-  async *batches(query: Query, after: Cursor | undefined, options: Limits & Pace): AsyncGenerator<FoundBatch<E>, void> {
+  async *batches(query: Query, { after, before }: Range, options: Limits & Pace): AsyncGenerator<FoundBatch<E>, void> {
     const { waitSecs, intervalMs, signal } = options;
     const ahead = new ReadAhead(LARGE_PAGE_EVENTS);
     const pause = this.#connection.pauseOfFollower();
-    let cursor = checkCursor(after);
+    let cursor = after;
     // The first request does not wait, so that a wrong cursor is noticed at once.
-    let next = () => this.page(query, cursor, { signal, ahead });
+    let next = () => this.page(query, cursor, { before, signal, ahead });
     try {
       for (;;) {
         const page = await next();
@@ -156,7 +157,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
         if (!page.has_more && intervalMs) await pause(intervalMs, signal);
         cursor = { position: page.head, history: page.history };
         next = page.has_more
-          ? () => this.page(query, cursor, { limit: LARGE_PAGE_EVENTS, signal, ahead })
+          ? () => this.page(query, cursor, { before, limit: LARGE_PAGE_EVENTS, signal, ahead })
           : () => this.pageAtEnd(query, cursor, { waitSecs, signal, ahead }, pause);
       }
     } finally {
@@ -190,6 +191,23 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const [first] = events;
     if (first) return { after: { position: first.position > 0 ? first.position - 1 : null, history } };
     return { after: { position: head, history }, before: has_more ? undefined : (head ?? -1) + 1 };
+  }
+
+  /**
+   * Asks Leat whether the stream is a feed, with an empty read whose filter only a feed accepts. Returns nothing if the
+   * token may not read it.
+   */
+  async isFeed(limits: Pick<Request, "signal" | "isSingleAttempt">): Promise<boolean | undefined> {
+    const parameters = { basin: this.#options.basin, types: "record", before: 0, limit: 1 };
+    const request = { ...limits, path: `${this.#path}/events`, parameters, expects: "events" };
+    try {
+      const { body, headers } = await this.#connection.call<Page>(request);
+      return body.history !== null && namespaceOf(headers) === undefined;
+    } catch (error) {
+      if (hasCode(error, "permission_denied")) return undefined;
+      if (["invalid", "stream_not_found", "basin_not_found"].some((code) => hasCode(error, code))) return false;
+      throw error;
+    }
   }
 
   /** Returns the event at a position, also if it is erased or lost. */
@@ -296,6 +314,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
       this.#warnings.once("uncollected changes", `Leat warns about ${this.#name}: ${page.warning}`);
     }
     page.namespace = namespaceOf(answer.headers);
+    if (page.namespace && page.history === null && this.#options.stream === FEED_NAME) throw noFeedForTenant();
     page.bytes = answer.text.length;
     return page;
   }

@@ -1,6 +1,6 @@
 // Reads events for the user: forwards, backwards, in batches, and as of the past.
 
-import type { AsOf, Cursor, Query, RangeOptions, ReadOptions } from "../common/types.js";
+import type { AsOf, CatchUpOptions, Cursor, Query, RangeOptions } from "../common/types.js";
 import { checkWholeNumber, explainOldRelease, LeatError } from "../errors.js";
 import { PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Client } from "./client.js";
@@ -24,10 +24,9 @@ export class Reads {
     const query = this.#queryOf(given);
     const { after, before, limit = Infinity, signal } = await this.#rangeOf(query, options);
     const result: Result = { events: [], cursor: after };
-    const isEmpty = before !== undefined && before <= (after.position ?? -1) + 1;
     const read = new LongRead(reader, query);
     try {
-      for (let hasMore = !isEmpty; hasMore && result.events.length < limit;) {
+      for (let hasMore = !isEmpty({ after, before }); hasMore && result.events.length < limit;) {
         const missing = limit - result.events.length;
         const range = { before, limit: missing < PAGE_EVENTS_MAX ? missing : undefined, signal };
         // A read with a limit may not need the pages ahead.
@@ -50,10 +49,13 @@ export class Reads {
   }
 
   /** Yields only batches that advance. */
-  async *batches(query: Query, { after, signal }: ReadOptions, pace: Pace = {}): AsyncGenerator<Result, void> {
+  async *batches(given: Query, options: CatchUpOptions, pace: Pace = {}): AsyncGenerator<Result, void> {
     const { reader } = this.#client;
-    let position = after?.position ?? null;
-    for await (const { events, cursor } of reader.batches(this.#queryOf(query), after, { signal, ...pace })) {
+    const query = this.#queryOf(given);
+    const range = await this.#rangeOf(query, options);
+    if (isEmpty(range)) return;
+    let { position } = range.after;
+    for await (const { events, cursor } of reader.batches(query, range, { signal: options.signal, ...pace })) {
       if (cursor.position === position) continue;
       position = cursor.position;
       yield { events: reader.delivered(events), cursor };
@@ -92,28 +94,42 @@ export class Reads {
     return query;
   }
 
-  /** Turns `fromTime` into `after`, and `asOf` into `before`. Both also give the history that all pages must have. */
+  /** Turns `fromTime` into `after`, and `until` and `asOf` into `before`. Each also fixes the history of all pages. */
   async #rangeOf(query: Query, options: RangeOptions): Promise<RangeOptions & { after: Cursor }> {
-    const { asOf, limit, signal } = options;
+    const { asOf, until, limit, signal } = options;
     checkWholeNumber("limit", limit, 1);
     checkWholeNumber("before", options.before, 0);
-    const { after, before: end } = await this.#rangeFromTime(query, options);
-    const before = end === undefined ? options.before : Math.min(end, options.before ?? Infinity);
-    if (asOf === undefined) return { after, before, limit, signal };
-    const { position, history } = await this.cursorAsOf(query, asOf, signal);
-    const endAsOf = Math.min((position ?? -1) + 1, before ?? Infinity);
-    return { after: { ...after, history: after.history ?? history }, before: endAsOf, limit, signal };
+    const lastMoment = until === undefined ? undefined : new Date(timeOf("until", until) - 1);
+    let { after, before } = await this.#rangeFromTime(query, options);
+    before = before === undefined ? options.before : Math.min(before, options.before ?? Infinity);
+    for (const moment of [lastMoment, asOf]) {
+      if (moment === undefined) continue;
+      const { position, history } = await this.cursorAsOf(query, moment, signal);
+      after = { ...after, history: after.history ?? history };
+      before = Math.min((position ?? -1) + 1, before ?? Infinity);
+    }
+    return { after, before, limit, signal };
   }
 
   async #rangeFromTime(query: Query, { after, fromTime, signal }: RangeOptions): Promise<Range> {
     const cursor = checkCursor(after);
     if (fromTime === undefined) return { after: cursor };
-    const timeMs = millisecondsOf(fromTime);
-    if (timeMs === undefined) throw new TypeError("fromTime must be a valid Date.");
-    return this.#client.reader.rangeFrom(query, cursor, Math.max(timeMs, 0), signal).catch((error: unknown) => {
+    const timeMs = timeOf("fromTime", fromTime);
+    return this.#client.reader.rangeFrom(query, cursor, timeMs, signal).catch((error: unknown) => {
       throw explainOldRelease(error, "from_time", "read from a time", "0.1.12");
     });
   }
+}
+
+function isEmpty({ after, before }: Range): boolean {
+  return before !== undefined && before <= (after.position ?? -1) + 1;
+}
+
+/** Checks the option of this name, and returns it as a timestamp. */
+function timeOf(name: string, date: Date): number {
+  const timeMs = millisecondsOf(date);
+  if (timeMs === undefined) throw new TypeError(`${name} must be a valid Date.`);
+  return Math.max(timeMs, 0);
 }
 
 /** The time of a valid `Date`. Fake timers and test runners have their own class of that name. */

@@ -2,11 +2,12 @@
 
 import { hasCode } from "../errors.js";
 import type { Client } from "./client.js";
+import { FEED_NAME } from "./feed.js";
 import type { Page } from "./pages.js";
 
-const FOREVER = { retention_policy: { infinite: {} } };
+export const FOREVER = { retention_policy: { infinite: {} } };
 /** The retention of a stream for which nobody has chosen one. */
-const BUILT_IN_RETENTION_SECS = 604_800;
+export const BUILT_IN_RETENTION_SECS = 604_800;
 /** The codes for a stream that is missing, or that the token may not read. */
 const UNREADABLE = ["basin_not_found", "stream_not_found", "permission_denied"];
 
@@ -17,6 +18,11 @@ export async function setUp(client: Client): Promise<void> {
   } catch (error) {
     if (!hasCode(error, "permission_denied") || !(await isReadable(client))) throw error;
   }
+}
+
+/** Says how the stream of a client gets its index. */
+export function remedyWithoutIndex({ options, path }: Client): string {
+  return `Start one with ${options.stream === FEED_NAME ? "setUp, or with " : ""}PUT /v1/${path}/index.`;
 }
 
 async function create({ connection, options: { basin, stream } }: Client): Promise<void> {
@@ -40,7 +46,7 @@ async function checkRetention(client: Client): Promise<void> {
   warnings.once("retention", `${fact}: set its retention_policy to {"infinite":{}}.`);
 }
 
-async function isReadable(client: Client): Promise<boolean> {
+export async function isReadable(client: Client): Promise<boolean> {
   try {
     await firstPage(client);
     return true;

@@ -18,6 +18,7 @@ import { presumedTag, unmark, withClearLastTag } from "./command-tag.js";
 import { canonicalData, checkData, checkFields, checkResult, copyOf, isPlainData } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
 import { withDueAt, withStoredDueTime } from "./due-time.js";
+import { withOrigin } from "./feed.js";
 import { isBare } from "./found.js";
 import type { Found } from "./found.js";
 import { itemsOf } from "./queries.js";
@@ -140,7 +141,7 @@ export class Declarations {
 
   /** Returns a stored event as the code knows it. It does not change the stored one. */
   decode(found: Found): Found {
-    const stored = withDueAt(found);
+    const stored = withDueAt(withOrigin(found));
     const type = this.#typeOf(stored);
     if (!type) return this.#passUndeclared(stored);
     const event: Found & { commandId?: string } = { ...without(stored, "metadata"), type: type.name };

@@ -43,6 +43,10 @@ export function malformed(message: string): Refusal {
   return new Refusal(400, "bad_json", message);
 }
 
+export function taken(what: string): Refusal {
+  return new Refusal(409, "resource_already_exists", `${what} already exists`);
+}
+
 /** The kinds of fields, with their tests. */
 const KINDS = {
   after: (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= START,

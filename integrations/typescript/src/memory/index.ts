@@ -20,7 +20,7 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 type Outcome = { passed: number[]; parked?: number; hasFailed: boolean };
 
 /**
- * Has the events, states, erasures, links and subscriptions of Leat. It keeps all events, and checks no tokens.
+ * Has the events, states, erasures, links, feeds and subscriptions of Leat. It keeps all events, and checks no tokens.
  * It allows any address for a receiver, and parks an event only after a `BadEventError`.
  */
 export class MemoryStore {
@@ -51,7 +51,8 @@ export class MemoryStore {
   };
 
   /**
-   * Returns a client of a stream in this store, and creates the stream if it is missing.
+   * Returns a client of a stream in this store, and creates the stream if it is missing. For `$all`, it enables the
+   * feed, and lets the basin create streams on append.
    *
    * @example
    * const shop = new MemoryStore().open({ events });

@@ -8,23 +8,25 @@ import { randomId } from "./log.js";
 const LIFETIME_SECS = 3_600;
 const LIFETIME_SECS_MAX = 30 * 86_400;
 
-type Claims = { events: { basin: string; stream: string; query: Query }; exp: number };
+type Asked = { basin: string; stream: string; query: Query };
+type Claims = { events: { basin: string; stream?: string; prefix?: string; query: Query }; exp: number };
 
 export class Links {
   readonly #issued = new Map<string, Claims>();
 
   /** A link has the claims of a real one. The store remembers it, so it needs no signature. */
   issue(body: unknown, nowMs: number): object {
-    const { basin, stream, query, expires_in } = fieldsOf(body, {
+    const { basin, stream, prefix, query, expires_in } = fieldsOf(body, {
       basin: "text",
       stream: "text",
+      prefix: "text",
       query: "list",
       expires_in: "number",
     });
     checkRange("`expires_in`", expires_in, 1, LIFETIME_SECS_MAX);
     const events = {
       basin: required(basin, "basin"),
-      stream: required(stream, "stream"),
+      ...(prefix === undefined ? { stream: required(stream, "stream") } : { prefix }),
       query: parseQuery(required(query, "query")),
     };
     const claims = { events, exp: Math.floor(nowMs / 1_000) + (expires_in ?? LIFETIME_SECS) };
@@ -34,14 +36,14 @@ export class Links {
   }
 
   /** The query with which a link reads, if it asks for these events. */
-  permit(link: string, asked: Claims["events"], nowMs: number): Query {
+  permit(link: string, asked: Asked, nowMs: number): Query {
     const claims = this.#issued.get(link);
     if (!claims || nowMs >= 1_000 * claims.exp) {
       throw new Refusal(401, "authn", "the link is not valid, or has expired");
     }
-    const { basin, stream, query } = claims.events;
+    const { basin, stream = asked.stream, prefix = "", query } = claims.events;
     const isPermitted = asked.query.every((item) => query.some((permitted) => liesWithin(item, permitted)));
-    if (basin !== asked.basin || stream !== asked.stream || !isPermitted) {
+    if (basin !== asked.basin || stream !== asked.stream || !stream.startsWith(prefix) || !isPermitted) {
       throw new Refusal(
         403,
         "permission_denied",

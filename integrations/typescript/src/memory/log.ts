@@ -1,4 +1,4 @@
-// The events and saved states of one stream in memory.
+// The events and saved states of one stream or feed in memory.
 
 import { isSameEvent } from "../commands/repeats.js";
 import { utf8 } from "../common/bytes.js";
@@ -19,8 +19,9 @@ const STATE_BYTES_MAX = 1 << 20;
 const LARGE_PAGE_EVENTS_MAX = 10_000;
 const LARGE_PAGE_BYTES_MAX = 4 << 20;
 
-export type Stored = Event & { position: number; timestamp: number; erased?: true };
-export type Entry = { event: Stored; bytes: number; arrivalMs: number };
+export type Stored = Event & { position: number; timestamp: number; erased?: true; stream?: string };
+/** `copy` is the event's entry in the feed, and there `origin` is the metadata that the feed has added. */
+export type Entry = { event: Stored; bytes: number; arrivalMs: number; copy?: Entry; origin?: Record<string, string> };
 type Receipt = { first: number; last: number; isRepeat: boolean; warning?: string };
 
 export type Read = {
@@ -47,6 +48,30 @@ export class Log {
   readonly #followers = new Set<() => void>();
   /** A stream gets an edition with its first event. */
   #edition: string | undefined;
+  #exists = false;
+  readonly #name: string;
+  readonly #feed: Log | undefined;
+
+  /** A stream copies its changes into `feed`. A log without one is itself the feed. */
+  constructor(name: string, feed?: Log) {
+    this.#name = name;
+    this.#feed = feed;
+  }
+
+  get isFeed(): boolean {
+    return this.#feed === undefined;
+  }
+
+  get exists(): boolean {
+    return this.#exists;
+  }
+
+  create({ requestMs }: Clock): void {
+    this.#exists = true;
+    if (this.isFeed) this.#edition ??= randomId();
+    // Leat sends `null` as the type of a feed's own events.
+    this.#copyToFeed("created", { position: 0, timestamp: requestMs, type: null as never, tags: [] }, requestMs);
+  }
 
   /** The position of the next event. */
   get tail(): number {
@@ -98,18 +123,36 @@ export class Log {
   #store(events: Event[], clock: Clock): void {
     const { arrivalMs, timestamp } = clock.stamp();
     for (const event of events) {
-      this.#entries.push({
-        event: { position: this.tail, timestamp, ...event },
-        bytes: bytesOf(event),
-        arrivalMs,
-      });
+      const entry = this.#push({ position: this.tail, timestamp, ...event }, arrivalMs);
+      entry.copy = this.#copyToFeed("record", entry.event, arrivalMs);
     }
+  }
+
+  #push(event: Stored, arrivalMs: number, origin?: Entry["origin"]): Entry {
+    const entry = { event, bytes: bytesOf(event), arrivalMs, origin };
+    this.#entries.push(entry);
     this.#edition ??= randomId();
     this.wakeFollowers();
+    return entry;
+  }
+
+  #copyToFeed(change: "created" | "record", event: Stored, arrivalMs: number): Entry | undefined {
+    if (!this.#feed) return undefined;
+    const origin = {
+      "leat-type": change,
+      "leat-incarnation": this.history.repeat(2),
+      "leat-seq-num": String(event.position),
+      "leat-timestamp": String(event.timestamp),
+    };
+    const metadata = { ...origin, ...event.metadata };
+    return this.#feed.#push({ ...event, position: this.#feed.tail, stream: this.#name, metadata }, arrivalMs, origin);
   }
 
   /** A read waits in real time, as its client does. */
   async read(read: Read, signal: AbortSignal | undefined): Promise<Page> {
+    if (this.isFeed && (read.fromTime ?? read.until) !== undefined) {
+      throw invalid("a feed cannot be read by time: read its streams, or use `after` and `before`");
+    }
     const isSlice = read.limit !== undefined && read.history === undefined && read.waitSecs === undefined;
     this.checkCursor(isSlice ? undefined : read.after, read.history);
     const deadline = performance.now() + 1_000 * (read.waitSecs ?? 0);
@@ -151,19 +194,27 @@ export class Log {
     if (matchesEverything(query) && !given.confirm_all && !given.dry_run) {
       throw invalid('this query matches every event: to erase all of them, add `"confirm_all":true`');
     }
-    const entries = this.matching(query, 0).filter(({ event }) => !event.erased);
-    const numbers = { records: entries.length, copies: 0, searched: this.tail, is_complete: true };
+    const entries = this.matching(query, 0).filter(({ event }) => !event.erased && event.type !== null);
+    const copied = entries.flatMap(({ copy }) => (copy && !copy.event.erased ? copy : []));
+    const copies = this.#feed?.exists ? copied.length : 0;
+    const numbers = { records: entries.length, copies, searched: this.tail, is_complete: true };
     if (given.dry_run) {
       const named = query.flatMap(({ tags = [] }) => tags);
       const otherTags = entries.flatMap(({ event }) => [...new Set(event.tags)]).filter((tag) => !named.includes(tag));
       return { ...numbers, types: countsOf(entries.map(({ event }) => event.type)), other_tags: countsOf(otherTags) };
     }
+    this.#eraseEntries(entries);
+    if (this.#feed) this.#feed.#eraseEntries(copied);
+    return numbers;
+  }
+
+  #eraseEntries(entries: readonly Entry[]): void {
     for (const entry of entries) {
       entry.event = {
         ...entry.event,
         data: undefined,
         data_base64: undefined,
-        metadata: { "leat-erased": "true" },
+        metadata: { ...entry.origin, "leat-erased": "true" },
         erased: true,
       };
       entry.bytes = bytesOf(entry.event);
@@ -175,7 +226,6 @@ export class Log {
       if (isTouched) this.#states.delete(key);
     }
     if (entries.length > 0) this.#beginEdition(entries.map(({ event }) => event.position));
-    return numbers;
   }
 
   dropStates(): void {
@@ -204,7 +254,7 @@ export class Log {
     const isFull = events.length < found.length || events.length === limit;
     const last = isFull ? events.at(-1)?.position : undefined;
     // As in Leat, `head` and the other small fields follow the events.
-    const common = { oldest: 0, history: this.history, edition: this.#edition, mark, erased };
+    const common = { oldest: 0, history: this.#exists ? this.history : null, edition: this.#edition, mark, erased };
     if (isBackwards) {
       const next = last ?? Math.min(from, end);
       return { state, events, head: positionOrNull(end - 1, after), next, has_more: next > from, ...common };

@@ -1,18 +1,20 @@
 // The routes of Leat that the client uses, on streams in memory.
 
 import type { Query } from "../common/types.js";
-import { attempt, checkName, fieldsOf, invalid, malformed, parseQuery, Refusal, required, START } from "./checks.js";
+import { FEED_NAME } from "../events/feed.js";
+import { FOREVER } from "../events/setup.js";
+import { Basin } from "./basin.js";
+import { attempt, fieldsOf, invalid, malformed, parseQuery, Refusal, required, START, taken } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { Links } from "./links.js";
-import { Log } from "./log.js";
-import type { Read } from "./log.js";
+import type { Log, Read } from "./log.js";
 import { isMark } from "./marks.js";
 import { Subscription } from "./subscription.js";
 
 const RANGE_PARAMETERS = ["after", "before", "from_time", "until", "history", "backwards", "limit"];
 const READ_PARAMETERS = ["basin", "link", "query", ...RANGE_PARAMETERS, "wait", "max_age_ms", "state", "since"];
-
-type Basin = { streams: Map<string, Log>; subscriptions: Map<string, Subscription> };
+/** The only kind of feed in memory is the one that `setUp` enables. */
+const FEED = { name: FEED_NAME, bodies: true, history: true, ...FOREVER, state: "active" };
 
 /** `path` has the decoded segments after `/v1/`. */
 export type Call = {
@@ -36,17 +38,20 @@ export class Routes {
     return [...this.#basins.values()].flatMap(({ subscriptions }) => [...subscriptions.values()]);
   }
 
-  /** Creates a stream and its basin, as far as they are missing. */
-  ensureStream(basin: string, stream: string): void {
-    if (!this.#basins.has(basin)) this.#createBasin(basin);
-    if (!this.#basin(basin).streams.has(stream)) this.#createStream(basin, stream);
+  /** Creates a stream or the feed, and its basin, as far as they are missing. */
+  ensureStream(basinName: string, stream: string): void {
+    if (!this.#basins.has(basinName)) this.#createBasin(basinName);
+    const basin = this.#basin(basinName);
+    if (stream === FEED_NAME) {
+      basin.enableFeed();
+      basin.createsOnAppend = true;
+    }
+    if (!basin.has(stream)) basin.createStream(stream);
   }
 
   /** Lets all reads that wait check their links again. */
   wakeFollowers(): void {
-    for (const { streams } of this.#basins.values()) {
-      for (const log of streams.values()) log.wakeFollowers();
-    }
+    for (const basin of this.#basins.values()) basin.wakeFollowers();
   }
 
   /** Throws a `Refusal` for any answer that is no success. */
@@ -68,17 +73,30 @@ export class Routes {
       return this.#subscription(name, rest[1], call);
     }
     switch (route) {
-      case "POST basins":
-        this.#createBasin(required(fieldsOf(body, { basin: "text", config: "any" }).basin, "basin"));
+      case "POST basins": {
+        const given = fieldsOf(body, { basin: "text", config: "any" });
+        this.#createBasin(required(given.basin, "basin"), Object(given.config));
         return Response.json({}, { status: 201 });
+      }
+      case "GET basins/*":
+        return Response.json({ create_stream_on_append: this.#basin(name).createsOnAppend });
+      case "GET basins/*/feed":
+        if (!this.#basin(name).hasFeed) throw new Refusal(404, "feed_not_found", `basin \`${name}\` has no feed`);
+        return Response.json(FEED);
+      case "PUT basins/*/feed":
+        if (!fieldsOf(body, { history: "flag", retention_policy: "any" }).history) {
+          throw invalid('a feed in memory needs `"history":true`');
+        }
+        this.#basin(name).enableFeed();
+        return Response.json(FEED);
       case "POST streams":
-        this.#createStream(basin, required(fieldsOf(body, { stream: "text", config: "any" }).stream, "stream"));
+        this.#basin(basin).createStream(required(fieldsOf(body, { stream: "text", config: "any" }).stream, "stream"));
         return Response.json({}, { status: 201 });
       case "GET streams/*":
         this.#log(basin, name);
-        return Response.json({ retention_policy: { infinite: {} } });
+        return Response.json(FOREVER);
       case "POST streams/*/events": {
-        const { isRepeat, ...receipt } = this.#log(basin, name).append(body, this.#clock);
+        const { isRepeat, ...receipt } = this.#basin(basin).logForAppend(name).append(body, this.#clock);
         return Response.json(receipt, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
       }
       case "PUT streams/*/state":
@@ -107,7 +125,9 @@ export class Routes {
       read.checkAccess = permit;
       read.state = undefined;
     }
-    return Response.json(await this.#log(basin, stream).read(read, signal));
+    const log = this.#basin(basin).logForRead(stream);
+    if (parameters.has("types") && !log.isFeed) throw invalid("`types` filters a feed, and this stream is none");
+    return Response.json(await log.read(read, signal));
   }
 
   /** Answers one of several reads. After `null`, the client sends it alone, and gets the refusal. */
@@ -145,7 +165,7 @@ export class Routes {
     return Response.json(found.describe());
   }
 
-  #createBasin(name: string): void {
+  #createBasin(name: string, config: { create_stream_on_append?: boolean } = {}): void {
     if (!/^[a-z\d][a-z\d-]{6,46}[a-z\d]$/.test(name)) {
       throw malformed(
         `a basin name must have 8 to 48 characters of a-z, 0-9 and "-", without "-" at its ends, ` +
@@ -153,14 +173,7 @@ export class Routes {
       );
     }
     if (this.#basins.has(name)) throw taken(`basin \`${name}\``);
-    this.#basins.set(name, { streams: new Map(), subscriptions: new Map() });
-  }
-
-  #createStream(basin: string, name: string): void {
-    checkName("the name of a stream", name);
-    const { streams } = this.#basin(basin);
-    if (streams.has(name)) throw taken(`stream \`${name}\``);
-    streams.set(name, new Log());
+    this.#basins.set(name, new Basin(this.#clock, config.create_stream_on_append === true));
   }
 
   #basin(name: string): Basin {
@@ -170,9 +183,7 @@ export class Routes {
   }
 
   #log(basin: string, name: string): Log {
-    const log = this.#basin(basin).streams.get(name);
-    if (!log) throw new Refusal(404, "stream_not_found", `stream \`${name}\` does not exist`);
-    return log;
+    return this.#basin(basin).log(name);
   }
 }
 
@@ -189,6 +200,8 @@ function queryIn(parameters: URLSearchParams): Query {
 
 function parseRead(parameters: URLSearchParams, query: Query): Read {
   for (const name of parameters.keys()) {
+    // The client sends this filter only in an empty read, to recognise a feed.
+    if (name === "types" && parameters.get("before") === "0") continue;
     if (!READ_PARAMETERS.includes(name)) throw badParameter(`a store in memory lacks the query parameter \`${name}\``);
   }
   const after = parameters.get("after") === String(START) ? START : numberIn(parameters, "after");
@@ -220,10 +233,6 @@ function numberIn(parameters: URLSearchParams, name: string): number | undefined
 
 function badParameter(message: string): Refusal {
   return new Refusal(400, "bad_query", message);
-}
-
-function taken(what: string): Refusal {
-  return new Refusal(409, "resource_already_exists", `${what} already exists`);
 }
 
 function lacking({ method, path }: Call): Refusal {

@@ -62,8 +62,8 @@ export class Subscription {
     this.name = name;
     this.#basin = basin;
     this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag, when };
-    this.settings = checked(settings, this.#fixed);
     this.#log = logOf(this.#fixed.stream);
+    this.settings = checked(settings, this.#fixed, this.#log);
     this.#log.checkCursor(undefined, history);
     checkRange("`position`", position, 0, this.#log.tail);
     this.#agenda = new Agenda(this.#log, when, position ?? this.#log.tail, clock.nowMs);
@@ -86,7 +86,7 @@ export class Subscription {
     const removals = Object.fromEntries(
       removed.filter((field) => field !== "query").map((field) => [field, undefined]),
     );
-    const settings = checked({ ...this.settings, ...changes, ...removals }, this.#fixed);
+    const settings = checked({ ...this.settings, ...changes, ...removals }, this.#fixed, this.#log);
     if (nextQuery) {
       this.#skipOthers();
       this.#fixed.query = nextQuery;
@@ -100,6 +100,7 @@ export class Subscription {
       name: this.name,
       ...this.#fixed,
       ...this.settings,
+      stream: this.#log.isFeed ? null : this.#fixed.stream,
       headers: undefined,
       position: this.#agenda.position,
       tail: this.#log.tail,
@@ -167,7 +168,7 @@ export class Subscription {
   }
 }
 
-function checked(settings: Settings, { group_by_tag: groupByTag, when }: Fixed): Settings {
+function checked(settings: Settings, { group_by_tag: groupByTag, when }: Fixed, log: Log): Settings {
   const { url, queue, headers = {} } = settings;
   if ((url === undefined) === (queue === undefined)) throw invalid("give either `url` or `queue`");
   if (url !== undefined && !(URL.canParse(url) && /^https?:/i.test(url))) {
@@ -183,6 +184,7 @@ function checked(settings: Settings, { group_by_tag: groupByTag, when }: Fixed):
     }
   }
   if (when === "due" && settings.delay_ms) throw invalid('`"when":"due"` excludes `delay_ms`');
+  if (log.isFeed && settings.delay_ms) throw invalid("a subscription of the feed has no `delay_ms`: use a timer");
   checkRange("`delay_ms`", settings.delay_ms, 0, DELAY_MS_MAX);
   checkRange("`batch_events`", settings.batch_events, 1, BATCH_EVENTS_MAX);
   checkRange("`batch_bytes`", settings.batch_bytes, 4_096, 8 << 20);

@@ -1,4 +1,4 @@
-// The states that a client has kept most recently.
+// The states that a client and those from its `forStream` have kept most recently.
 
 import type { Snapshot } from "./fold.js";
 import { charactersOf } from "./identity.js";
@@ -24,6 +24,12 @@ export class Cache {
     for (const oldest of this.#snapshots.keys()) {
       if (this.#snapshots.size <= STATES_MAX && this.#characters <= CHARACTERS_MAX) break;
       this.delete(oldest);
+    }
+  }
+
+  deleteWithPrefix(prefix: string): void {
+    for (const key of this.#snapshots.keys()) {
+      if (key.startsWith(prefix)) this.delete(key);
     }
   }
 

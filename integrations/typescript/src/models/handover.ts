@@ -81,9 +81,9 @@ export async function renewedState(
   return handedState(client, identity);
 }
 
-function startFor({ connection, options, warnings }: Client, identity: Identity): Start | undefined {
+function startFor({ connection, options, warnings, isChild }: Client, identity: Identity): Start | undefined {
   const { name } = identity.model;
-  if (connection.link.start === undefined) return undefined;
+  if (isChild || connection.link.start === undefined) return undefined;
   const start = parseStart(connection.link.start);
   if (start.name !== name) return undefined;
   // After a deployment, an open page still has the code that belongs to its first link.

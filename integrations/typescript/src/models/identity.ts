@@ -18,7 +18,7 @@ export type Identity = {
   model: AnyModel;
   declarations: Declarations;
   savedName: string;
-  /** Identifies the state among those of the stream. */
+  /** Identifies the state among those of all streams of the basin. */
   key: string;
   initialJson: string;
   erased: "error" | "skip" | "deliver";
@@ -49,7 +49,13 @@ export function identify(model: AnyModel, options: Options<"deliver">, declarati
   const { types, code: casts } = declarations.identityOf(query);
   const parts = [initialJson, code, types, casts, codeVersion, erased, lost, from];
   const savedName = `${name};${hash(JSON.stringify(parts))}`;
-  return { model, declarations, savedName, key: JSON.stringify([savedName, query]), initialJson, erased };
+  const key = keyPrefixOf(options) + JSON.stringify([savedName, query]);
+  return { model, declarations, savedName, key, initialJson, erased };
+}
+
+/** Begins the keys of a stream's states and turns, which the clients of several streams keep in one place. */
+export function keyPrefixOf({ stream }: Pick<Options, "stream">): string {
+  return JSON.stringify(stream);
 }
 
 export const NO_SAMPLE: Sample = { first: [], later: [], types: [], isFull: false, result: "" };

@@ -15,6 +15,7 @@
 import type { Cursor } from "../common/types.js";
 import { hasCode, isUnknownField, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
+import { warnAboutReference } from "../events/feed.js";
 import { LongRead } from "../events/long-read.js";
 import { START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
@@ -24,7 +25,7 @@ import { Cache } from "./cache.js";
 import { Fold } from "./fold.js";
 import type { Folded, Snapshot } from "./fold.js";
 import { handedState, renewedState } from "./handover.js";
-import { identify, NO_SAMPLE, reproduces } from "./identity.js";
+import { identify, keyPrefixOf, NO_SAMPLE, reproduces } from "./identity.js";
 import type { Identity, Sample } from "./identity.js";
 import { checkModel, isCapacity, withStoredNames } from "./model.js";
 import type { AnyModel } from "./model.js";
@@ -78,10 +79,11 @@ type Step = { fold: Fold; page: Page };
 /** The states of the models of one client. */
 export class States {
   readonly #client: Client;
-  #cache = new Cache();
+  readonly #cache: Cache;
 
-  constructor(client: Client) {
+  constructor(client: Client, parent?: States) {
     this.#client = client;
+    this.#cache = parent ? parent.#cache : new Cache();
   }
 
   /** Checks a model of the user, and returns it with the stored names in its queries. */
@@ -130,7 +132,7 @@ export class States {
   /** Drops the saved states of the stream. That changes its edition, so other clients drop their cached ones. */
   async drop(signal: AbortSignal | undefined): Promise<void> {
     const { connection, options, path } = this.#client;
-    this.#cache = new Cache();
+    this.#cache.deleteWithPrefix(keyPrefixOf(options));
     try {
       await connection.call({ method: "DELETE", path: `${path}/state`, parameters: { basin: options.basin }, signal });
     } catch (cause) {
@@ -337,6 +339,7 @@ export class States {
       const remedy = 'To count it, use { ...capacity(…), erased: "deliver" }. With "skip" there, this warning ends.';
       this.#warn("skipped unit", identity, `${fact} ${remedy}`);
     }
+    for (const event of events) warnAboutReference(this.#client.warnings, event);
     return this.#client.reader.accepted(events, erased);
   }
 

@@ -15,6 +15,7 @@ import type { Client } from "../events/client.js";
 import { checkInterval } from "../events/options.js";
 import { WAIT_SECS } from "../events/pages.js";
 import type { Page } from "../events/pages.js";
+import { remedyWithoutIndex } from "../events/setup.js";
 import { isTemporary } from "../http/connection.js";
 import type { Pause } from "../http/refreshes.js";
 import type { Folded } from "./fold.js";
@@ -152,9 +153,9 @@ export class Watch {
   }
 
   #noIndex(): LeatError {
-    const { options, path } = this.#client;
+    const { options } = this.#client;
     const fact = `watch needs an index of ${JSON.stringify(options.stream)} to notice erasures.`;
-    return new LeatError("no_index", `${fact} Start one with PUT /v1/${path}/index.`);
+    return new LeatError("no_index", `${fact} ${remedyWithoutIndex(this.#client)}`);
   }
 }
 

@@ -130,9 +130,6 @@ function checkWebhookOptions(options: HandlerOptions): void {
       `groupByTag must be the start of a tag, such as "order:", but is ${JSON.stringify(groupByTag)}.`,
     );
   }
-  if (concurrency > 1 && groupByTag === undefined) {
-    throw new TypeError('concurrency needs groupByTag, such as "order:", which says which events keep their order.');
-  }
 }
 
 function endByClosing(call: Call): void {

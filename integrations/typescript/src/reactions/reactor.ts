@@ -113,7 +113,12 @@ export class Reactor {
   }
 
   #warnWithoutKeys({ subscription_id: name, events }: Envelope): void {
-    const { groupByTag } = this.#options;
+    const { concurrency = 1, groupByTag } = this.#options;
+    if (concurrency > 1 && groupByTag === undefined && events.some(({ type, stream }) => type && !stream)) {
+      const fact = `The events of "${name}" come from one stream, so they run one at a time.`;
+      const remedy = 'To use concurrency, add groupByTag, such as "order:".';
+      this.#receiver.warnings.once(`keys of ${name}`, `${fact} ${remedy}`);
+    }
     if (groupByTag === undefined || events.length < KEYLESS_EVENTS_MIN) return;
     if (events.some((event) => keysOf(event, groupByTag).length > 0)) return;
     const fact = `No event in a batch of "${name}" has a tag that begins with ${JSON.stringify(groupByTag)}`;

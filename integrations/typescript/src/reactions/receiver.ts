@@ -2,10 +2,11 @@
 
 import { isBuiltIn } from "../common/built-ins.js";
 import type { Options } from "../common/types.js";
-import { Warnings } from "../common/warnings.js";
+import type { Warnings } from "../common/warnings.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { withWholeCharacters } from "../events/data.js";
+import { warnAboutReference, withOrigin } from "../events/feed.js";
 import type { Found } from "../events/found.js";
 import type { Reader } from "../events/pages.js";
 import type { Declarations } from "../events/stored-form.js";
@@ -29,18 +30,22 @@ export type Envelope = {
 
 export class Receiver {
   /** The `groupByTag` of each queue to which this client has subscribed. A message does not name it. */
-  readonly groupPrefixes = new Map<string, string | undefined>();
-  readonly warnings = new Warnings();
+  readonly groupPrefixes: Map<string, string | undefined>;
+  readonly warnings: Warnings;
   readonly #reader: Reader;
   readonly #declarations: Declarations;
   readonly #signatures: Signatures;
   readonly #options: Options<"deliver">;
-  readonly #orders = new Map<string, CallOrder>();
+  readonly #orders: Map<string, CallOrder>;
 
-  constructor({ connection, declarations, reader, options }: Client) {
+  /** Subscriptions belong to the basin, so the receivers of its streams share what they know about them. */
+  constructor({ connection, declarations, reader, warnings, options }: Client, parent?: Receiver) {
+    this.groupPrefixes = parent ? parent.groupPrefixes : new Map();
+    this.warnings = warnings;
     this.#declarations = declarations;
     this.#reader = reader;
-    this.#signatures = new Signatures(connection);
+    this.#signatures = parent ? parent.#signatures : new Signatures(connection);
+    this.#orders = parent ? parent.#orders : new Map();
     this.#options = options;
   }
 
@@ -75,6 +80,7 @@ export class Receiver {
     const events: Found[] = [];
     for (const element of sent) {
       const event = element.reference ? await this.#read(element) : element;
+      warnAboutReference(this.warnings, event);
       // A timer can wait for years, so its erasure is to be expected.
       if (event.erased && envelope.when === "due") continue;
       if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
@@ -104,13 +110,15 @@ export class Receiver {
     return envelope;
   }
 
-  async #read({ position, timestamp }: Sent): Promise<Sent> {
+  async #read(sent: Sent): Promise<Sent> {
+    // A resent event of a feed no longer has the time of its collection.
+    const { position, timestamp } = withOrigin(sent);
     try {
       const event = await this.#reader.at(position);
       // The placeholder of a repair need not have the timestamp of its event.
       if (event?.lost) return event;
       // A message can outlast its stream, and the position then belongs to another event.
-      if (event?.timestamp !== timestamp) throw this.#reader.otherHistory();
+      if (!event || withOrigin(event).timestamp !== timestamp) throw this.#reader.otherHistory();
       return event;
     } catch (error) {
       if (hasCode(error, "events_gone")) return { position, timestamp, type: "", tags: [], expired: 1 };

@@ -1,7 +1,8 @@
 // Decides which events of a batch may begin, and which are done. It has no clock and no I/O.
 //
-// Reactions may run in parallel, but events that share a *key* (a tag with the prefix `groupByTag`) must keep their
-// order. That must also hold after a failure, when Leat redelivers everything from the first unfinished event on.
+// Reactions may run in parallel, but events that share a *key* must keep their order. A key is a tag with the prefix
+// `groupByTag`, or without that option the event's stream. The order must also hold after a failure, when Leat
+// redelivers everything from the first unfinished event on.
 //
 // So an event waits not only for its *predecessor*, the last earlier event with one of its keys, but for all events up
 // to that one. Take the batch A1, B1, B2. If B2 began as soon as B1 had ended, a failure of A1 would run B1 again,
@@ -25,7 +26,7 @@ export class Schedule {
   #begun = 0;
   #done = 0;
 
-  constructor(events: readonly Sent[], { concurrency = 1, groupByTag = "" }: HandlerOptions) {
+  constructor(events: readonly Sent[], { concurrency = 1, groupByTag }: HandlerOptions) {
     this.#concurrency = concurrency;
     this.#predecessors = predecessorsOf(events, groupByTag);
   }
@@ -72,7 +73,7 @@ export class Schedule {
 }
 
 /** For each event, the last earlier one that shares a key with it, or -1. An event with unknown keys runs alone. */
-function predecessorsOf(events: readonly Sent[], prefix: string): number[] {
+function predecessorsOf(events: readonly Sent[], prefix: string | undefined): number[] {
   const lastOfKey = new Map<string | undefined, number>();
   let lastGap = -1;
   return events.map((event, index) => {
@@ -80,7 +81,7 @@ function predecessorsOf(events: readonly Sent[], prefix: string): number[] {
       lastGap = index;
       return index - 1;
     }
-    const ownKeys = keysOf(event, prefix);
+    const ownKeys = prefix === undefined ? [event.stream] : keysOf(event, prefix);
     // The events without a key share one.
     const keys = ownKeys.length > 0 ? ownKeys : [undefined];
     const predecessor = Math.max(lastGap, ...keys.map((key) => lastOfKey.get(key) ?? -1));

@@ -3,6 +3,8 @@
 import type { Query } from "../common/types.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
+import { FEED_NAME } from "../events/feed.js";
+import type { Reader } from "../events/pages.js";
 import { canonicalQuery, matchesEverything } from "../events/queries.js";
 import type { Declarations } from "../events/stored-form.js";
 import type { Connection } from "../http/connection.js";
@@ -38,12 +40,14 @@ type Shown = Record<string, unknown> & {
 export class Subscriptions {
   readonly #connection: Connection;
   readonly #declarations: Declarations;
+  readonly #reader: Reader;
   readonly #basin: string;
   readonly #stream: string;
 
-  constructor({ connection, declarations, options: { basin, stream } }: Client) {
+  constructor({ connection, declarations, reader, options: { basin, stream } }: Client) {
     this.#declarations = declarations;
     this.#connection = connection;
+    this.#reader = reader;
     this.#basin = basin;
     this.#stream = stream;
   }
@@ -64,7 +68,7 @@ export class Subscriptions {
   async unsubscribe(name: string, signal: AbortSignal | undefined): Promise<void> {
     const found = await this.#find(name, signal);
     if (!found) return;
-    this.#checkIsOwn(name, found);
+    await this.#checkIsOwn(name, found, signal);
     await this.#connection.call({ method: "DELETE", path: this.#pathOf(name), signal });
   }
 
@@ -94,7 +98,7 @@ export class Subscriptions {
 
   /** Sends only differences, because each change costs a write and ends the pause after a failed call. */
   async #change(name: string, found: Shown, options: SubscribeOptions): Promise<void> {
-    this.#checkIsOwn(name, found);
+    await this.#checkIsOwn(name, found, options.signal);
     checkWhen(name, found, options.when ?? "arrival");
     const fixed = fixedDifference(found, options);
     if (fixed) {
@@ -126,9 +130,10 @@ export class Subscriptions {
     if (dropped) console.warn(`The subscription ${JSON.stringify(name)} has a new query. ${dropped}`);
   }
 
-  /** All streams of a basin share the names of subscriptions. */
-  #checkIsOwn(name: string, { stream }: Shown): void {
+  /** All streams of a basin share the names of subscriptions. One of the feed names no stream. */
+  async #checkIsOwn(name: string, { stream }: Shown, signal: AbortSignal | undefined): Promise<void> {
     if (stream === this.#stream) return;
+    if (!stream && ((await this.#reader.isFeed({ signal })) ?? this.#stream === FEED_NAME)) return;
     const followed = stream ? `the stream ${JSON.stringify(stream)}` : "the feed";
     throw new LeatError(
       "other_subscription",

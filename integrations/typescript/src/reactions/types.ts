@@ -70,11 +70,11 @@ type ContentOptions = {
 
 /** The options of a webhook. */
 export type HandlerOptions = ContentOptions & {
-  /** The most reactions that run at once for one subscription. More than the default of 1 needs `groupByTag`. */
+  /** The most reactions that run at once for one subscription. Default: 1. */
   concurrency?: number;
   /**
    * Each tag that begins with this is a key. Events that share a key keep their order, and so do all events without
-   * a key.
+   * a key. By default, the events of each stream keep their order, which suits a feed.
    */
   groupByTag?: string;
 };

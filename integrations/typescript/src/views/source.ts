@@ -7,6 +7,7 @@ import { LongRead } from "../events/long-read.js";
 import { LARGE_PAGE_EVENTS, START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
 import type { Page, PageOptions } from "../events/pages.js";
+import { remedyWithoutIndex } from "../events/setup.js";
 import type { Limits } from "../http/connection.js";
 import { isThrottled } from "../http/throttling.js";
 import { asksForAll, titleOf } from "./definition.js";
@@ -168,9 +169,9 @@ export class Source {
   }
 
   #noIndex(): LeatError {
-    const { options, path } = this.#client;
+    const { options } = this.#client;
     const fact = `${titleOf(this.#view)} needs an index of ${JSON.stringify(options.stream)} to notice erasures.`;
-    return new LeatError("no_index", `${fact} Start one with PUT /v1/${path}/index.`);
+    return new LeatError("no_index", `${fact} ${remedyWithoutIndex(this.#client)}`);
   }
 
   #marksUnsupported(): LeatError {

@@ -49,6 +49,7 @@ test(
     assert.equal(warnings().length, 0);
 
     const feed = open(readerUrl, "$all");
+    await feed.setUp();
     assert.deepEqual([await feed.state(count), await feed.state(count)], [1_000, 1_000]);
     assert.equal(warnings().length, 1);
   },

@@ -1,0 +1,131 @@
+// Creates a basin with an indexed feed, as far as they are missing, and warns about settings that differ.
+//
+// Each step reads first. So it changes nothing that an operator has chosen, a complete setup costs no write, and the
+// next call finishes an interrupted one.
+
+import { hasCode } from "../errors.js";
+import { namespaceOf } from "../http/connection.js";
+import type { Request } from "../http/connection.js";
+import type { Client } from "./client.js";
+import { FEED_NAME } from "./feed.js";
+import type { Page } from "./pages.js";
+import { BUILT_IN_RETENTION_SECS, FOREVER, isReadable } from "./setup.js";
+
+type Retention = { retention_policy?: { age?: number } | null };
+type Feed = Retention & { name: string; history: boolean; bodies: boolean; state: "enabling" | "active" | "removing" };
+type Basin = { create_stream_on_append?: boolean; default_stream_config?: Retention | null };
+
+export class FeedSetup {
+  readonly #client: Client;
+  readonly #basinPath: string;
+  readonly #basinName: string;
+
+  constructor(client: Client) {
+    this.#client = client;
+    this.#basinPath = `basins/${encodeURIComponent(client.options.basin)}`;
+    this.#basinName = JSON.stringify(client.options.basin);
+  }
+
+  async run(): Promise<void> {
+    try {
+      const feed = await this.#ensureFeed();
+      if (!feed) return;
+      this.#checkFeed(feed);
+      this.#checkBasin(await this.#call({ path: this.#basinPath }));
+      if (await this.#mayLackIndex()) await this.#call({ ...this.#ofStream("/index"), method: "PUT" });
+    } catch (error) {
+      if (!hasCode(error, "permission_denied")) throw error;
+      if (!(await isReadable(this.#client)) && !(await this.#streamExists())) throw error;
+    }
+  }
+
+  /** Returns nothing if another feed or an ordinary stream is in the way. */
+  async #ensureFeed(): Promise<Feed | void> {
+    let feed = await this.#findFeed().catch((error: unknown) => {
+      if (!hasCode(error, "basin_not_found")) throw error;
+      return this.#createBasin();
+    });
+    if (!feed && (await this.#streamExists())) {
+      // Another process may just have enabled the feed.
+      feed = await this.#findFeed();
+      if (!feed) return this.#warnAboutStream();
+    }
+    if (!feed || feed.state === "removing") return this.#putFeed({ history: true, ...FOREVER });
+    if (feed.name === FEED_NAME) return feed.state === "active" ? feed : this.#putFeed({});
+    const fact = `The feed of the basin ${this.#basinName} is named ${JSON.stringify(feed.name)}`;
+    this.#warn(`${fact}, so setUp has not created "${FEED_NAME}". Open that name instead.`);
+  }
+
+  async #createBasin(): Promise<void> {
+    const config = { create_stream_on_append: true, default_stream_config: FOREVER };
+    const body = JSON.stringify({ basin: this.#client.options.basin, config });
+    await this.#call({ path: "basins", body }).catch(ignoring("resource_already_exists"));
+  }
+
+  #findFeed(): Promise<Feed | undefined> {
+    return this.#call<Feed>({ path: `${this.#basinPath}/feed`, expects: "state" }).catch(ignoring("feed_not_found"));
+  }
+
+  /** Omitted settings keep their values. */
+  #putFeed(settings: object): Promise<Feed> {
+    const body = JSON.stringify(settings);
+    return this.#call({ method: "PUT", path: `${this.#basinPath}/feed`, body, expects: "state" });
+  }
+
+  async #streamExists(): Promise<boolean> {
+    const config = this.#call({ ...this.#ofStream(""), expects: "retention_policy" });
+    return Boolean(await config.catch(ignoring("basin_not_found", "stream_not_found", "permission_denied")));
+  }
+
+  /** Only an indexed stream has an edition. With a tenant's token, the name means another stream. */
+  async #mayLackIndex(): Promise<boolean> {
+    const request = { ...this.#ofStream("/events", { before: 0, limit: 1 }), expects: "events" };
+    const answer = await this.#client.connection.call<Page>(request).catch(ignoring("permission_denied"));
+    return !answer || (answer.body.edition === undefined && namespaceOf(answer.headers) === undefined);
+  }
+
+  #checkFeed({ retention_policy, history, bodies }: Feed): void {
+    const warn = (text: string) => this.#warn(`The feed "${FEED_NAME}" ${text}`);
+    const remedy = "remove the feed, and call setUp again.";
+    const age = retention_policy?.age;
+    if (age) warn(`deletes events after ${age} seconds: set its retention_policy to {"infinite":{}}.`);
+    if (!history) warn(`was enabled without history, so it lacks the events from before that. To get them, ${remedy}`);
+    if (!bodies) warn(`was enabled without bodies, so its events have no data. To get it, ${remedy}`);
+  }
+
+  #checkBasin({ create_stream_on_append, default_stream_config }: Basin): void {
+    if (!create_stream_on_append) {
+      const remedy = "set its create_stream_on_append to true, or call setUp for each stream.";
+      this.#warn(`The basin ${this.#basinName} does not create streams on append: ${remedy}`);
+    }
+    const age = default_stream_config?.retention_policy?.age;
+    // The first event of a stream makes the built-in retention infinite.
+    if (!age || age === BUILT_IN_RETENTION_SECS) return;
+    const remedy = 'set the retention_policy of its default_stream_config to {"infinite":{}}.';
+    this.#warn(`New streams of the basin ${this.#basinName} delete events after ${age} seconds: ${remedy}`);
+  }
+
+  #warnAboutStream(): void {
+    const fact = `"${FEED_NAME}" is an ordinary stream in the basin ${this.#basinName}`;
+    const remedy = "To get the events of all streams, delete that stream, and call setUp again.";
+    this.#warn(`${fact}, so setUp has not enabled the feed. ${remedy}`);
+  }
+
+  #warn(message: string): void {
+    this.#client.warnings.once(message, message);
+  }
+
+  #ofStream(route: string, parameters: Request["parameters"] = {}): Request {
+    return { path: this.#client.path + route, parameters: { basin: this.#client.options.basin, ...parameters } };
+  }
+
+  async #call<Body>(request: Request): Promise<Body> {
+    return (await this.#client.connection.call<Body>(request)).body;
+  }
+}
+
+function ignoring(...codes: string[]): (error: unknown) => undefined {
+  return (error) => {
+    if (!codes.some((code) => hasCode(error, code))) throw error;
+  };
+}

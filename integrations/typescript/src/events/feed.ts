@@ -1,0 +1,48 @@
+// What differs for a feed: the stream with a copy of each event in the other streams of its basin.
+//
+// Leat sends a copy with the time at which the feed has collected it, which can be years after an imported event. The
+// original's time and position are in the metadata. See "Feeds" in docs/design/clients.md.
+
+import type { NewEvent } from "../common/types.js";
+import type { Warnings } from "../common/warnings.js";
+import { LeatError } from "../errors.js";
+import type { Found } from "./found.js";
+
+/** The default name of a feed. An ordinary stream can have it too, and a feed can have another. */
+export const FEED_NAME = "$all";
+/** The metadata that a feed adds to each copy. */
+const FEED_KEYS = ["leat-type", "leat-incarnation", "leat-seq-num", "leat-timestamp"];
+
+/** Gives an event of a feed the time and the position that it has in its own stream. */
+export function withOrigin(event: Found): Found {
+  const { stream, metadata } = event;
+  // A writer of plain records can use the same names in an ordinary stream.
+  if (stream === undefined || metadata?.["leat-timestamp"] === undefined) return event;
+  const dated = { ...event, timestamp: Number(metadata["leat-timestamp"]) };
+  const isCopy = metadata["leat-type"] === "record" || metadata["leat-type"] === "reference";
+  if (isCopy) dated.streamPosition = Number(metadata["leat-seq-num"]);
+  return dated;
+}
+
+/** Lets a new event take over the metadata of a copy. Leat would refuse the feed's own names. */
+export function withoutFeedKeys(event: NewEvent): NewEvent {
+  const given = Object.entries(event.metadata ?? {});
+  const kept = given.filter(([name]) => !FEED_KEYS.includes(name));
+  return kept.length === given.length ? event : { ...event, metadata: Object.fromEntries(kept) };
+}
+
+/** It only warns, because the user's code may need no data, or may fetch it. */
+export function warnAboutReference(warnings: Warnings, { stream, metadata, erased, position }: Found): void {
+  if (stream === undefined || erased || metadata?.["leat-type"] !== "reference") return;
+  const fact = `The event at position ${position} of the feed is only a reference, without data`;
+  const cause = "because it is too large or encrypted, or the feed has no bodies.";
+  warnings.once("reference", `${fact}, ${cause} Read it at its streamPosition with forStream(event.stream).`);
+}
+
+/** A basin that creates streams on append shows a missing stream as empty, so a tenant would not notice. */
+export function noFeedForTenant(): LeatError {
+  const cause = "This token puts a prefix before the names of streams (auto_prefix_streams)";
+  const fact = `"${FEED_NAME}" is not the feed, but a stream that does not exist.`;
+  const remedy = "Keep the events of a tenant in one stream, or read the feed with a token for all streams.";
+  return new LeatError("stream_not_found", `${cause}, so ${fact} ${remedy}`);
+}

@@ -1,0 +1,352 @@
+// A stream for each aggregate: `forStream`, and the client of the feed. It begins with the scenarios of all clients.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import type { TestContext } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { EventStream } from "leat-events";
+import type { LeatError, Model, NewEvent, Options, ReadEvent } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
+import { accessToken, gate, loseResponse, memory, range, refuse, testOfLeat, url } from "./support.js";
+
+type Paid = { type: string; data: number };
+type Copy = ReadEvent<Paid, "deliver">;
+type Step = {
+  do: "setUp" | "append" | "read" | "state" | "decide" | "erase" | "passOn" | "subscribe" | "deliver";
+  stream: string;
+  events: (NewEvent<Paid> & { dueInMs?: number })[];
+  commandId?: string;
+  tag: string;
+  when?: "due";
+  delayMs?: number;
+  afterMs?: number;
+  warns?: string[];
+};
+
+const EXPECTATIONS = ["copies", "is", "outcome", "erased", "metadata", "error"];
+const PAID = [{ types: ["paid"] }];
+const HOOK = "https://receiver.invalid/";
+const FOREVER = { retention_policy: { infinite: {} } };
+const paid = (...amounts: number[]) => amounts.map((data) => ({ type: "paid", data }));
+const sum: Model<number, Paid, "deliver"> = {
+  name: "sum",
+  query: PAID,
+  initial: 0,
+  apply: (total, { data = 0 }) => total + data,
+};
+
+/** A basin that does not exist yet, with a client of `$all` whose requests and warnings are noted. */
+class Bank {
+  readonly basin = `test-${randomUUID().slice(0, 8)}`;
+  readonly feedPath = `basins/${this.basin}/feed`;
+  readonly requests: string[] = [];
+  readonly all = this.open();
+  readonly #warnings: string[] = [];
+
+  constructor(context: TestContext) {
+    context.mock.method(console, "warn", (message: string) => this.#warnings.push(message));
+  }
+
+  open(more: Partial<Options> = {}): EventStream<Paid, "deliver"> {
+    const noting = (target: string, init: RequestInit) => {
+      this.requests.push(`${init.method} ${target}`);
+      return fetch(target, init);
+    };
+    const address = { url, accessToken, basin: this.basin, stream: "$all" };
+    return new EventStream<Paid, "deliver">({ ...address, fetch: noting, ...more, erased: "deliver" });
+  }
+
+  async call(method: string, path: string, body?: object): Promise<Record<string, unknown>> {
+    const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
+    const init = { method, headers: { ...headers, "s2-basin": this.basin }, body: JSON.stringify(body) };
+    const response = await fetch(`${url}/v1/${path}`, init);
+    assert.ok(response.ok, await response.clone().text());
+    return response.json();
+  }
+
+  async withToken(ops: string[], prefix = ""): Promise<EventStream<Paid, "deliver">> {
+    const scope = { basins: { exact: this.basin }, streams: { prefix }, ops };
+    const issued = await this.call("POST", "access-tokens", { id: randomUUID(), scope, auto_prefix_streams: !!prefix });
+    return this.open({ accessToken: String(issued.access_token) });
+  }
+
+  /** Checks the warnings since the last call. */
+  expectWarnings(...parts: string[]): void {
+    const logged = this.#warnings.splice(0);
+    const shortened = logged.map((text) => parts.find((part) => text.includes(part)) ?? text);
+    assert.deepEqual(shortened, parts);
+  }
+
+  /** The requests since the last call that are no reads. */
+  takeWrites(): string[] {
+    return this.requests.splice(0).filter((request) => !request.startsWith("GET"));
+  }
+}
+
+async function perform({ all }: Bank, step: Step): Promise<object | void> {
+  const client = all.forStream(step.stream);
+  const describe = async ({ stream, streamPosition, timestamp, data }: Copy) => {
+    const { events } = await all.forStream(stream!).read();
+    assert.equal(timestamp, events[streamPosition!]?.timestamp);
+    return { stream, streamPosition, data: data ?? null };
+  };
+  switch (step.do) {
+    case "setUp":
+      return client.setUp();
+    case "append":
+      return client.append(
+        step.events.map(({ dueInMs, ...event }) => ({ ...event, dueAt: dueInMs && memory!.now().getTime() + dueInMs })),
+      );
+    case "read":
+      return { copies: await Promise.all((await client.read(PAID)).events.map(describe)) };
+    case "state":
+      return { is: await client.state(sum) };
+    case "decide": {
+      const result = await client.decide(sum, () => step.events, { commandId: step.commandId });
+      return { outcome: result!.isRepeat ? "repeat" : "stored" };
+    }
+    case "erase": {
+      const { events, copies } = await client.erase([{ tags: [step.tag] }]);
+      return { erased: { events, copies } };
+    }
+    case "passOn": {
+      const { event } = await all.last(PAID);
+      assert.ok(event && !event.erased);
+      await client.append([{ type: "paid", data: event.data, metadata: event.metadata }]);
+      return (await client.last()).event;
+    }
+    case "subscribe":
+      return client.subscribe("saga", { url: HOOK, query: PAID, when: step.when, delayMs: step.delayMs });
+    case "deliver": {
+      const copies: object[] = [];
+      memory!.advance(step.afterMs ?? 0);
+      await memory!.deliver(client.fetchHandler({ saga: async (event) => copies.push(await describe(event)) }));
+      return { copies };
+    }
+  }
+}
+
+const file = new URL("../../../scenarios/feeds.json", import.meta.url);
+const scenarios: { name: string; steps: Step[] }[] = JSON.parse(readFileSync(file, "utf8"));
+for (const { name, steps } of scenarios) {
+  test(name, { skip: !memory && steps.some((step) => step.do === "subscribe") }, async (context) => {
+    const bank = new Bank(context);
+    for (const step of steps) {
+      const seen = await perform(bank, step).catch((error: LeatError) => {
+        if (!("error" in step)) throw error;
+        return { error: error.code };
+      });
+      for (const field of EXPECTATIONS.filter((field) => field in step)) {
+        assert.deepEqual(Reflect.get(seen ?? {}, field), Reflect.get(step, field));
+      }
+      bank.expectWarnings(...(step.warns ?? []));
+    }
+  });
+}
+
+test("forStream sends nothing, and its clients share the cached states", async (context) => {
+  const { all, requests } = new Bank(context);
+  assert.throws(() => all.forStream(".."), /cannot be the name of a stream/);
+  await all.forStream("a").close();
+  assert.equal(requests.length, 0);
+  await all.setUp();
+  for (const name of ["a", "ab"]) await all.forStream(name).append(paid(1, 2));
+  for (const name of ["ab", "a"]) await all.forStream(name).state(sum);
+  await all.forStream("a").dropStates();
+
+  requests.length = 0;
+  for (const name of ["a", "ab"]) assert.equal(await all.forStream(name).state(sum), 3);
+  const cursors = requests.map((request) => /after=(\d+)/.exec(request)?.[1]);
+  assert.deepEqual(cursors, [undefined, "1"]);
+});
+
+test("commands wait for those on their own stream, and for no others", async (context) => {
+  // A wait for a turn then never times out.
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  const all = new MemoryStore().open<Paid, "deliver">({ stream: "$all", erased: "deliver" });
+  const other = gate();
+  const saw: number[] = [];
+  const decision = async (total: number) => {
+    saw.push(total);
+    await other.opened;
+    return paid(1);
+  };
+  const commands = range(3).map(() => all.forStream("a").decide(sum, decision));
+  await all.forStream("b").decide(sum, () => paid(1));
+  other.open();
+  await Promise.all(commands);
+  assert.deepEqual(saw, [0, 1, 2]);
+});
+
+test("a watch of a missing stream sees its first event", async (context) => {
+  const { all } = new Bank(context);
+  await all.setUp();
+  const states = all.forStream("a").watch(sum);
+  assert.equal((await states.next()).value, 0);
+  const next = states.next();
+  await all.forStream("a").append(paid(1));
+  assert.equal((await next).value, 1);
+  await states.return();
+});
+
+test("concurrent setups with lost responses succeed, and a later one only reads", async (context) => {
+  const bank = new Bank(context);
+  let writes = 0;
+  const lossy = (target: string, init: RequestInit) => {
+    const forward = () => fetch(target, init);
+    return init.method !== "GET" && writes++ % 2 === 0 ? loseResponse(forward, init.signal!) : forward();
+  };
+  await Promise.all(range(4).map(() => bank.open({ fetch: lossy }).setUp()));
+  await bank.all.setUp();
+  assert.deepEqual(bank.takeWrites(), []);
+  bank.expectWarnings();
+});
+
+testOfLeat("setUp gives an existing feed only its index, and warns about each other setting", async (context) => {
+  const bank = new Bank(context);
+  const config = { default_stream_config: { retention_policy: { age: 7_200 } } };
+  await bank.call("POST", "basins", { basin: bank.basin, config });
+  await bank.call("PUT", bank.feedPath, { bodies: false });
+  await bank.call("POST", "streams", { stream: "a" });
+  await assert.rejects(bank.all.watch(sum).next(), { code: "no_index", message: /setUp/ });
+  await bank.all.setUp();
+  assert.match(bank.takeWrites().join(" "), /^PUT \S+\/index\S+$/);
+  bank.expectWarnings("deletes events after 7200", "without history", "without bodies", "on append", "New streams");
+});
+
+testOfLeat("setUp finishes an enabling with the settings that it began with", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
+  const answers = [Response.json({ name: "$all", state: "enabling" }), await refuse(503, "unavailable")()];
+  const bodies: unknown[] = [];
+  const interrupted = async (target: string, init: RequestInit) => {
+    if (init.method !== "GET") bodies.push(init.body);
+    return answers.shift() ?? fetch(target, init);
+  };
+  await bank.open({ fetch: interrupted }).setUp();
+  assert.deepEqual(bodies, ["{}", "{}"]);
+});
+
+test("an ordinary stream named $all stays one, and its link reads no other stream", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.forStream("a").setUp();
+  await bank.call("POST", `streams?basin=${bank.basin}`, { stream: "$all" });
+  bank.takeWrites();
+  await bank.all.setUp();
+  assert.deepEqual(bank.takeWrites(), []);
+  await bank.all.append(paid(1));
+  const page = new EventStream(await bank.all.link(PAID));
+  assert.equal((await page.read()).events.length, 1);
+  await assert.rejects(page.forStream("a").read(), { code: "permission_denied" });
+  await bank.all.erase(PAID);
+  bank.expectWarnings("is an ordinary stream");
+});
+
+testOfLeat("beside a feed of another name, setUp creates nothing, and an erasure there warns", async (context) => {
+  const bank = new Bank(context);
+  await bank.call("POST", "basins", { basin: bank.basin });
+  await bank.call("PUT", bank.feedPath, { name: "changes" });
+  await bank.all.setUp();
+  assert.deepEqual(bank.takeWrites(), []);
+  await bank.all.forStream("changes").erase(PAID);
+  bank.expectWarnings('is named "changes"', "forStream(name).erase");
+});
+
+testOfLeat("a restricted token needs an existing feed, and a tenant cannot read it", async (context) => {
+  const bank = new Bank(context);
+  await bank.call("POST", "basins", { basin: bank.basin, config: { create_stream_on_append: true } });
+  const clients = [await bank.withToken(["read"]), await bank.withToken(["create-stream", "get-stream-config"])];
+  for (const client of clients) await assert.rejects(client.setUp(), { code: "permission_denied" });
+  await bank.all.setUp();
+  for (const client of clients) await client.setUp();
+
+  const tenant = await bank.withToken(["read", "append", "create-stream", "get-basin-config"], "ann/");
+  await tenant.setUp();
+  await tenant.forStream("a").decide(sum, () => paid(1));
+  const failure = { code: "stream_not_found", message: /auto_prefix_streams/ };
+  await assert.rejects(tenant.state(sum), failure);
+  await assert.rejects(tenant.last(), failure);
+  await assert.rejects(tenant.watch(sum).next(), failure);
+  await assert.rejects(tenant.follow().next(), failure);
+  bank.expectWarnings();
+});
+
+test("a link of the feed reads only its query, and its state is not that of a stream", async (context) => {
+  const bank = new Bank(context);
+  const all = bank.open({ codeVersion: "1" });
+  await all.setUp();
+  await all.forStream("a").append([...paid(1), { type: "noted", data: 4 }]);
+  await all.forStream("b").append(paid(2));
+  const page = bank.open({ ...(await all.link(sum)), accessToken: undefined, codeVersion: "1" });
+  assert.equal(await page.state(sum), 3);
+  await assert.rejects(page.read([{ types: ["noted"] }]), { code: "permission_denied" });
+  bank.requests.length = 0;
+  assert.equal(await page.forStream("a").state(sum), 1);
+  assert.equal(bank.requests.length, 1);
+});
+
+testOfLeat("a copy has the time of its original, whatever headers the writer has used", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
+  const headers = Object.entries({ type: "paid", "leat-type": "record", "leat-timestamp": "7", "leat-seq-num": "7" });
+  await bank.call("POST", "streams/a/records", { records: [{ headers, body: "1", timestamp: 1_000 }] });
+  const [copy, original] = [(await bank.all.last()).event!, (await bank.all.forStream("a").last()).event!];
+  assert.deepEqual([copy.timestamp, copy.streamPosition], [1_000, 0]);
+  assert.deepEqual([original.timestamp, original.streamPosition], [1_000, undefined]);
+  assert.equal(await bank.all.state({ ...sum, apply: (_, { timestamp }) => timestamp }), 1_000);
+});
+
+for (const bodies of [true, false]) {
+  testOfLeat(`a resent reference is fetched, and warns only without data (bodies: ${bodies})`, async (context) => {
+    const bank = new Bank(context);
+    await bank.all.forStream("a").setUp();
+    await bank.all.forStream("a").append(paid(1));
+    await bank.call("PUT", bank.feedPath, { history: true, bodies, ...FOREVER });
+    const { event } = await bank.all.last(PAID);
+    bank.expectWarnings();
+    const warnings = bodies ? [] : ["only a reference"];
+
+    const sent = { ...event, data: undefined, reference: true };
+    const message = JSON.stringify({ subscription_id: "saga", basin: bank.basin, resent: true, events: [sent, sent] });
+    assert.deepEqual((await bank.all.receiveSqs(message, { subscription: "saga" })).events, [event, event]);
+    bank.expectWarnings(...warnings);
+    await bank.open().state(sum);
+    bank.expectWarnings(...warnings);
+  });
+}
+
+test("the option metadata, commands and batches also drop the names of the feed", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
+  const metadata = { "leat-type": "record", "leat-seq-num": "0", trace: "t" };
+  const account = bank.open({ metadata }).forStream("a");
+  await account.appendSkippingStored([{ type: "paid", data: 1, id: "1" }]);
+  await account.decide(sum, () => [{ type: "paid", data: 2, metadata }]);
+  const stored = (await account.read()).events.map((event) => !event.erased && event.metadata);
+  assert.deepEqual(stored, [{ trace: "t" }, { trace: "t" }]);
+});
+
+for (const [stream, runningMax] of Object.entries({ $all: 3, a: 1 })) {
+  test(`concurrency without groupByTag keeps the order of each stream in ${stream}`, async (context) => {
+    const bank = new Bank(context);
+    const store = new MemoryStore();
+    const client = store.open<Paid>({ stream });
+    await client.subscribe("saga", { url: HOOK, query: PAID });
+    for (const [data, name] of [..."abcabcabcaab"].entries()) {
+      await store.open({ stream: name }).append([{ type: "paid", tags: [`payment:${data}`], data }]);
+    }
+    const running = new Set<string | undefined>();
+    const sizes: number[] = [];
+    const saga = async (event: Copy) => {
+      assert.ok(!running.has(event.stream));
+      sizes.push(running.add(event.stream).size);
+      await nextTurn();
+      running.delete(event.stream);
+    };
+    await store.deliver(client.fetchHandler({ saga }, { concurrency: 16 }));
+    assert.equal(Math.max(...sizes), runningMax);
+    bank.expectWarnings(...(stream === "a" ? ["add groupByTag"] : []));
+  });
+}
