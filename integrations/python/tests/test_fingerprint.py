@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from unittest import TestCase
+from unittest import TestCase, skipIf
 from unittest.mock import patch
 from uuid import uuid4
 
@@ -286,6 +286,22 @@ class Processes(FolderCase):
         module.__spec__.loader.exec_module(module)
         self.assertNotEqual(fingerprint([module.apply]), before)
         self.assertEqual(fingerprint([module.apply]), fingerprint([self.load("\ndef apply(): return 30").apply]))
+
+    @skipIf(sys.version_info < (3, 14), "annotations are evaluated at once")
+    def test_an_annotation_that_only_a_type_checker_knows_hides_no_change(self) -> None:
+        text = "import dataclasses\n@dataclasses.dataclass\nclass Data:\n    unit: Unknown\n    fee: int = "
+        first, same, edited = (fingerprint([self.load(text + fee).Data]) for fee in "112")
+        self.assertEqual(first, same)
+        self.assertNotEqual(first, edited)
+
+    @skipIf(sys.version_info < (3, 15), "there are no lazy imports")
+    def test_a_lazy_import_counts_before_its_first_use(self) -> None:
+        for use in ["lazy from {0} import fee\ndef apply(): fee()", "import {1} as rules\ndef apply(): rules.fee()"]:
+            fees = self.load("def fee(): return 1").__name__
+            module = self.load(use.format(fees, self.load(f"lazy from {fees} import fee").__name__))
+            before = fingerprint([module.apply])
+            module.apply()
+            self.assertEqual(fingerprint([module.apply]), before, use)
 
     def test_a_quote_within_a_string_counts(self):
         # In SQL, the first is a column, and the second a text.

@@ -8,9 +8,10 @@ from functools import lru_cache
 from hashlib import blake2b
 from inspect import unwrap
 from itertools import chain
-from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, get_type_hints
 
+from .deferred import annotations_of, imported
 from .library_values import content_of, definer_of, role_of
 from .sources import distribution_of, source_of
 
@@ -170,7 +171,7 @@ class Walk:
             # Python calls special methods although no code names them.
             special = [one for name, one in vars(kind).items() if name[-1] == "_" and type(one) is FunctionType]
             return [self._digest_once(kind), *filter(self._is_own, [*special, *kind.__bases__])]
-        hints = getattr(kind, "__annotations__", {})
+        hints = annotations_of(kind)
         with suppress(Exception):
             hints = {name: hint for name, hint in get_type_hints(kind, include_extras=True).items() if name in hints}
         # The members that Python and libraries add have names that end with an underscore.
@@ -183,6 +184,9 @@ class Walk:
             yield getattr(value, name, None)
         # A wrapper holds what it calls, such as the instance of a `singledispatchmethod`.
         held = [value_of(name, value) for name in value.__code__.co_freevars] if kind is FunctionType else []
+        # From Python 3.14 on, that wrapper is an object.
+        if kind.__qualname__ == "_singledispatchmethod_get":
+            held = [value._cls, value._obj]
         yield from (one for one in held if self._is_own(one) or self._is_own(type(one)))
         if "__wrapped__" not in names:
             yield from (one for one in held if type(one) in SCALARS or type(one).__module__ in MODULES_OF_VALUES)
@@ -201,7 +205,8 @@ class Walk:
                     done.add(name)
                     is_read = name in self._attributes
                     yield name
-                    yield self._before_filling(found[name], is_read=is_read) if name in self._filled else found[name]
+                    value = imported(found[name])
+                    yield self._before_filling(value, is_read=is_read) if name in self._filled else value
 
     def _before_filling(self, value: object, *, is_read: bool) -> object:
         """A collection that the code fills is a cache, or a log if the code does not read it."""
@@ -221,8 +226,13 @@ class Walk:
         if type(value) is not FunctionType:
             return issubclass(type(value), type) and distribution_of(value.__module__) in self._program
         module = value.__globals__.get("__name__", "")
-        is_generated = value.__code__.co_qualname.startswith("__create_fn__") or module.startswith("namedtuple_")
-        return not is_generated and distribution_of(module) in self._program
+        return not is_generated(value.__code__, module) and distribution_of(module) in self._program
+
+
+def is_generated(code: CodeType, module: str) -> bool:
+    """Whether Python has written a function: for a dataclass, a named tuple, or from 3.14 on for annotations."""
+    is_of_record = code.co_qualname.startswith("__create_fn__") or module.startswith("namedtuple_")
+    return is_of_record or code.co_name == "__annotate__"
 
 
 @lru_cache(maxsize=4_096)
@@ -254,4 +264,4 @@ def value_of(name: str, function: FunctionType) -> object:
         # A variable can have no value yet.
         with suppress(ValueError):
             return function.__closure__[function.__code__.co_freevars.index(name)].cell_contents
-    return function.__globals__.get(name)
+    return imported(function.__globals__.get(name))

@@ -12,7 +12,7 @@ from .sources import distribution_of
 # These modules describe code, or the process.
 MODULES_OF_TOOLS = re.compile(
     r"(os|re|types|typing|typing_extensions|functools|dataclasses|enum|weakref|logging|opentelemetry|tqdm|attr"
-    r"|annotated_types|pydantic\.(fields|_internal))\b"
+    r"|annotationlib|annotated_types|pydantic\.(fields|_internal))\b"
 )
 # Loggers, tracers, spans and iterators have these.
 METHODS_OF_TOOLS = frozenset(["debug", "unbind", "start_span", "set_attribute", "set_tag", "__next__"])

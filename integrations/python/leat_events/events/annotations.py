@@ -7,6 +7,7 @@ from dataclasses import is_dataclass
 from types import SimpleNamespace, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
+from ..common.deferred import signature_of
 from ..common.types import Event, StoredEvent
 from .pydantic_json import is_pydantic
 from .routes import Routes
@@ -32,7 +33,7 @@ def check_annotation(routes: Routes, function: Callable[..., object], index: int
 def annotation_of(function: Callable[..., object], index: int) -> object:
     # An annotation in a string can name what only a type checker imports.
     with suppress(Exception):
-        parameter = list(inspect.signature(function).parameters.values())[index]
+        parameter = list(signature_of(function).parameters.values())[index]
         holder = SimpleNamespace(__annotations__={"event": parameter.annotation})
         return get_type_hints(holder, getattr(inspect.unwrap(function), "__globals__", {}))["event"]
     return None
