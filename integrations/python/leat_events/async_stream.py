@@ -13,6 +13,7 @@ import re
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
+from copy import copy
 from dataclasses import replace
 from datetime import datetime, timedelta
 from types import EllipsisType
@@ -45,7 +46,7 @@ from .events.append import MetadataOption, check_events, common_metadata, prepar
 from .events.define import EventTypes
 from .events.iteration import AsyncIteration
 from .events.pace import Pace
-from .events.past import AsOf, check_before, cursor_at, range_from
+from .events.past import AsOf, ReadBounds, cursor_at
 from .events.queries import check_cursor, without_copied_tag
 from .events.read import Batches, Following, Reader, check_tags
 from .events.routes import (
@@ -54,9 +55,9 @@ from .events.routes import (
     LOST_CHOICES,
     Routes,
     condition_of,
-    count_up_to,
     explaining_denial,
 )
+from .events.set_up import SetUp
 from .events.stored_form import UNDECLARED
 from .http.api import NAME_BYTES_MAX, URL, Api, Json
 from .http.connections import Connections, Sender
@@ -145,6 +146,25 @@ class AsyncEventStream(Handlers):
         # The views are keyed by process id, because a fork must not use the temporary tables of its parent.
         self._views_by_process: dict[int, Views] = {}
 
+    def for_stream(self, name: str) -> Self:
+        """Returns a client for another stream of the basin. It sends no request, so call it whenever you need one.
+
+        It shares the options, connections, cached states and turns of this client, but not its views. You need not
+        close it, and closing it ends only its own calls. Closing the client that you have constructed closes all.
+
+        Raises `ValueError` for a wrong name.
+
+        Example:
+            await bank.for_stream("account-ann").append([Event("deposited", data=100)])
+        """
+        check_path_name("stream", name)
+        client = copy(self)
+        client._routes = self._routes.for_stream(name)
+        client._receiver = self._receiver.for_stream(client._routes)
+        client._states = self._states.for_stream(client._routes)
+        client._views_by_process = {}
+        return client
+
     def _new_runtime(self) -> Runtime:
         from .common.async_runtime import Asyncio
 
@@ -180,10 +200,13 @@ class AsyncEventStream(Handlers):
     async def set_up(self) -> None:
         """Creates the basin and the stream with infinite retention, as far as they are missing.
 
+        For `$all`, it creates a basin that creates streams on append, and its feed, with history and an index. It
+        changes no existing setting, and logs a warning for each that differs.
+
         Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
         """
         self._routes.api.open()
-        await self._routes.set_up()
+        await SetUp(self._routes).run()
 
     async def append(self, events: Sequence[Event], condition: Condition | None = None) -> Appended:
         """Stores all events or none, and at most once, however often the request has to be sent.
@@ -243,6 +266,7 @@ class AsyncEventStream(Handlers):
         limit: int | None = None,
         backwards: bool = False,
         from_time: datetime | None = None,
+        until: datetime | None = None,
         as_of: AsOf | None = None,
     ) -> Batch[D]:
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read.
@@ -255,37 +279,38 @@ class AsyncEventStream(Handlers):
         """
         if limit is not None and (not isinstance(limit, int) or limit < 1):
             raise ValueError(f"limit must be an int of at least 1, but is {limit!r}")
-        check_before(self._routes, before)
         reader = Reader(self._routes, query)
-        start = check_cursor(after)
-        if from_time is not None:
-            start, bound = await range_from(self._routes, reader.query, start, from_time)
-            if bound is not None:
-                before = bound if before is None else min(before, bound)
-        if as_of is not None:
-            end = await cursor_at(self._routes, reader.query, as_of)
-            start = Cursor(start.position, start.history or end.history)
-            count = count_up_to(end.position)
-            before = count if before is None else min(before, count)
+        bounds = ReadBounds(check_cursor(after), before, from_time, until, as_of)
+        start, before = await bounds.resolve(self._routes, reader.query)
         read = reader.backwards if backwards else reader.forwards
         return await read(start, before, limit)
 
-    async def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
+    async def last(
+        self, query: Query | TypedQuery[D] = (), *, until: datetime | None = None, as_of: AsOf | None = None
+    ) -> StoredEvent[D] | None:
         """Returns the newest event that matches.
 
         Raises what `read` does.
         """
-        batch = await self.read(query, limit=1, backwards=True, as_of=as_of)
+        batch = await self.read(query, limit=1, backwards=True, until=until, as_of=as_of)
         return batch.events[0] if batch.events else None
 
     def catch_up(
-        self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None
+        self,
+        query: Query | TypedQuery[D] = (),
+        *,
+        after: Cursor | None = None,
+        before: int | None = None,
+        from_time: datetime | None = None,
+        until: datetime | None = None,
+        as_of: AsOf | None = None,
     ) -> AsyncGenerator[Batch[D], None]:
-        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+        """Yields the events that match in batches of up to 1,000, and then ends. Its bounds are those of `read`.
 
         Raises what `read` does, during the iteration.
         """
-        return AsyncIteration(self._routes.api, Batches(Reader(self._routes, query), check_cursor(after)))
+        bounds = ReadBounds(check_cursor(after), before, from_time, until, as_of)
+        return AsyncIteration(self._routes.api, Batches(Reader(self._routes, query), bounds))
 
     def follow(
         self,
@@ -620,6 +645,7 @@ class AsyncEventStream(Handlers):
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
         Name the `views` that have these events, or new processes must build them again. One that fails is logged.
+        In a feed, it erases only the copies, and logs a warning. `for_stream(name).erase` reaches both.
 
         Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
 
@@ -640,6 +666,7 @@ class AsyncEventStream(Handlers):
         async with nullcontext() if views is None else self._views().erasing(views, dry_run=dry_run):
             with explaining_denial(bound.items):
                 erasure = await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
+        await self._routes.warn_about_kept_originals(bound.items)
         types = Counter[str]()
         for name, count in erasure.types.items():
             types[bound.declarations.name_of(name)] += count
@@ -674,7 +701,11 @@ def check_address(url: str | MemoryStore, basin: str, stream: str) -> None:
     if not is_address and not isinstance(url, MemoryStore):
         # The message leaves out the URL, which may have a password or a link.
         raise ValueError("url must be an address such as http://127.0.0.1:4437, without /v1, a user name, ? or #")
-    for kind, name in [("basin", basin), ("stream", stream)]:
-        # A URL cannot have dots as a part of its path.
-        if not isinstance(name, str) or name in ("", ".", "..") or len(name.encode()) > NAME_BYTES_MAX:
-            raise ValueError(f"{name!r} cannot be the name of a {kind}")
+    check_path_name("basin", basin)
+    check_path_name("stream", stream)
+
+
+def check_path_name(kind: str, name: str) -> None:
+    # A URL cannot have dots as a part of its path.
+    if not isinstance(name, str) or name in ("", ".", "..") or len(name.encode()) > NAME_BYTES_MAX:
+        raise ValueError(f"{name!r} cannot be the name of a {kind}")

@@ -1,6 +1,7 @@
 """The blocking client of one stream. It runs the methods of the client for asyncio without an event loop."""
 
 from collections.abc import Callable, Generator, Mapping, Sequence
+from copy import copy
 from datetime import datetime, timedelta
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
@@ -114,6 +115,22 @@ class EventStream(Handlers):
         )
         self._receiver = self._core._receiver
 
+    def for_stream(self, name: str) -> Self:
+        """Returns a client for another stream of the basin. It sends no request, so call it whenever you need one.
+
+        It shares the options, connections, cached states and turns of this client, but not its views. You need not
+        close it, and closing it ends only its own calls. Closing the client that you have constructed closes all.
+
+        Raises `ValueError` for a wrong name.
+
+        Example:
+            bank.for_stream("account-ann").append([Event("deposited", data=100)])
+        """
+        client = copy(self)
+        client._core = self._core.for_stream(name)
+        client._receiver = client._core._receiver
+        return client
+
     def __enter__(self) -> Self:
         finish(self._core.__aenter__())
         return self
@@ -132,6 +149,9 @@ class EventStream(Handlers):
 
     def set_up(self) -> None:
         """Creates the basin and the stream with infinite retention, as far as they are missing.
+
+        For `$all`, it creates a basin that creates streams on append, and its feed, with history and an index. It
+        changes no existing setting, and logs a warning for each that differs.
 
         Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
         """
@@ -178,12 +198,14 @@ class EventStream(Handlers):
         limit: int | None = None,
         backwards: bool = False,
         from_time: datetime | None = None,
+        until: datetime | None = None,
         as_of: AsOf | None = None,
     ) -> Batch[D]:
         """Returns the events that match, up to `limit`, and the cursor for a condition or for the next read forwards.
 
         `before` is a position. Backwards, the newest event comes first, and the cursor is where the read has begun.
-        `from_time` is the first time that the read includes, and `as_of` the last position, cursor or time.
+        `from_time` is the first time that the read includes, and `until` the first that it leaves out. `as_of` is the
+        last position, cursor or time that it includes.
 
         Raises `LeatError` with `event_erased`, `event_lost`, `events_gone`, `bad_event` or `unknown_version`, and with
         `other_history` or `beyond_end` if `after` or `as_of` does not fit the stream.
@@ -192,27 +214,44 @@ class EventStream(Handlers):
             events, cursor = shop.read([{"tags": ["order:1"]}])
         """
         reading = self._core.read(
-            query, after=after, before=before, limit=limit, backwards=backwards, from_time=from_time, as_of=as_of
+            query,
+            after=after,
+            before=before,
+            limit=limit,
+            backwards=backwards,
+            from_time=from_time,
+            until=until,
+            as_of=as_of,
         )
         return finish(reading)
 
-    def last(self, query: Query | TypedQuery[D] = (), *, as_of: AsOf | None = None) -> StoredEvent[D] | None:
+    def last(
+        self, query: Query | TypedQuery[D] = (), *, until: datetime | None = None, as_of: AsOf | None = None
+    ) -> StoredEvent[D] | None:
         """Returns the newest event that matches.
 
         Raises what `read` does.
         """
-        return finish(self._core.last(query, as_of=as_of))
+        return finish(self._core.last(query, until=until, as_of=as_of))
 
     def catch_up(
-        self, query: Query | TypedQuery[D] = (), *, after: Cursor | None = None
+        self,
+        query: Query | TypedQuery[D] = (),
+        *,
+        after: Cursor | None = None,
+        before: int | None = None,
+        from_time: datetime | None = None,
+        until: datetime | None = None,
+        as_of: AsOf | None = None,
     ) -> Generator[Batch[D], None, None]:
-        """Yields the events that match in batches of up to 1,000, and ends at the end of the stream.
+        """Yields the events that match in batches of up to 1,000, and then ends. Its bounds are those of `read`.
 
         It requests the next batch while you handle the present one.
 
         Raises what `read` does, during the iteration.
         """
-        return Iteration(self._core.catch_up(query, after=after))
+        batches = self._core.catch_up(query, after=after, before=before, from_time=from_time, until=until, as_of=as_of)
+        return Iteration(batches)
 
     def follow(
         self,
@@ -548,6 +587,7 @@ class EventStream(Handlers):
         only counts.
 
         Name the `views` that have these events, or new processes must build them again. One that fails is logged.
+        In a feed, it erases only the copies, and logs a warning. `for_stream(name).erase` reaches both.
 
         Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
 

@@ -3,13 +3,14 @@
 import asyncio
 import faulthandler
 import json
+import logging
 import os
 import re
 import select
 import socket
 import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from socketserver import BaseRequestHandler, ThreadingTCPServer
@@ -137,9 +138,18 @@ class OnLoop:
 
         return method
 
+    def for_stream(self, name: str) -> "OnLoop":
+        child = object.__new__(OnLoop)
+        child.client = self.client.for_stream(name)
+        return child
+
     def decide(self, models, decision, **options):
         """The decision of a test may block."""
         return in_loop(self.client.decide(models, lambda *states: asyncio.to_thread(decision, *states), **options))
+
+
+def unwrapped(client: EventStream | OnLoop) -> EventStream | AsyncEventStream:
+    return client.client if isinstance(client, OnLoop) else client
 
 
 class ClientCase(LeatCase):
@@ -160,6 +170,19 @@ class ClientCase(LeatCase):
             function(*arguments, **options)
         self.assertEqual(raised.exception.code, code)
         return raised.exception
+
+
+class FeedCase(ClientCase):
+    """It begins with a client of `$all`, and without a basin."""
+
+    def setUp(self) -> None:
+        LeatCase.setUp(self)
+        self.feed = self.new_stream(name="$all", erased="deliver")
+
+    def assert_warnings(self, warnings: list[str], *parts: str) -> None:
+        self.assertEqual(len(warnings), len(parts), warnings)
+        for warning, part in zip(warnings, parts, strict=True):
+            self.assertIn(part, warning)
 
 
 def needs_leat(test):
@@ -237,6 +260,13 @@ def recorded_requests(before=None):
         patch.object(MemorySender, "send", recording(MemorySender.send)),
     ):
         yield requests
+
+
+@contextmanager
+def recorded_warnings() -> Iterator[list[str]]:
+    warnings = []
+    with patch.object(logging.getLogger("leat_events"), "warning", lambda text, *parts: warnings.append(text % parts)):
+        yield warnings
 
 
 def attempts(count):

@@ -76,7 +76,7 @@ apply = lambda _, event: Wallet().book(event.data)
 
 
 def saved_name(model):
-    return Identity(model, erased="error", lost="error", code_version="").saved_name
+    return Identity(model, stream="shop", erased="error", lost="error", code_version="").saved_name
 
 
 def saved_names(number, first_lines=""):

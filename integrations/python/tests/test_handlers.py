@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 import logging
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
@@ -11,7 +12,7 @@ from queue import SimpleQueue
 from threading import Event as Flag
 from threading import Thread, get_ident
 from types import SimpleNamespace
-from unittest import TestCase
+from unittest import TestCase, skipIf
 from unittest.mock import patch
 from wsgiref.simple_server import WSGIRequestHandler, make_server
 from wsgiref.util import setup_testing_defaults
@@ -535,9 +536,16 @@ class Handlers(TestCase):
         self.store.deliver("mails", self.stream.wsgi_handler(self.logged()))
         self.assertEqual(self.tried, [0, 1, 2])
 
-    def test_concurrency_needs_a_whole_number_a_tag_and_a_webhook(self):
+    @skipIf(sys.version_info < (3, 14), "annotations are evaluated at once")
+    def test_a_reaction_may_have_an_annotation_that_only_a_type_checker_knows(self) -> None:
+        def react(event: Unknown, _: object) -> None:  # noqa: F821
+            self.tried.append(event.position)
+
+        self.store.deliver("mails", self.stream.wsgi_handler({"mails": react}))
+        self.assertEqual(self.tried, [0, 1, 2])
+
+    def test_concurrency_needs_a_whole_number_and_a_webhook(self):
         create = self.stream.wsgi_handler
-        self.assertRaisesRegex(TypeError, "needs group_by_tag", create, self.logged(), concurrency=2)
         self.assertRaisesRegex(TypeError, "start of a tag", create, self.logged(), group_by_tag="")
         for number in [0, 1.5, True]:
             self.assertRaisesRegex(ValueError, "at least 1", create, self.logged(), concurrency=number)

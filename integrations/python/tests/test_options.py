@@ -8,9 +8,19 @@ from datetime import UTC, date, datetime, timedelta
 from unittest import TestCase
 from unittest.mock import patch
 
-from support import TOKEN, ClientCase, InMemory, everywhere, methods, positions, recorded_requests
+from support import (
+    TOKEN,
+    ClientCase,
+    InMemory,
+    everywhere,
+    methods,
+    needs_leat,
+    positions,
+    recorded_requests,
+    wait_until,
+)
 
-from leat_events import AsyncEventStream, BadEventError, Event, EventStream, LeatError, MemoryStore, Model
+from leat_events import AsyncEventStream, BadEventError, Cursor, Event, EventStream, LeatError, MemoryStore, Model
 from leat_events.common.runtime import Blocking
 from leat_events.http.api import Api
 from leat_events.http.connections import Connections
@@ -79,6 +89,51 @@ class Past(ClientCase):
         self.assertRaisesRegex(TypeError, "must be a datetime", self.stream.read, from_time=last.timestamp)
         self.assertRaisesRegex(ValueError, "time zone", self.stream.read, from_time=first.replace(tzinfo=None))
         self.assertRaises(TypeError, self.stream.state, TOTAL, from_time=first)
+
+    def test_read_and_catch_up_take_the_same_bounds(self) -> None:
+        self.stream.append(add(1, 2))
+        first = time_of(self.stream.last())
+        while time_of(self.stream.last()) == first:
+            self.stream.append(add(10))
+        events, end = self.stream.read(A)
+        every, latest = list(range(len(events))), time_of(events[-1])
+        for bounds, expected in [
+            ({"before": 1}, [0]),
+            ({"before": 0}, []),
+            ({"as_of": 1}, [0, 1]),
+            ({"after": end, "before": 1}, []),
+            ({"from_time": latest}, every[-1:]),
+            ({"from_time": latest + MILLISECOND}, []),
+            ({"until": first}, []),
+            ({"until": first + MILLISECOND / 2}, every[:-1]),
+            ({"from_time": first, "until": latest}, every[:-1]),
+            ({"from_time": latest, "until": first}, []),
+            ({"until": latest, "as_of": 0}, [0]),
+            ({"until": latest, "as_of": end}, every[:-1]),
+        ]:
+            self.assertEqual(positions(self.stream.read(A, **bounds)), expected, bounds)
+            self.assertEqual(positions(self.stream.read(A, backwards=True, **bounds)), expected[::-1], bounds)
+            batches = list(map(positions, self.stream.catch_up(A, **bounds)))
+            self.assertEqual(batches, [expected] if expected else [], bounds)
+        self.assertEqual(self.stream.last(A, until=latest), events[-2])
+        self.assertRaisesRegex(TypeError, "until must be a datetime", self.stream.read, until=1)
+
+    def test_the_end_of_catch_up_holds_on_later_pages(self) -> None:
+        for _ in range(2):
+            self.stream.append(add(*range(600)))
+        self.assertEqual([len(batch.events) for batch in self.stream.catch_up(A, as_of=1_099)], [1_000, 100])
+
+    @needs_leat
+    def test_a_time_before_the_kept_events_says_how_to_read_them(self) -> None:
+        self.stream.append(add(1, 2, 4))
+        since = time_of(self.stream.last())
+        self.post("shop", "records", {"records": [{"headers": [["", "trim"]], "body": (2).to_bytes(8).decode()}]})
+        wait_until(lambda: self.post("shop", "events/query", {"query": A})["oldest"] == 2)
+        error = self.assert_fails("events_gone", self.stream.read, A, from_time=since)
+        self.assertIn("also pass after=Cursor(position=1, history=None)", str(error))
+        tomorrow = since + timedelta(days=1)
+        self.assertEqual(positions(self.stream.read(A, from_time=since, until=tomorrow, after=Cursor(1, None))), [2])
+        self.assertEqual(self.stream.read(A, from_time=tomorrow).events, [])
 
     def test_a_read_from_a_future_time_gets_no_event_that_is_appended_while_it_runs(self):
         writer = self.enterContext(EventStream(self.store, self.basin, "shop", token=TOKEN))

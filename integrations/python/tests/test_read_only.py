@@ -47,6 +47,14 @@ class ReadOnly(LeatCase):
         self.assertEqual(reader.select(NUMBERS, lambda db: len(db.execute("SELECT * FROM numbers").fetchall())), 1_001)
         self.assertRaisesRegex(LeatError, "--read-only", reader.append, [ADDED])
 
+    def test_set_up_needs_an_existing_feed_but_no_index(self) -> None:
+        feed = self.open(READER_URL, "$all")
+        self.assertRaisesRegex(LeatError, "--read-only", feed.set_up)
+        self.open(WRITER_URL).set_up()
+        call("PUT", f"basins/{self.basin}/feed", {"history": True}, WRITER_URL)
+        with self.assertLogs("leat_events", "WARNING"):
+            feed.set_up()
+
     def test_a_feed_that_may_lack_changes_warns_once(self) -> None:
         writer, feed = self.open(WRITER_URL), self.open(READER_URL, "$all")
         writer.set_up()

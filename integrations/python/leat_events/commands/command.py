@@ -79,7 +79,7 @@ class Command:
         self._turns = turns
         self._identities = [states.identify(model) for model in models]
         self._query = [item for identity in self._identities for item in identity.model.query]
-        self._turn_names = {one.query_json + one.model.name for one in self._identities}
+        self._turn_names = {repr(routes.name) + one.query_json + one.model.name for one in self._identities}
         # Whether the condition can miss events that change a state.
         self._is_narrowed = any(model.is_narrowed for model in models)
         self._decision = decision

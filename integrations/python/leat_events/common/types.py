@@ -70,11 +70,13 @@ class StoredEvent(Event, Generic[D]):
     _: KW_ONLY
     position: int
     timestamp: int
-    """Milliseconds since 1970."""
+    """Milliseconds since 1970. In a feed, it is the time that the event has in its own stream."""
     erased: bool = False
     """Whether the data and metadata were erased."""
     stream: str | None = None
     """In a feed, the stream from which the event comes."""
+    stream_position: int | None = None
+    """In a feed, the position of the event in its own stream."""
     command_id: str | None = None
     """If the client declares the type, the id of the command that has stored the event. It is then no tag."""
 

@@ -12,6 +12,8 @@ from .due_time import due_ms_of, moment_of
 
 # Leat takes no data that is nested more deeply.
 DEPTH_MAX = 100
+# The metadata with which a feed describes the original of each copy.
+FEED_KEYS = frozenset(["leat-type", "leat-incarnation", "leat-seq-num", "leat-timestamp"])
 
 
 def check_keys(data: Any) -> None:
@@ -56,11 +58,33 @@ def decode_event(found: dict[str, Any]) -> StoredEvent:
         "timestamp": found["timestamp"],
         "erased": found.get("erased", False),
         "stream": found.get("stream"),
+        "stream_position": None,
     }
+    if "stream" in found:
+        fields["timestamp"] = original_timestamp(found)
+        origin = origin_of(found)
+        if origin.get("leat-type") in ("record", "reference"):
+            fields["stream_position"] = int(origin["leat-seq-num"])
     object.__setattr__(event, "__dict__", fields)
     if not has_data(event):
         note_presumed_tag(found["tags"])
     return event
+
+
+def origin_of(found: dict[str, Any]) -> dict[str, str]:
+    """The metadata of an event of a feed. In other streams, any writer of records can set the names of `FEED_KEYS`."""
+    metadata: dict[str, str] = found.get("metadata", {})
+    return metadata if "stream" in found else {}
+
+
+def original_timestamp(found: dict[str, Any]) -> int:
+    """The time of an event in its own stream. The field `timestamp` of a copy is the time of its collection."""
+    return int(origin_of(found).get("leat-timestamp", found["timestamp"]))
+
+
+def is_reference(found: dict[str, Any]) -> bool:
+    """Whether an event has data in its own stream that the feed lacks."""
+    return "stream" in found and origin_of(found).get("leat-type") == "reference" and not found.get("erased")
 
 
 def has_data(event: StoredEvent) -> bool:

@@ -1,7 +1,7 @@
 """Finds the place in a stream that a position, a cursor or a time means."""
 
 from datetime import date, datetime, timedelta
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from ..common.checks import check_whole_number
 from ..common.types import START, Cursor, Query
@@ -16,12 +16,43 @@ NEAR_NOW = range(1_009_843_200, 4_102_444_800)
 MILLISECOND = timedelta(milliseconds=1)
 
 
+class ReadBounds(NamedTuple):
+    """The options that limit a read. Of several ends, the earliest one counts."""
+
+    after: Cursor
+    before: int | None = None
+    from_time: datetime | None = None
+    until: datetime | None = None
+    as_of: AsOf | None = None
+
+    async def resolve(self, routes: Routes, query: Query) -> tuple[Cursor, int | None]:
+        """Returns the `after` and `before` with the same meaning."""
+        check_before(routes, self.before)
+        after = self.after
+        befores = [self.before]
+        if self.from_time is not None:
+            after, before = await range_from(routes, query, after, self.from_time)
+            befores.append(before)
+        ends: list[Cursor] = []
+        if self.until is not None:
+            ends.append(await cursor_before(routes, query, first_ms_from(routes, "until", self.until)))
+        if self.as_of is not None:
+            ends.append(await cursor_at(routes, query, self.as_of))
+        for end in ends:
+            after = Cursor(after.position, after.history or end.history)
+            befores.append(count_up_to(end.position))
+        return after, min((before for before in befores if before is not None), default=None)
+
+
+async def cursor_before(routes: Routes, query: Query, until_ms: int) -> Cursor:
+    with needing_field("until", "read as of a time", "0.1.6"):
+        return cursor_of(await routes.page(query, START, until=until_ms, backwards="true", limit=1))
+
+
 async def cursor_at(routes: Routes, query: Query, as_of: AsOf) -> Cursor:
     """The last position that `as_of` includes. It asks with the query, because a token may permit no other."""
     if isinstance(as_of, datetime):
-        until = max(0, since_1970(routes, "as_of", as_of) // MILLISECOND + 1)
-        with needing_field("until", "read as of a time", "0.1.6"):
-            return cursor_of(await routes.page(query, START, until=until, backwards="true", limit=1))
+        return await cursor_before(routes, query, max(0, since_1970(routes, "as_of", as_of) // MILLISECOND + 1))
     if not isinstance(as_of, int | Cursor):
         raise TypeError(f"as_of must be a position, a Cursor or a datetime, but is {as_of!r}")
     position, history = as_of if isinstance(as_of, Cursor) else (as_of, None)
@@ -38,16 +69,27 @@ async def range_from(routes: Routes, query: Query, after: Cursor, from_time: dat
 
     Without any, the range is empty, because an event that is appended next may still be earlier than that time.
     """
-    if not isinstance(from_time, datetime):
-        raise TypeError(f"from_time must be a datetime, but is {from_time!r}")
-    whole_ms, rest = divmod(since_1970(routes, "from_time", from_time), MILLISECOND)
-    first_ms = whole_ms + 1 if rest else whole_ms
-    with needing_field("from_time", "read from a time", "0.1.12"):
-        page = await routes.page(query, after, from_time=max(0, first_ms), limit=1)
+    first_ms = first_ms_from(routes, "from_time", from_time)
+    try:
+        with needing_field("from_time", "read from a time", "0.1.12"):
+            page = await routes.page(query, after, from_time=first_ms, limit=1)
+    except LeatError as error:
+        if error.code == "events_gone" and error.oldest:
+            remedy = f"To read the events that are kept, also pass after={Cursor(error.oldest - 1, after.history)}"
+            error.args = routes.events_gone(error.oldest, remedy).args
+        raise
     if page["events"]:
         first = page["events"][0]["position"]
         return Cursor(first - 1 if first else None, page["history"]), None
     return cursor_of(page), None if page["has_more"] else count_up_to(page["head"])
+
+
+def first_ms_from(routes: Routes, name: str, moment: datetime) -> int:
+    """The lowest timestamp at or after the time in the option `name`."""
+    if not isinstance(moment, datetime):
+        raise TypeError(f"{name} must be a datetime, but is {moment!r}")
+    whole_ms, rest = divmod(since_1970(routes, name, moment), MILLISECOND)
+    return max(0, whole_ms + 1 if rest else whole_ms)
 
 
 def check_before(routes: Routes, before: object) -> None:

@@ -12,8 +12,9 @@ from ..http.read_ahead import ReadAhead
 from .command_tag import is_from_event
 from .long_read import LongRead
 from .pace import Pace
+from .past import ReadBounds
 from .queries import without_copied_tag
-from .routes import Routes, cursor_of
+from .routes import Routes, count_up_to, cursor_of
 
 LARGE_PAGE_EVENTS = 10_000
 """Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page."""
@@ -124,14 +125,15 @@ def split(page: Json) -> tuple[Json, Json | None]:
 
 
 class Batches(Generic[D]):
-    """Yields the batches that advance, up to the end of the stream.
+    """Yields the batches that advance, up to the end of the stream or of the bounds.
 
     Unlike a generator, it needs no cleanup, and goes on at the same place after a cancellation.
     """
 
-    def __init__(self, reader: Reader[D], after: Cursor) -> None:
+    def __init__(self, reader: Reader[D], bounds: ReadBounds) -> None:
         self._reader = reader
-        self._rest = Span(reader.query, after)
+        self._bounds = bounds
+        self._rest: Span | None = None
         self._is_at_end = False
         self._limit: int | None = None
         # What is left of a large page.
@@ -157,6 +159,8 @@ class Batches(Generic[D]):
     async def _advance(self, wait_seconds: int | None) -> Batch[D] | None:
         routes = self._reader.routes
         routes.api.check_open(None)
+        if self._rest is None:
+            self._rest = Span(self._reader.query, *await self._bounds.resolve(routes, self._reader.query))
         # After an error, the next call reads the events again.
         page, self._page = self._page, None
         if page is None:
@@ -168,7 +172,7 @@ class Batches(Generic[D]):
         self._page = left
         self._is_at_end = not first["has_more"]
         self._limit = None if self._is_at_end else LARGE_PAGE_EVENTS
-        if batch.cursor.position == self._rest.after.position:
+        if count_up_to(batch.cursor.position) <= count_up_to(self._rest.after.position):
             return None
         self._rest = replace(self._rest, after=batch.cursor)
         return batch
@@ -178,7 +182,7 @@ class Following(Batches[D]):
     """Waits for more at the end of the stream, until the client is closed."""
 
     def __init__(self, reader: Reader[D], after: Cursor, pace: Pace) -> None:
-        super().__init__(reader, after)
+        super().__init__(reader, ReadBounds(after))
         self._pace = pace
 
     async def __anext__(self) -> Batch[D]:

@@ -11,20 +11,31 @@ have begun fails with `erasure_incomplete`.
 """
 
 import logging
-import math
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy
 from dataclasses import replace
 from typing import Any, NamedTuple, cast
 from urllib.parse import quote
 
 from ..common.runtime import finish
-from ..common.types import Appended, AppendedBatch, Cursor, D, Erasure, Event, Link, Query, StoredEvent, TypedQuery
+from ..common.types import (
+    START,
+    Appended,
+    AppendedBatch,
+    Cursor,
+    D,
+    Erasure,
+    Event,
+    Link,
+    Query,
+    StoredEvent,
+    TypedQuery,
+)
 from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, is_unknown_field, needing_field
 from ..http.api import (
-    FOREVER,
     REQUEST_BYTES_MAX,
     Api,
     Append,
@@ -37,12 +48,13 @@ from ..http.api import (
     route_of,
 )
 from .declared_type import StoredName
-from .event_json import check_keys, decode_event, encode_event
+from .event_json import check_keys, decode_event, encode_event, is_reference
 from .queries import BoundQuery
 from .stored_form import UNDECLARED, Declarations, renaming_hint
 
 log = logging.getLogger("leat_events")
 
+FEED_NAME = "$all"
 ERASED_CHOICES = ("error", "deliver", "skip")
 LOST_CHOICES = ("error", "skip")
 READS_PER_REQUEST_MAX = 8
@@ -82,38 +94,42 @@ class Routes:
         self.basin = basin
         self.declarations = declarations
         self.extra_reads = extra_reads
-        self._alone_until = -math.inf
-        self._path = f"streams/{quote(name, safe='')}"
         self._warnings = warnings
         self._warned: set[str] = set()
+
+    @property
+    def path(self) -> str:
+        return f"streams/{quote(self.name, safe='')}"
+
+    def for_stream(self, name: str) -> "Routes":
+        """The routes of another stream, with the same connections, options and record of warnings."""
+        routes = copy(self)
+        routes.api = self.api.branch()
+        routes.name = name
+        return routes
 
     def bind(self, query: Query | TypedQuery[D]) -> BoundQuery[D]:
         return BoundQuery(query, self.declarations)
 
-    async def set_up(self) -> None:
-        """Creates the basin and the stream if they are missing.
+    async def is_feed(self, query: Query, *, is_single_attempt: bool = False) -> bool | None:
+        """Whether the stream is the feed of its basin, or `None` if the token may not read this query.
 
-        For a token that may not create the stream, it is enough that the stream can be read.
+        It asks with the filter `types`, which only a feed takes, because the settings of a feed need other rights.
         """
-        basin = Request("POST", "basins", body={"basin": self.basin, "config": {"default_stream_config": FOREVER}})
-        stream = Request("POST", "streams", {"basin": self.basin}, {"stream": self.name, "config": FOREVER})
-        # The token may be for the streams of a basin that exists.
-        await self._refusal(basin, "resource_already_exists", "permission_denied")
-        refusal = await self._refusal(stream, "resource_already_exists", "permission_denied")
-        if refusal and refusal.code == "permission_denied":
-            read = Request("GET", f"{self._path}/events", {"basin": self.basin, "limit": 1}, expects="events")
-            if await self._refusal(read, "basin_not_found", "stream_not_found", "permission_denied"):
-                raise refusal
-
-    async def _refusal(self, request: Request, *codes: str) -> LeatError | None:
-        """Sends a request, and returns its error if that has one of these codes."""
         try:
-            await self.api.call(request)
+            page = await self.page(query, START, types="record", before=0, limit=1, is_single_attempt=is_single_attempt)
         except LeatError as error:
-            if error.code not in codes:
-                raise
-            return error
-        return None
+            if error.code == "permission_denied":
+                return None
+            if error.code in ("invalid", "stream_not_found", "basin_not_found"):
+                return False
+            raise
+        return page["history"] is not None and not self.api.namespace
+
+    async def counts_as_feed(self, query: Query, *, is_single_attempt: bool = False) -> bool:
+        """Like `is_feed`, but the name decides if the token may not ask."""
+        is_feed = await self.is_feed(query, is_single_attempt=is_single_attempt)
+        return self.name == FEED_NAME if is_feed is None else is_feed
 
     async def first_pages(self, reads: Sequence[FirstRead], waited: float, max_age_ms: int | None) -> list[Json | None]:
         """Begins several reads in one request. One that gets no page must be sent alone, which also shows its error."""
@@ -123,14 +139,14 @@ class Routes:
         return pages
 
     async def _together(self, group: Sequence[FirstRead], waited: float, max_age_ms: int | None) -> list[Json | None]:
-        if len(group) == 1 or time.monotonic() < self._alone_until:
+        if len(group) == 1 or time.monotonic() < self.api.shared.reads_alone_until:
             return []
         reads = [
             {"query": query, "after": after.position, "history": after.history, "state": state}
             for query, after, state in group
         ]
         parameters = {"basin": self.basin, "max_age_ms": max_age_ms}
-        path = f"{self._path}/events/query"
+        path = f"{self.path}/events/query"
         request = Request("POST", path, parameters, {"reads": reads}, expects="pages")
         return await self.api.retry(lambda: self._try_together(request), waited)
 
@@ -142,7 +158,7 @@ class Routes:
             if error.status == 429:
                 raise
             if refuses_several_reads(error):
-                self._alone_until = time.monotonic() + ALONE_SECONDS
+                self.api.shared.reads_alone_until = time.monotonic() + ALONE_SECONDS
             return []
         return [page and page | {"bytes": answer["bytes"]} for page in answer["pages"]]
 
@@ -163,7 +179,7 @@ class Routes:
         `answer` is the page that `first_pages` has brought for this very read.
         """
         parameters = {"basin": self.basin, "after": after.position, "history": after.history, **options}
-        request = read_request(f"{self._path}/events", parameters, query, waited)
+        request = read_request(f"{self.path}/events", parameters, query, waited)
         send = self.api.send if is_single_attempt else self.api.call
         try:
             page = answer or await send(replace(request, transmit=transmit) if transmit else request, stop)
@@ -174,6 +190,8 @@ class Routes:
                 raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
             explain_denial(error, types_in(query))
             raise
+        if self.name == FEED_NAME and page["history"] is None and self.api.namespace:
+            raise feed_of_tenant()
         if "`--read-only`" in (warning := page.get("warning") or ""):
             self.warn_once("uncollected changes", f"Leat warns about {self.name!r} of {self.basin}: {warning}")
         # Earlier releases of Leat accept any position.
@@ -214,6 +232,10 @@ class Routes:
     def event_lost(self, found: Json) -> LeatError:
         return self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
 
+    def no_index(self, fact: str) -> LeatError:
+        means = "set_up" if self.name == FEED_NAME else "PUT /v1/streams/{stream}/index"
+        return LeatError(f"{fact}. Start one with {means}", code="no_index")
+
     def other_edition(self) -> LeatError:
         fact = f"Events of {self.name!r} have been erased or have expired during each attempt to read them"
         return LeatError(f"{fact}. Repeat the call when that has ended, or raise the timeout", code="other_edition")
@@ -226,6 +248,16 @@ class Routes:
         if kind not in self._warned:
             self._warned.add(kind)
             self.warn(message)
+
+    def warn_about_references(self, events: Iterable[Json]) -> None:
+        """A model or reaction would take a reference for an event without data."""
+        if found := next(filter(is_reference, events), None):
+            self.warn_once(
+                "reference",
+                f"The event at position {found['position']} of the feed is only a reference, without data, because it "
+                "is too large or encrypted, or the feed has no bodies. Read it at its stream_position with "
+                "for_stream(event.stream)",
+            )
 
     def accepted(
         self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None
@@ -301,7 +333,7 @@ class Routes:
 
     async def _send(self, pending: PendingAppend, *, may_be_stored: bool, waited: float = 0) -> Appended:
         expected = "skipped" if pending.skips_stored else "last"
-        request = Request("POST", f"{self._path}/events", {"basin": self.basin}, pending.body, expects=expected)
+        request = Request("POST", f"{self.path}/events", {"basin": self.basin}, pending.body, expects=expected)
         append = Append(self.api, lambda: self.api.exchange(request), may_be_stored=may_be_stored)
         try:
             receipt, headers = await append.send(waited)
@@ -336,7 +368,7 @@ class Routes:
     async def save_state(self, body: Json) -> Exception | None:
         """Saves a state without retries, and returns any failure. Without the state, reads only take longer."""
         try:
-            await self.api.send(Request("PUT", f"{self._path}/state", {"basin": self.basin}, body))
+            await self.api.send(Request("PUT", f"{self.path}/state", {"basin": self.basin}, body))
         except (LeatError, UnicodeEncodeError) as error:
             log.info("The state %r of %r was not saved: %s", body["name"], self.name, error)
             return error
@@ -344,7 +376,7 @@ class Routes:
 
     async def drop_states(self) -> None:
         try:
-            await self.api.call(Request("DELETE", f"{self._path}/state", {"basin": self.basin}))
+            await self.api.call(Request("DELETE", f"{self.path}/state", {"basin": self.basin}))
         except LeatError as error:
             # A gateway that blocks DELETE also sends a 405, but without this code.
             if error.code != "method_not_allowed":
@@ -354,7 +386,7 @@ class Routes:
 
     async def erase(self, body: Json) -> Erasure:
         """Sends the request until the erasure is complete. A dry run is sent once, because another would begin anew."""
-        request = Request("POST", f"{self._path}/erase", {"basin": self.basin}, body, expects="is_complete")
+        request = Request("POST", f"{self.path}/erase", {"basin": self.basin}, body, expects="is_complete")
         if body["dry_run"]:
             return erasure_of(await self.api.call(request))
         erasing = Erasing(self.api, request)
@@ -366,14 +398,29 @@ class Routes:
             fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
             raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
 
+    async def warn_about_kept_originals(self, query: Query) -> None:
+        """Warns after an erasure in a feed. That erasure has succeeded, so this never fails."""
+        try:
+            is_feed = await self.counts_as_feed(query, is_single_attempt=True)
+        except LeatError:
+            is_feed = self.name == FEED_NAME
+        if is_feed:
+            self.warn(
+                f"{self.name!r} is a feed, so erase removes only its copies, and their streams keep the data. "
+                "Call for_stream(name).erase, which also reaches the feed, and its views at their next read"
+            )
+
     async def link(self, query: Query, expires_in: int) -> Link:
-        body = {"basin": self.basin, "stream": self.name, "query": query, "expires_in": expires_in}
+        # Reading a feed takes the right to read all its streams. The query still limits the events.
+        is_feed = self.name == FEED_NAME and await self.is_feed(query)
+        streams = {"prefix": ""} if is_feed else {"stream": self.name}
+        body = {"basin": self.basin, **streams, "query": query, "expires_in": expires_in}
         with needing_field("query", "limit a link to a query"):
             answer = await self.api.call(Request("POST", "links", body=body, expects="link"))
         # A server without a token ignores links, and would show all events if the address lacked the query.
         parameters = {"basin": self.basin, "query": compact(query) if fits_url(query) else None, "link": answer["link"]}
         url = self.api.url
-        events_url = url + route_of(Request("GET", f"{self._path}/events", parameters))
+        events_url = url + route_of(Request("GET", f"{self.path}/events", parameters))
         return Link(url, self.basin, self.name, answer["link"], answer["expires_at"], events_url)
 
     def _without_content(self, found: Json, kind: str, remedy: str) -> LeatError:
@@ -413,6 +460,15 @@ class Erasing:
             raise
         self.may_have_begun = True
         return progress
+
+
+def feed_of_tenant() -> LeatError:
+    message = (
+        f"This token puts a prefix before the names of streams (auto_prefix_streams), so {FEED_NAME!r} is not the "
+        "feed, but a stream that does not exist. Keep the events of a tenant in one stream, or read the feed with a "
+        "token for all streams"
+    )
+    return LeatError(message, code="stream_not_found")
 
 
 def refuses_several_reads(error: LeatError) -> bool:

@@ -20,8 +20,10 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from copy import copy
 from dataclasses import dataclass, field, replace
 from email.utils import mktime_tz, parsedate_tz
+from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import quote, urlsplit
 from weakref import WeakKeyDictionary
@@ -106,6 +108,17 @@ class Answer(NamedTuple):
     headers: Mapping[str, str]
 
 
+@dataclass
+class Shared:
+    """The changing values that an `Api` shares with its branches."""
+
+    namespace: str | None = None
+    last_date: str = ""
+    has_warned: bool = False
+    refreshes: int = 0
+    reads_alone_until: float = float("-inf")
+
+
 class Api:
     """The HTTP API of one Leat. Any number of threads or tasks may share this object, also across a fork."""
 
@@ -127,18 +140,32 @@ class Api:
         self._long_polls = LongPolls(timeout / 2)
         self._headers = headers_for(token)
         self._parse = parse
-        self.namespace: str | None = None
-        """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
-        self._last_date = ""
+        self.shared = Shared()
+        # In a branch, the `Api` that owns the connections.
+        self._root: Api | None = None
         self._was_closed = False
-        self._has_warned = False
         self._closed_in: Hashable = None
-        # The calls that wait, each with the event that stops it.
-        self._waiting: dict[Signal, threading.Event | None] = {}
-        self.refreshes = 0
-        """How often `refresh` was called."""
+        # The calls that wait, also in branches, each with a function that tells whether it must end.
+        self._waiting: dict[Signal, Callable[[], bool]] = {}
         self._paused_followers: set[Signal] = set()
-        self._started = WeakKeyDictionary[Background[Response], threading.Event | None]()
+        self._started = WeakKeyDictionary[Background[Response], Callable[[], bool]]()
+
+    def branch(self) -> "Api":
+        """Returns an `Api` on the same connections, whose `close` ends only its own calls."""
+        branch = copy(self)
+        branch._root = self._root or self
+        branch.open()
+        return branch
+
+    @property
+    def namespace(self) -> str | None:
+        """The hash of the token's prefix for streams, or "" without one. It is `None` until Leat has answered."""
+        return self.shared.namespace
+
+    @property
+    def refreshes(self) -> int:
+        """How often `refresh` was called."""
+        return self.shared.refreshes
 
     @property
     def is_closed(self) -> bool:
@@ -146,12 +173,14 @@ class Api:
 
         The client reopens after that, because test clients of web frameworks start one application in several loops.
         """
+        if self._root and self._root.is_closed:
+            return True
         return self._was_closed and not self.runtime.has_ended(self._closed_in)
 
     @property
     def store_time_ms(self) -> int:
         """The time of the store at its latest response, in whole seconds. Without that header, it is the local time."""
-        date = parsedate_tz(self._last_date)
+        date = parsedate_tz(self.shared.last_date)
         return int(1_000 * (mktime_tz(date) if date else time.time()))
 
     def open(self) -> None:
@@ -163,7 +192,8 @@ class Api:
         self._was_closed = True
         self._wake()
         await self._cancel_started()
-        await self._sender.close()
+        if self._root is None:
+            await self._sender.close()
 
     def interrupt(self, stop: threading.Event) -> None:
         """Sets the event, and ends the reads that wait with it."""
@@ -195,9 +225,9 @@ class Api:
             answer = self._answer_of(request, response)
         except LeatError as error:
             error.follows_unseen_attempt = response.was_repeated
-            self._has_warned &= error.is_temporary()
+            self.shared.has_warned &= error.is_temporary()
             raise
-        self._has_warned = False
+        self.shared.has_warned = False
         return answer
 
     async def transmit(self, request: Request) -> Response:
@@ -211,7 +241,7 @@ class Api:
         """Sends a request once, while the caller goes on. `close` and `stop` cancel it."""
         background = self.runtime.start(self._sender.send(self._message_of(request)))
         with GUARD:
-            self._started[background] = STOP.get()
+            self._started[background] = partial(self._has_ended, STOP.get())
         return background
 
     async def send(self, request: Request, stop: threading.Event | None = None) -> Json:
@@ -240,8 +270,8 @@ class Api:
 
     def _warn_about_outage(self, error: LeatError, failing_since: float) -> None:
         """Warns once in each outage, so that a call which repeats its request does not seem to hang."""
-        if not self._has_warned and time.monotonic() - failing_since >= SILENT_SECONDS:
-            self._has_warned = True
+        if not self.shared.has_warned and time.monotonic() - failing_since >= SILENT_SECONDS:
+            self.shared.has_warned = True
             log.warning("A request keeps failing, and is repeated for up to %g s. %s", self.timeout, error)
 
     def pauses(self, waited: float = 0) -> Iterator[float]:
@@ -278,7 +308,7 @@ class Api:
 
     def refresh(self) -> None:
         with GUARD:
-            self.refreshes += 1
+            self.shared.refreshes += 1
         for signal in self._paused_followers.copy():
             signal.set()
 
@@ -293,7 +323,7 @@ class Api:
     def _wakeable(self) -> Iterator[Signal]:
         stop = STOP.get()
         signal = self.runtime.signal()
-        self._waiting[signal] = stop
+        self._waiting[signal] = partial(self._has_ended, stop)
         try:
             if self._has_ended(stop):
                 signal.set()
@@ -302,13 +332,13 @@ class Api:
             del self._waiting[signal]
 
     def _wake(self) -> None:
-        for signal, stop in self._waiting.copy().items():
-            if self._has_ended(stop):
+        for signal, has_ended in self._waiting.copy().items():
+            if has_ended():
                 signal.set()
 
     async def _cancel_started(self) -> None:
         with GUARD:
-            ended = [background for background, stop in self._started.items() if self._has_ended(stop)]
+            ended = [background for background, has_ended in self._started.items() if has_ended()]
         for background in ended:
             background.cancel()
             await background.wait(None)
@@ -317,6 +347,9 @@ class Api:
         return self.is_closed or (stop is not None and stop.is_set())
 
     def check_open(self, stop: threading.Event | None) -> None:
+        if self._root and self._root.is_closed:
+            fact = "This client is from for_stream, and the client that owns its connection is closed"
+            raise LeatError(f"{fact}. `with` or `set_up` on that client opens it again", code="closed")
         if self._has_ended(stop or STOP.get()):
             raise closed()
 
@@ -333,7 +366,7 @@ class Api:
 
     def _answer_of(self, request: Request, response: Response) -> Answer:
         status, text, headers, _ = response
-        self._last_date = headers.get("date", "")
+        self.shared.last_date = headers.get("date", "")
         if status == 429:
             THROTTLING.note()
         if 300 <= status < 400 and "location" in headers:
@@ -341,9 +374,9 @@ class Api:
             raise LeatError(f"{fact}. The client follows none, so give it the final address", status, code="redirect")
         answer = {} if status == 204 else self._parse(text)
         if "leat-namespace" in headers:
-            self.namespace = headers["leat-namespace"]
+            self.shared.namespace = headers["leat-namespace"]
         elif self.namespace is None and (status < 300 or (status in (403, 404, 409) and "code" in (answer or {}))):
-            self.namespace = ""
+            self.shared.namespace = ""
         if status >= 300:
             reason = (answer or {}).get("message", describe_body(text, headers))
             raise LeatError(f"Leat at {self.url} has answered {status}: {reason}", status, answer)

@@ -47,8 +47,6 @@ def check_query(query: Sequence[QueryItem]) -> None:
         check_name(name, "a type or tag of a query")
     check_count(len(names), 0, QUERY_NAMES_MAX, "the types and tags of a query")
     check_count(len("".join(names).encode()), 0, QUERY_BYTES_MAX, "the bytes of the types and tags of a query")
-    if any("stream" in item for item in query):
-        raise invalid("only a query for a feed can name a `stream`: leave it out")
 
 
 def checked_event(given: Json) -> Event:

@@ -13,6 +13,7 @@ from ..common.runtime import GUARD, Blocking, Runtime, Signal, finish
 from ..events.due_time import moment_of
 from ..http.api import Json
 from ..http.connections import Message, Response
+from .basin import MemoryBasin
 from .clock import Clock
 from .limits import RefusalError, check_count, check_query
 from .receivers import Outcome, Recipient, outcome_of
@@ -28,15 +29,16 @@ OWN_CALLS_MAX = 1_000
 class MemoryStore:
     """Stands in for Leat in unit tests: pass it to a client instead of the URL.
 
-    Any number of clients, threads and tasks may share it. It has no tokens, feeds or expiry, and parks only an event
+    Any number of clients, threads and tasks may share it. It has no tokens or expiry, and parks only an event
     that a receiver refuses as bad. Only `advance` moves its clock. It allows any address for a receiver.
+    As in Leat, `set_up` on a client of `$all` enables the feed.
     """
 
     def __init__(self) -> None:
         # A thread that reads ahead could hold another lock during a fork.
         self._lock = GUARD
         self._clock = Clock()
-        self._basins: dict[str, dict[str, MemoryStream]] = {}
+        self._basins: dict[str, MemoryBasin] = {}
         self._subscriptions: dict[tuple[str, str], MemorySubscription] = {}
         self.followers: set[Signal] = set()
         """Each append and each new mark sets these signals."""
@@ -153,21 +155,21 @@ class MemoryStore:
             try:
                 match method, path:
                     case "POST", ["streams", name, "events"]:
-                        answer = self._append(self._stream(parameters["basin"], name), given, headers)
+                        answer = self._append(self._basin(parameters["basin"]), name, given, headers)
                     case "POST", ["streams", name, "events", "query"] if "reads" in given:
-                        stream = self._stream(parameters["basin"], name)
-                        answer = {"pages": [page_or_none(stream, read) for read in given["reads"]]}
+                        basin = self._basin(parameters["basin"])
+                        answer = {"pages": [page_or_none(basin, name, read) for read in given["reads"]]}
                     case _, ["streams", name, "events", *_]:
-                        query = given.get("query") or json.loads(parameters["query"])
-                        answer = self._stream(parameters["basin"], name).page(query, parameters)
+                        query = given.get("query") or json.loads(parameters.get("query", "[{}]"))
+                        answer = self._basin(parameters["basin"]).page(name, query, parameters)
                     case _:
                         answer = self._manage(method, path, parameters, given)
             except RefusalError as refusal:
                 return Response(refusal.status, json.dumps(refusal.answer), headers)
             return Response(200, json.dumps(answer, separators=(",", ":")), headers)
 
-    def _append(self, stream: MemoryStream, body: Json, headers: dict[str, str]) -> Json:
-        answer, is_repeat = stream.append(body, self._clock)
+    def _append(self, basin: MemoryBasin, name: str, body: Json, headers: dict[str, str]) -> Json:
+        answer, is_repeat = basin.append(name, body)
         if is_repeat:
             headers["leat-repeat"] = "true"
         self._wake_followers()
@@ -184,9 +186,17 @@ class MemoryStore:
                     raise RefusalError(
                         400, "bad_json", "a basin needs 8 to 48 of a-z, 0-9 and '-', and no '-' at its start or end"
                     )
-                self._basins.setdefault(body["basin"], {})
+                self._basins.setdefault(body["basin"], MemoryBasin(body["config"], self._clock))
+            case "GET", ["basins", basin]:
+                return self._basin(basin).config
+            case "GET", ["basins", basin, "feed"]:
+                return self._basin(basin).describe_feed()
+            case "PUT", ["basins", basin, "feed"]:
+                return self._basin(basin).enable_feed()
+            case "GET", ["streams", name]:
+                self._stream(parameters["basin"], name)
             case "POST", ["streams"]:
-                self._basin(parameters["basin"]).setdefault(body["stream"], MemoryStream())
+                self._basin(parameters["basin"]).create(body["stream"])
             case "PUT", ["streams", name, "state"]:
                 self._stream(parameters["basin"], name).save_state(body)
             case "DELETE", ["streams", name, "state"]:
@@ -194,7 +204,7 @@ class MemoryStore:
                 self._wake_followers()
             case "POST", ["streams", name, "erase"]:
                 self._wake_followers()
-                return self._stream(parameters["basin"], name).erase(body)
+                return self._basin(parameters["basin"]).erase(name, body)
             case _, ["basins", basin, "subscriptions", name]:
                 return self._manage_subscription(method, basin, name, body)
             case "POST", ["links"]:
@@ -228,21 +238,20 @@ class MemoryStore:
         expires_at = datetime.fromtimestamp(self._clock.now_ms // 1_000 + body["expires_in"], UTC)
         return {"link": "memory", "expires_at": f"{expires_at:%Y-%m-%dT%H:%M:%SZ}"}
 
-    def _basin(self, name: str) -> dict[str, MemoryStream]:
+    def _basin(self, name: str) -> MemoryBasin:
         if name not in self._basins:
             raise RefusalError(404, "basin_not_found", f"basin `{name}` does not exist: call set_up")
         return self._basins[name]
 
     def _stream(self, basin: str, name: str) -> MemoryStream:
-        if name not in self._basin(basin):
-            raise RefusalError(404, "stream_not_found", f"stream `{name}` does not exist: call set_up")
-        return self._basins[basin][name]
+        return self._basin(basin).stream(name)
 
 
-def page_or_none(stream: MemoryStream, read: Json) -> Json | None:
+def page_or_none(basin: MemoryBasin, stream: str, read: Json) -> Json | None:
     """Answers one of several reads. After `None`, the client sends it alone, and gets the refusal."""
+    parameters = {name: str(value) for name, value in read.items() if value is not None}
     try:
-        return stream.page(read["query"], {name: str(value) for name, value in read.items() if value is not None})
+        return basin.page(stream, read["query"], parameters)
     except RefusalError:
         return None
 

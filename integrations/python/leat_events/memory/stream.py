@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ..common.types import Event, Query, StoredEvent
 from ..events.due_time import due_time_warning
-from ..events.event_json import encode_event, is_same_event
+from ..events.event_json import FEED_KEYS, encode_event, is_same_event
 from ..events.queries import matches
 from ..events.read import LARGE_PAGE_EVENTS
 from ..events.routes import count_up_to
@@ -39,11 +39,13 @@ class SavedState(NamedTuple):
     data: object
 
     def covers(self, event: StoredEvent) -> bool:
-        return event.position <= self.position and any(matches(item, event) for item in self.query)
+        return event.position <= self.position and is_match(self.query, event)
 
 
 class MemoryStream:
     """Its callers hold the lock of the store."""
+
+    is_feed = False
 
     def __init__(self) -> None:
         self.events: list[StoredEvent] = []
@@ -51,12 +53,12 @@ class MemoryStream:
         self.history = urandom(8).hex()
         self._edition = urandom(8).hex()
         self._erasures = Erasures()
-        self._sizes: list[int] = []
+        self.sizes: list[int] = []
         self._states: dict[str, SavedState] = {}
 
     def matching(self, query: Query, positions: Iterable[int]) -> Iterator[StoredEvent]:
         for position in positions:
-            if any(matches(item, self.events[position]) for item in query):
+            if is_match(query, self.events[position]):
                 yield self.events[position]
 
     def first_batch(
@@ -67,7 +69,7 @@ class MemoryStream:
         size = 0
         size_max = LARGE_PAGE_BYTES_MAX if count_max > RECORDS_MAX else BATCH_BYTES_MAX
         for event in events:
-            size += self._sizes[event.position]
+            size += self.sizes[event.position]
             if size > size_max:
                 return batch, True
             batch.append(event)
@@ -88,7 +90,7 @@ class MemoryStream:
             return answer, not new
         condition = body["condition"] or {}
         items = condition.get("fail_if_events_match", [])
-        check_query(items)
+        self.check_query(items)
         self.check_cursor(condition.get("after"), condition.get("history"))
         later = self.events[count_up_to(condition.get("after")) :]
         if earlier := next((event for event in later if event.id == events[0].id), None):
@@ -100,13 +102,23 @@ class MemoryStream:
 
     def _store(self, events: Sequence[Event], sizes: Sequence[int], clock: Clock) -> None:
         arrival_ms, timestamp = clock.stamp()
-        for position, event in enumerate(events, len(self.events)):
-            self.events.append(StoredEvent(**vars(event), position=position, timestamp=timestamp))
-        self._sizes += sizes
-        self.arrivals_ms += [arrival_ms] * len(events)
+        for event, size in zip(events, sizes, strict=True):
+            self._add(StoredEvent(**vars(event), position=len(self.events), timestamp=timestamp), size, arrival_ms)
+
+    def _add(self, event: StoredEvent, size: int, arrival_ms: int) -> None:
+        self.events.append(event)
+        self.sizes.append(size)
+        self.arrivals_ms.append(arrival_ms)
+
+    def check_query(self, query: Query) -> None:
+        check_query(query)
+        if any("stream" in item for item in query):
+            raise invalid("only a query for a feed can name a `stream`: leave it out")
 
     def page(self, query: Query, parameters: Mapping[str, str]) -> Json:
-        check_query(query)
+        self.check_query(query)
+        if "types" in parameters and not self.is_feed:
+            raise invalid("only a feed has the filter `types`")
         if "since" in parameters and "state" in parameters:
             raise RefusalError(400, "bad_query", "`since` excludes `state`")
         if parameters.keys() & {"from_time", "until"} and parameters.keys() & {"state", "wait"}:
@@ -145,7 +157,7 @@ class MemoryStream:
             "history": self.history,
         }
         # The first append gives a stream its index, and thus an edition.
-        if self.events:
+        if self.events or self.is_feed:
             page["edition"] = self._edition
             page["mark"] = self._erasures.mark
         if "since" in parameters:
@@ -169,8 +181,8 @@ class MemoryStream:
         self._edition = urandom(8).hex()
 
     def erase(self, body: Json) -> Json:
-        events = [event for event in self._selected(body) if not event.erased]
-        answer = {"records": len(events), "copies": 0, "searched": len(self.events), "is_complete": True}
+        events = [event for event in self.selected(body) if not event.erased]
+        answer = {"records": len(events), "searched": len(self.events), "is_complete": True}
         if body["dry_run"]:
             named = {tag for item in body.get("query", []) for tag in item.get("tags", [])}
             types = Counter(event.type for event in events)
@@ -180,23 +192,27 @@ class MemoryStream:
                 | first_counts(types, "types", "has_more_types")
                 | first_counts(tags, "other_tags", "has_more_tags")
             )
+        self.remove_content(events)
+        return answer
+
+    def remove_content(self, events: Sequence[StoredEvent]) -> None:
         for event in events:
-            erased = replace(event, data=None, metadata={"leat-erased": "true"}, erased=True)
+            origin = {name: value for name, value in event.metadata.items() if name in FEED_KEYS}
+            erased = replace(event, data=None, metadata={"leat-erased": "true", **origin}, erased=True)
             self.events[event.position] = erased
-            self._sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
+            self.sizes[event.position] = min(size_of(encode_event(erased)), BATCH_BYTES_MAX)
         if events:
             self._states = {key: state for key, state in self._states.items() if not any(map(state.covers, events))}
             self._begin_edition(event.position for event in events)
-        return answer
 
-    def _selected(self, erasure: Json) -> Iterator[StoredEvent]:
+    def selected(self, erasure: Json) -> Iterator[StoredEvent]:
         if "positions" in erasure:
             positions = sorted(set(erasure["positions"]))
             check_count(len(erasure["positions"]), 1, RECORDS_MAX, "the positions of an erasure")
             if positions[-1] >= len(self.events):
                 raise invalid(f"the stream has no position {positions[-1]}")
             return self.matching([{}], positions)
-        check_query(erasure["query"])
+        self.check_query(erasure["query"])
         if {} in erasure["query"] and not erasure["confirm_all"] and not erasure["dry_run"]:
             raise invalid("this query matches every event: to erase all of them, set `confirm_all`")
         return self.matching(erasure["query"], range(len(self.events)))
@@ -220,6 +236,10 @@ class MemoryStream:
         if difference := due_time_warning(events, stored, now_ms):
             receipt["warning"] = f"{fact}, but another `due_at`: {difference}"
         return receipt
+
+
+def is_match(query: Query, event: StoredEvent) -> bool:
+    return any(matches(item, event) and item.get("stream") in (None, event.stream) for item in query)
 
 
 def check_condition(items: Sequence[Json], events: Iterable[StoredEvent]) -> None:
@@ -249,4 +269,6 @@ def first_counts(counts: Counter[str], field: str, more_field: str) -> Json:
 def json_of(event: StoredEvent) -> Json:
     """An event as a page or a delivery has it."""
     found = {"position": event.position, "timestamp": event.timestamp, **encode_event(event)}
+    if event.stream is not None:
+        found |= {"stream": event.stream, "type": event.type or None}
     return found | {"erased": True} if event.erased else found

@@ -12,7 +12,7 @@ from ..http.api import RECORDS_MAX, Json, compact
 from ..reactions.signatures import needing_cryptography
 from .agenda import Agenda, Item
 from .clock import Clock
-from .limits import check_count, check_query, invalid
+from .limits import check_count, invalid
 from .receivers import Outcome
 from .stream import MemoryStream, json_of
 
@@ -61,21 +61,21 @@ class MemorySubscription:
         # The time of its creation, last change or last call. No call is dated earlier.
         self._active_ms = clock.now_ms
         self.settings = {field: value for field, value in body.items() if field not in ("position", "history")}
+        if stream.is_feed:
+            del self.settings["stream"]
         start = body.get("position", len(stream.events))
         self.parked: list[int] = []
         """The positions of the events that the receiver has refused for good."""
-        check_query(body.get("query", []))
         stream.check_cursor(None, body.get("history"))
         check_count(start, 0, len(stream.events), "`position`")
-        check_settings(self.settings)
+        check_settings(self.settings, stream)
         self._agenda = Agenda(stream, body.get("when", "arrival"), start, clock.now_ms)
 
     def change(self, body: Json) -> None:
         if "url" in body and self.settings.get("headers") and "headers" not in body:
             raise invalid("a new `url` needs the `headers` again, or `{}` to remove them")
         settings = {field: value for field, value in (self.settings | body).items() if value is not None}
-        check_query(settings.get("query", []))
-        check_settings(settings)
+        check_settings(settings, self._stream)
         self.settings = settings
         self._active_ms = self._clock.now_ms
 
@@ -182,7 +182,10 @@ def reference_to(event: Json) -> Json:
     return kept | {"reference": True}
 
 
-def check_settings(settings: Json) -> None:
+def check_settings(settings: Json, stream: MemoryStream) -> None:
+    stream.check_query(settings.get("query", []))
+    if stream.is_feed and settings.get("delay_ms"):
+        raise invalid("a subscription of a feed has no `delay_ms`: give the events a `due_at` instead")
     if "url" in settings and not settings["url"].startswith(("https://", "http://")):
         raise invalid("the URL of the receiver must begin with https://")
     if "group_by_tag" in settings and not settings.get("queue", "").endswith(".fifo"):

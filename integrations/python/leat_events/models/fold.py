@@ -14,15 +14,15 @@ from .model import Model
 class Identity:
     """A model, as one client folds it."""
 
-    def __init__(self, model: Model[Any], *, erased: str, lost: str, code_version: str) -> None:
+    def __init__(self, model: Model[Any], *, stream: str, erased: str, lost: str, code_version: str) -> None:
         self.model = model
         # A capacity needs no data, so an erased event is no error for it.
         self.erased = model.erased or ("deliver" if erased == "error" and model.is_capacity else erased)
         settings = model.initial_json, code_version, self.erased, lost, model.from_
         self.query_json = compact(model.query)
         self.saved_name = f"{model.name};{fingerprint([settings, *model.code], (model.name, self.query_json))}"
-        self.key = self.saved_name + self.query_json
-        """Identifies the state among those of the stream."""
+        self.key = compact(stream) + self.saved_name + self.query_json
+        """Identifies the state among those of the basin."""
 
 
 class Snapshot(NamedTuple):

@@ -2,7 +2,7 @@
 
 Folding all events of a model for each command would get slower as the stream grows. So a fold begins with a state in
 this client's cache, or else with a snapshot that is saved in Leat, and reads only the later events. Both are keyed by
-the model's name, query and code.
+the stream, and the model's name, query and code.
 
 An erasure changes events that a state already includes. Leat reports that as a new *edition* of the stream, at which
 the fold drops its state and starts again. If the edition keeps changing, the client folds from the first event until
@@ -17,6 +17,7 @@ import json
 import time
 from collections import OrderedDict
 from contextlib import suppress
+from copy import copy
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
@@ -26,7 +27,7 @@ from ..errors import LeatError, is_unknown_field
 from ..events.annotations import check_annotation
 from ..events.long_read import LongRead
 from ..events.routes import FirstRead, Routes, count_up_to
-from ..http.api import Json
+from ..http.api import Json, compact
 from .fold import Fold, Folded, Identity, Snapshot
 from .model import Model
 
@@ -117,6 +118,12 @@ class StateCache:
         with GUARD:
             self._remove(key)
 
+    def remove_stream(self, name: str) -> None:
+        prefix = compact(name)
+        with GUARD:
+            for key in [key for key in self._states if key.startswith(prefix)]:
+                self._remove(key)
+
     def _remove(self, key: str) -> None:
         if snapshot := self._states.pop(key, None):
             self._bytes -= size_of(key, snapshot)
@@ -133,13 +140,22 @@ class States:
         # The code of the functions whose annotations were checked.
         self._checked: set[object] = set()
 
+    def for_stream(self, routes: Routes) -> "States":
+        """The states of another stream, in the same cache."""
+        states = copy(self)
+        states._routes = routes
+        return states
+
     def identify(self, model: Model[Any]) -> Identity:
         code = getattr(model.apply, "__code__", type(model.apply))
         if not model.is_typed and code not in self._checked:
             check_annotation(self._routes, model.apply, 1, f"apply of the model {model.name!r}")
             self._checked.add(code)
-        bound = model.bound_to(self._routes.declarations)
-        return Identity(bound, erased=self._routes.erased, lost=self._routes.lost, code_version=self._code_version)
+        routes = self._routes
+        bound = model.bound_to(routes.declarations)
+        return Identity(
+            bound, stream=routes.name, erased=routes.erased, lost=routes.lost, code_version=self._code_version
+        )
 
     async def read(self, identity: Identity, bounds: Bounds) -> Folded:
         """Folds the events that follow a cached state, a saved state, or the start of the stream."""
@@ -190,7 +206,7 @@ class States:
 
     async def drop(self) -> None:
         """Drops the saved states. That changes the edition of the stream, so other clients drop their cached ones."""
-        self._cache = StateCache()
+        self._cache.remove_stream(self._routes.name)
         await self._routes.drop_states()
 
     async def run(self, planned: Planned) -> Folded:
@@ -248,6 +264,7 @@ class States:
                 if attempt.on_other_edition is OnOtherEdition.RESTART:
                     break
             self._warn_about_skipped_units(identity, page)
+            self._routes.warn_about_references(page["events"])
             fold.apply(page, self._routes.accepted(page["events"], erased=identity.erased))
             if not page["has_more"]:
                 return fold

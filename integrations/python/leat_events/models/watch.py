@@ -111,7 +111,7 @@ class Watch(Generic[S]):
             folded = await self._fold(earlier, page)
         if folded.snapshot.edition is None and folded.end > 0:
             fact = f"watch needs an index of {self._routes.name!r} to notice erasures"
-            raise LeatError(f"{fact}. Start one with PUT /v1/streams/{{stream}}/index", code="no_index")
+            raise self._routes.no_index(fact)
         self._current = folded
         return folded
 

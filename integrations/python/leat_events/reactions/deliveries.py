@@ -14,6 +14,7 @@ from ..common.runtime import Runtime
 from ..common.surrogates import mended
 from ..common.types import Cursor, StoredEvent
 from ..errors import LeatError
+from ..events.event_json import original_timestamp
 from ..events.routes import ERASED_CHOICES, LOST_CHOICES, Routes
 from ..http.api import Json
 from .subscriptions import check_name
@@ -101,6 +102,7 @@ class Reception:
         name = envelope["subscription_id"]
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
+        self._routes.warn_about_references(present)
         # A timer can wait for years, so its erasure is to be expected.
         erased = "skip" if envelope.get("when") == "due" else self._erased
         stored = self._routes.accepted(present, erased=erased, lost=self._lost)
@@ -136,7 +138,7 @@ class Reception:
         # A delivery does not name its stream, so the time must show that this is the same event.
         # The placeholder of a repair need not have the time of its event.
         for event in page["events"]:
-            if event.get("lost") or event["timestamp"] == reference["timestamp"]:
+            if event.get("lost") or original_timestamp(event) == original_timestamp(reference):
                 return dict(event)
         fact = f"The delivery refers to an event that {self._routes.name!r} does not have at position {position}"
         cause = "The subscription follows another stream, or this one was deleted or restored"

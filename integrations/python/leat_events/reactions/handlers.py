@@ -182,7 +182,8 @@ class Handlers:
     """The methods of both clients that return a handler.
 
     A handler calls `reaction(event, context)` for each event of the subscription with its name, one after the other.
-    With `concurrency` and `group_by_tag`, a webhook runs those that share no key at once, in threads or tasks.
+    With `concurrency`, a webhook runs several at once, in threads or tasks. Events keep their order if they share a key
+    of `group_by_tag`, or without that option, a stream.
     If a reaction raises an error, the handler logs it and answers so that the event comes again.
     """
 

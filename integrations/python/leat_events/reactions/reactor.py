@@ -13,10 +13,12 @@ another process, the two can overlap. See docs/design/handlers.md.
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal, NamedTuple, TypedDict
 
+from ..common.deferred import signature_of
 from ..common.runtime import Background
 from ..common.types import StoredEvent
 from ..errors import LeatError
@@ -37,7 +39,7 @@ from .answers import (
 )
 from .calls import BusyError, Call, CallEndedError, CallOrder, Sending
 from .deliveries import Incoming, OnExpired, Reception, complete, count_in, message_body
-from .schedule import Failure, Progress, Schedule, keys_of
+from .schedule import Failure, Progress, Schedule, keys_of, may_have_any_key
 from .signatures import Signatures, parse
 from .workers import Batch, Work, Workers
 
@@ -91,7 +93,7 @@ class HandlerOptions(TypedDict, total=False):
 
 class WebhookOptions(HandlerOptions, total=False):
     concurrency: int | None
-    """The most reactions that run at once for one subscription. More than 1 needs `group_by_tag`.
+    """The most reactions that run at once for one subscription. By default, each stream keeps its order.
 
     Without it, they run one at a time, and those of a blocking client stay in the thread of the request.
     """
@@ -115,6 +117,12 @@ class Receiver:
         self.group_prefixes: dict[str, str | None] = {}
         """The `group_by_tag` of each queue to which this client has subscribed. A message does not name it."""
         self._orders: dict[str, CallOrder] = {}
+
+    def for_stream(self, routes: Routes) -> "Receiver":
+        """The receiver of another stream. The names of subscriptions are unique in a basin, so it shares the rest."""
+        receiver = copy(self)
+        receiver.routes = routes
+        return receiver
 
     def order_of(self, subscription: str) -> CallOrder:
         return self._orders.setdefault(subscription, CallOrder(subscription, self.routes.api.runtime))
@@ -167,8 +175,9 @@ class Reactor:
         if not envelope["events"]:
             return answer(200, "")
         self._warn_without_keys(envelope)
+        self._warn_about_one_stream(envelope)
         batch = Batch(envelope, call, request.attempt)
-        schedule = Schedule(envelope["events"], self._concurrency or 1, self._group_by_tag or "")
+        schedule = Schedule(envelope["events"], self._concurrency or 1, self._group_by_tag)
         work = partial(self._run_in_order, request, batch, schedule)
         try:
             if is_request_thread and not self.runtime.is_async and self._concurrency is None:
@@ -234,6 +243,15 @@ class Reactor:
             fact = f"No event in a batch of {name!r} has a tag that begins with {self._group_by_tag!r}"
             self._receiver.routes.warn_once(f"keys of {name}", f"{fact}, so they run one at a time. Check group_by_tag")
 
+    def _warn_about_one_stream(self, envelope: Json) -> None:
+        if self._group_by_tag is not None or self._concurrency in (None, 1):
+            return
+        if not all(keys_of(event, None) or may_have_any_key(event, None) for event in envelope["events"]):
+            name = envelope["subscription_id"]
+            fact = f"The events of {name!r} come from one stream, so they run one at a time"
+            remedy = 'To use concurrency, add group_by_tag, such as "order:"'
+            self._receiver.routes.warn_once(f"keys of {name}", f"{fact}. {remedy}")
+
     def _warn_about_second_key(self, envelope: Json) -> None:
         name = envelope["subscription_id"]
         prefix = self._receiver.group_prefixes.get(name)
@@ -295,7 +313,7 @@ class Reactor:
             raise TypeError(f"{what} is asynchronous, and EventStream cannot await it. Use AsyncEventStream")
         try:
             # A decorator may supply further arguments.
-            inspect.signature(reaction, follow_wrapped=False).bind(None, None)
+            signature_of(reaction, follow_wrapped=False).bind(None, None)
         except TypeError:
             raise TypeError(f"{what} must take two arguments, the event and its context") from None
         except ValueError:
@@ -336,5 +354,3 @@ def check_concurrency(concurrency: int | None, group_by_tag: str | None) -> None
         raise ValueError(f"concurrency must be an int of at least 1, but is {concurrency!r}")
     if group_by_tag is not None and (not isinstance(group_by_tag, str) or not group_by_tag):
         raise TypeError(f'group_by_tag must be the start of a tag, such as "order:", but is {group_by_tag!r}')
-    if concurrency not in (None, 1) and group_by_tag is None:
-        raise TypeError('concurrency needs group_by_tag, such as "order:", which says which events keep their order')

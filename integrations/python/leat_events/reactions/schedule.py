@@ -1,7 +1,8 @@
 """Decides which events of a batch may begin, and which are done. It has no clock and no I/O.
 
-Reactions may run in parallel, but events that share a *key* (a tag with the prefix `group_by_tag`) must keep their
-order. That must also hold after a failure, when Leat redelivers everything from the first unfinished event on.
+Reactions may run in parallel, but events that share a *key* must keep their order. A key is a tag with the prefix
+`group_by_tag`, or without that option, the stream of the event. The order must also hold after a failure, when Leat
+redelivers everything from the first unfinished event on.
 
 So an event waits not only for its *predecessor*, the last earlier event with one of its keys, but for all events up to
 that one. Take the batch A1, B1, B2. If B2 began as soon as B1 had ended, a failure of A1 would run B1 again, after B2.
@@ -36,7 +37,7 @@ class Schedule:
     Threads may share a schedule.
     """
 
-    def __init__(self, events: Sequence[Json], concurrency: int, group_by_tag: str) -> None:
+    def __init__(self, events: Sequence[Json], concurrency: int, group_by_tag: str | None) -> None:
         self._concurrency = concurrency
         self._predecessors = predecessors_of(events, group_by_tag)
         self._succeeded: set[int] = set()
@@ -85,13 +86,13 @@ class Schedule:
             self._failures[index] = failure
 
 
-def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
+def predecessors_of(events: Sequence[Json], prefix: str | None) -> list[int]:
     """For each event, the last earlier one that shares a key with it, or -1. An event with unknown keys runs alone."""
     predecessors: list[int] = []
     last_of_key: dict[str, int] = {}
     last_gap = -1
     for index, event in enumerate(events):
-        if may_have_any_key(event):
+        if may_have_any_key(event, prefix):
             predecessors.append(index - 1)
             last_gap = index
         else:
@@ -102,14 +103,17 @@ def predecessors_of(events: Sequence[Json], prefix: str) -> list[int]:
     return predecessors
 
 
-def keys_of(event: Json, prefix: str) -> set[str]:
-    """The tags of an event that begin with the prefix."""
+def keys_of(event: Json, prefix: str | None) -> set[str]:
+    """The tags of an event that begin with the prefix. Without a prefix, an event of a feed has its stream as key."""
+    if prefix is None:
+        return {event["stream"]} if event.get("stream") else set()
     return {tag for tag in event["tags"] if tag.startswith(prefix)}
 
 
-def may_have_any_key(event: Json) -> bool:
-    """Whether the tags of an event are unknown.
+def may_have_any_key(event: Json, prefix: str | None) -> bool:
+    """Whether the keys of an event are unknown.
 
-    That holds for expired and lost events, and for a reference whose tags did not fit into the request.
+    That holds for expired and lost events, and for the tags of a reference if they did not fit into the request.
     """
-    return bool("expired" in event or event.get("lost") or (event.get("reference") and not event["tags"]))
+    lacks_tags = prefix is not None and event.get("reference") and not event["tags"]
+    return bool("expired" in event or event.get("lost") or lacks_tags)

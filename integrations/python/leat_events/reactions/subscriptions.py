@@ -48,6 +48,7 @@ class Settings:
 
 class Subscription:
     def __init__(self, routes: Routes, name: str) -> None:
+        self._routes = routes
         self._api = routes.api
         self._stream = routes.name
         self._name = check_name(name)
@@ -80,12 +81,18 @@ class Subscription:
                 return None
             raise
         # All streams of a basin share the names of subscriptions.
-        if found.get("stream") != self._stream:
+        if not await self._is_own(found):
             followed = f"the stream {found['stream']!r}" if found.get("stream") else "the feed"
             raise LeatError(
                 f"The subscription {self._name!r} follows {followed}, not {self._stream!r}", code="other_subscription"
             )
         return found
+
+    async def _is_own(self, found: Json) -> bool:
+        """A subscription of the feed names no stream."""
+        if found.get("stream") is None:
+            return await self._routes.counts_as_feed(found.get("query") or [{}])
+        return bool(found["stream"] == self._stream)
 
     async def _create(self, wanted: Settings) -> None:
         body = {field: value for field, value in vars(wanted).items() if value is not None}

@@ -95,7 +95,7 @@ class Pages:
             raise marks_unsupported()
         if "edition" not in page and (after != START or page["events"] or page["has_more"]):
             fact = f"The view {self._view.name!r} needs an index of {self._routes.name!r} to learn of erasures"
-            raise LeatError(f"{fact}. Start one with PUT /v1/streams/{{stream}}/index", code="no_index")
+            raise self._routes.no_index(fact)
         return page
 
     async def _request(self, after: Cursor, **options: Any) -> Json:
