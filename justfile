@@ -127,8 +127,8 @@ deploy-local *args:
 
 # Start MinIO and a server on it; needs minio, or micromamba to install it
 [group('deploy')]
-minio:
-    localstack/minio.sh
+minio *args:
+    localstack/minio.sh {{args}}
 
 # Build a faster binary for this machine, with profile-guided optimisation; needs Linux, Python and llvm-profdata
 [group('deploy')]

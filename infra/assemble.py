@@ -79,7 +79,8 @@ def assemble(architecture: str, binary: Path, folder: Path) -> None:
     (folder / "template.yaml").write_text(packaged_template(architecture), encoding="utf-8")
     write_default_settings(folder / "samconfig.toml")
     templates = [f"infra/{path.name}" for path in ROOT.glob("infra/*.yaml") if path.name != "kubernetes.yaml"]
-    for name in ["LICENSE", "infra/smoke", "infra/cdk/leat.ts", "infra/terraform/main.tf", *templates]:
+    smoke = ["infra/smoke", *(f"infra/smoke_checks/{path.name}" for path in ROOT.glob("infra/smoke_checks/*.py"))]
+    for name in ["LICENSE", *smoke, "infra/cdk/leat.ts", "infra/terraform/main.tf", *templates]:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name)
     # AWS would deploy a Web Function with code for another processor, and then fail at each start.

@@ -14,4 +14,5 @@ cargo build --locked
 LEAT_SAM=$(command -v sam)
 export LEAT_SAM PYTHONPATH=localstack
 "$tools/ministack/bin/python" -B tests/conformance/python/sam.py "$target"
+"$tools/ministack/bin/python" -B tests/conformance/python/local_stack.py "$target/debug/leat"
 "$tools/ministack/bin/python" -B tests/conformance/python/sam_environments.py .aws-sam/build/Api/bootstrap

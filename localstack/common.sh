@@ -46,8 +46,8 @@ await() {
     return 1
 }
 
-# Leat on the bucket `leat` of an endpoint: its address, access key and secret key.
+# Runs a command of Leat on the bucket `leat` of an emulator. The arguments are its address, the command, and flags.
 leat() {
-    export AWS_ENDPOINT_URL=$1 AWS_ACCESS_KEY_ID=$2 AWS_SECRET_ACCESS_KEY=$3 AWS_REGION=us-east-1
-    cargo run --locked -- serve --store s3://leat/leat
+    export AWS_ENDPOINT_URL=$1 AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_REGION=us-east-1
+    cargo run --locked -- "$2" --store s3://leat/leat "${@:3}"
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Leat on LocalStack's S3, without Docker. It needs Python 3.13 or newer: `PYTHON` names it, if `python3` is older.
+# Flags, such as --listen, go to `leat serve`.
 . "$(dirname "$0")/common.sh"
 
 python=${PYTHON:-python3}
@@ -19,5 +20,5 @@ scratch=$(mktemp -d)
 ) &
 server=$!
 await http://127.0.0.1:4566/_localstack/health
-curl --silent --fail --output /dev/null -X PUT http://127.0.0.1:4566/leat
-leat http://127.0.0.1:4566 test test
+leat http://127.0.0.1:4566 setup
+leat http://127.0.0.1:4566 serve "$@"

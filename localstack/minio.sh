@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Leat on MinIO; its data stays in target/minio. Without a `minio` on PATH, micromamba installs one from conda-forge.
 #
-#   localstack/minio.sh            serve; MINIO_PORT replaces the port 9000
+#   localstack/minio.sh [FLAGS]    serve, with flags of `leat serve` such as --listen; MINIO_PORT replaces the port 9000
 #   localstack/minio.sh program    print the path of MinIO, for the tests
 # shellcheck source=localstack/common.sh
 . "$(dirname "$0")/common.sh"
@@ -21,6 +21,7 @@ if [ "${1:-serve}" = program ]; then
     command -v minio
     exit
 fi
+[ "${1:-}" != serve ] || shift
 
 address=127.0.0.1:${MINIO_PORT:-9000}
 export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test-secret AWS_REGION=us-east-1
@@ -31,6 +32,6 @@ MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MI
 server=$!
 await "http://$address/minio/health/cluster"
 "$target/debug/leat" setup --store "http://$address/leat/leat"
-"$target/debug/leat" serve --store "http://$address/leat/leat" &
+"$target/debug/leat" serve --store "http://$address/leat/leat" "$@" &
 serving=$!
 wait "$serving"

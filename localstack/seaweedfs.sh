@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Leat on SeaweedFS, an object store of another making, from its Python package; its data stays in target/seaweedfs.
 #
-#   localstack/seaweedfs.sh          serve
+#   localstack/seaweedfs.sh [FLAGS]  serve, with flags of `leat serve` such as --listen
 #   localstack/seaweedfs.sh test     the store's test suite over it, then an append and a read through Leat
 . "$(dirname "$0")/common.sh"
 
@@ -34,8 +34,9 @@ for _ in $(seq 100); do
 done
 s3 --output /dev/null http://127.0.0.1:8333/leat/ready
 
-if [ "${1:-serve}" = serve ]; then
-    leat http://127.0.0.1:8333 test test
+if [ "${1:-serve}" != test ]; then
+    [ "${1:-}" != serve ] || shift
+    leat http://127.0.0.1:8333 serve "$@"
     exit
 fi
 

@@ -87,7 +87,7 @@ def name_batch_action(template: Template, _: dict[str, str]) -> None:
             statement["Action"] = ["sqs:SendMessage", "sqs:SendMessageBatch"]
 
 
-# All differences between the template and what is deployed, with their reasons.
+# The changes that the template needs on the emulator, with their reasons.
 EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
     "There is no CostAlarm, because MiniStack has no metric math.": remove_query_alarms,
     "Policies get the ARN of RootToken with GetAtt, because Ref yields its name.": name_secret_by_arn,
@@ -97,6 +97,19 @@ EDITS: dict[str, Callable[[Template, dict[str, str]], None]] = {
     "MaximumConcurrency is a literal, because MiniStack passes parameters as text.": write_out_concurrency,
     "DeliveryRole also names sqs:SendMessageBatch, which AWS includes in sqs:SendMessage.": name_batch_action,
 }
+# What else differs in the stack of `main`.
+OTHER_DIFFERENCES = [
+    "Responses are buffered, because MiniStack fails on a streamed one that is not text, such as Protobuf.",
+    "The buckets have no lifecycle rules, because MiniStack drops those of a template.",
+    "The output Endpoint is a local proxy for the gateway.",
+]
+
+
+def buffer_responses(template: Template) -> None:
+    """This is not among the `EDITS`, so that the tests stream as AWS does."""
+    resources = template["Resources"]
+    resources["Api"]["Properties"]["Environment"]["Variables"]["LEAT_RESPONSES"] = "buffer"
+    resources["ApiUrl"]["Properties"]["InvokeMode"] = "BUFFERED"
 
 
 def with_endpoint(template: Template, url: str) -> Template:
@@ -265,8 +278,15 @@ class Stack:
         gateway, kind, *_ = urlsplit(self.outputs.get("GatewayEndpoint", self.outputs["Endpoint"])).netloc.split(".")
         return f"/_aws/{kind}/{gateway}" + ("/$default" if kind == "execute-api" else "")
 
+    def request_target(self, requested: str) -> str:
+        """The path and query for the emulator. It decodes the path of a Function URL, which AWS leaves unchanged."""
+        path, separator, query = requested.partition("?")
+        if self.path().startswith("/_aws/lambda-url/"):
+            path = path.replace("%", "%25")
+        return self.path() + path + separator + query
+
     @contextmanager
-    def serve(self, port: int = 0) -> Iterator[str]:
+    def serve(self, port: int = 0, host: str = "127.0.0.1") -> Iterator[str]:
         """Passes requests on to the endpoint, because SDKs and the console need an address without a path.
 
         Yields that.
@@ -284,7 +304,7 @@ class Stack:
                 # MiniStack fails on a streamed response that is not UTF-8, such as a compressed one.
                 del self.headers["accept-encoding"]
                 connection = http.client.HTTPConnection("127.0.0.1", stack.aws.port)
-                connection.request(self.command, stack.path() + self.path, body, dict(self.headers))
+                connection.request(self.command, stack.request_target(self.path), body, dict(self.headers))
                 response = connection.getresponse()
                 body = response.read()
                 connection.close()
@@ -299,13 +319,13 @@ class Stack:
             do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = forward
 
         try:
-            server = ThreadingHTTPServer(("127.0.0.1", port), Forwarder)
+            server = ThreadingHTTPServer((host, port), Forwarder)
         except (OSError, OverflowError) as error:
-            raise Failure(f"cannot listen on port {port}: {error}. Choose another one with --port") from None
+            raise Failure(f"cannot listen on {host}:{port}: {error}. Choose another address with --listen") from None
         with server:
             threading.Thread(target=server.serve_forever, daemon=True).start()
             try:
-                yield f"http://127.0.0.1:{server.server_port}"
+                yield f"http://{host}:{server.server_port}"
             finally:
                 server.shutdown()
 
@@ -318,24 +338,35 @@ def parameter(text: str) -> tuple[str, str]:
     return name, value
 
 
+def address(text: str) -> tuple[str, int]:
+    host, _, port = text.partition(":")
+    if not host or not port.isdecimal():
+        raise argparse.ArgumentTypeError(f"`{text}` must be an IPv4 address with a port, such as 127.0.0.1:4438")
+    return host, int(port)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         prog="just deploy-local",
         description="Deploys template.yaml to the emulator MiniStack, with subscriptions and backups.",
     )
     parser.add_argument("--binary", type=Path, required=True, help=argparse.SUPPRESS)
-    parser.add_argument("--port", type=int, default=4437, help="port of the API; 0 takes a free one (default: 4437)")
+    place = parser.add_mutually_exclusive_group()
+    place.add_argument("--listen", type=address, metavar="HOST:PORT", help="address of the API, as for `leat serve`")
+    place.add_argument("--port", type=int, default=4437, help="port of the API; 0 takes a free one (default: 4437)")
     parser.add_argument("parameters", nargs="*", type=parameter, metavar="NAME=VALUE", help="parameter of the template")
     arguments = parser.parse_args()
+    host, port = arguments.listen or ("127.0.0.1", arguments.port)
+    template = load()
+    buffer_responses(template)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     try:
         with emulator(arguments.binary) as aws:
             stack = Stack(aws, "leat")
-            with stack.serve(arguments.port) as url:
-                stack.deploy(with_endpoint(load(), url), EVERYTHING | dict(arguments.parameters))
-                print("The stack differs from template.yaml:", *EDITS, sep="\n- ", file=sys.stderr)
-                print("- The output Endpoint is a local proxy for the gateway.", file=sys.stderr)
+            with stack.serve(port, host) as url:
+                stack.deploy(with_endpoint(template, url), EVERYTHING | dict(arguments.parameters))
+                print("The stack differs from template.yaml:", *EDITS, *OTHER_DIFFERENCES, sep="\n- ", file=sys.stderr)
                 print(
                     f"The APIs of AWS are at http://127.0.0.1:{aws.port}. Ctrl-C deletes the stack and its data.\n",
                     file=sys.stderr,

@@ -85,6 +85,8 @@ class Leat(Stack):
         ran = self.smoke(self.token())
         assert ran.returncode == 0, ran
         assert len(re.findall(r"^\| [a-z, ]+(\| +[0-9.]+ ){5}\|$", ran.stdout, re.MULTILINE)) == 8, ran.stdout
+        assert ran.stdout.count("| arrive") == 3 and "appends at once" not in ran.stdout, ran.stdout
+        assert "--sweep-and-backup" in unchecked(ran)["the sweeper, backup, delivery and alarms on AWS"], ran.stdout
         self.assert_has_no_smoke_basin()
 
     def assert_has_no_smoke_basin(self) -> None:
@@ -111,6 +113,11 @@ def smoke_stack(name: str, *flags: str, **variables: str) -> subprocess.Complete
 def findings(ran: subprocess.CompletedProcess[str]) -> dict[str, str]:
     """The findings of the steps that have a time, by their names."""
     return dict(re.findall(r"^\| ([^|]+?) +\| +[0-9]+ \| ([^|]+) \|$", ran.stdout, re.MULTILINE))
+
+
+def unchecked(ran: subprocess.CompletedProcess[str]) -> dict[str, str]:
+    """What the smoke test has not checked, with its advice."""
+    return dict(re.findall(r"^Not checked: (.+?)\. (.+)$", ran.stdout, re.MULTILINE))
 
 
 @step("the template is deployed with subscriptions and backups")
@@ -336,7 +343,9 @@ def smoke_of_stack() -> None:
     set_secret(SecretString=token)
     assert ran.returncode == 0 and token not in ran.stdout and "Concurrent executions" not in ran.stdout, ran
     found = findings(ran)
-    assert len(found) == 8, found
+    assert len(found) == 9, found
+    assert list(unchecked(ran)) == ["whether a lifecycle rule deletes data", "deliveries to a receiver"], ran
+    assert f"leat setup --dry-run --store s3://{leat.outputs['BucketName']}/leat`" in ran.stdout, ran
     assert [name for name in found if "skipped" in found[name]] == ["append to an express stream"], found
     assert leat.invoke("Backup")["started_at"] in found["invoke the backup"], found
     states = dict(re.findall(r"^\| (\w+) +\| ([A-Z_]+) +\|$", ran.stdout, re.MULTILINE))
@@ -485,6 +494,9 @@ def http_api() -> None:
     ran = smoke_stack("zurich", "--region", zurich.region)
     assert ran.returncode == 0 and "10 records are stored" in findings(ran)["append to an express stream"], ran
     assert len(s3.list_object_versions(Bucket="fast", Prefix="leat/express/manifest/").get("Versions", [])) > 10
+    assert "Warning: the stream `logs/application` gets 400" in ran.stdout and "with warnings" in ran.stdout, ran
+    assert list(unchecked(ran)) == ["the sweeper function", "whether a lifecycle rule deletes data"], ran
+    assert "--stack zurich --region eu-central-2 --sweep-and-backup" in unchecked(ran)["the sweeper function"], ran
     zurich.assert_has_no_smoke_basin()
 
 

@@ -54,7 +54,7 @@ def watching(**settings: str) -> Iterator[tuple[str, Path]]:
     log = scratch / "watch.log"
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("LEAT_")}
     variables = inherited | {"LEAT_STORE": f"file://{scratch}/data"} | settings
-    command = ["cargo", "lambda", "watch", "--invoke-address=127.0.0.1", f"--invoke-port={port}"]
+    command = ["cargo", "lambda", "watch", "--invoke-address=127.0.0.1", f"--invoke-port={port}", "--concurrency=8"]
     with log.open("w") as output:
         watch = subprocess.Popen(command, cwd=ROOT, env=variables, stdout=output, stderr=output)
     try:
@@ -128,6 +128,13 @@ def watch() -> None:
         send("PUT", stream, {"retention_policy": {"age": 86400}}, headers)
         send("POST", f"{stream}/records", {"records": [{"body": "hello"}]}, headers)
         assert send("GET", f"{stream}/records?seq_num=0", None, headers)["records"][0]["body"] == "hello"
+        # A follower does not block appends.
+        with closing(HTTPConnection(url.removeprefix("http://"), timeout=120)) as follower:
+            path = "/v1/streams/greetings/records?seq_num=0&count=2&wait=60"
+            follower.request("GET", path, headers=headers | {"accept": "text/event-stream"})
+            events = follower.getresponse()
+            send("POST", f"{stream}/records", {"records": [{"body": "followed"}]}, headers)
+            assert b"followed" in events.read()
 
 
 @step("the binary needs neither a newer glibc than Lambda has, nor AVX-512")
