@@ -19,12 +19,15 @@ async def register(shop: AsyncEventStream, customer: str, email: str, hash_key: 
     digest = hmac.new(hash_key.encode(), email.strip().lower().encode(), "sha256").hexdigest()
     tags = [f"customer:{customer}", f"email:{digest}"]
 
-    def decision(is_taken: bool) -> list[Event]:
+    def decision(is_retry: bool, is_taken: bool) -> list[Event]:
+        if is_retry:
+            return []
         if is_taken:
             raise RefusalError("the customer or the address is registered already")
         return [SHOP.event(Registered(email=email), tags)]
 
-    await shop.decide(exists([REGISTERED.item(tag) for tag in tags]), decision)
+    models = exists([REGISTERED.item(*tags)]), exists([REGISTERED.item(tag) for tag in tags])
+    await shop.decide(models, decision)
 
 
 async def schedule(shop: AsyncEventStream, show: str, seats: int, price: Price) -> None:

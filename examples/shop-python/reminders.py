@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from leat_events import AsyncEventStream, Event
 
 from commands import RefusalError
-from events import ANNOUNCED, PAID, REMINDER_DUE, SCHEDULED, SHOP, Announced, Paid, ReminderDue
+from events import ANNOUNCED, PAID, SCHEDULED, SHOP, Announced, Paid, ReminderDue
 from models import exists
 
 APPEND_EVENTS_MAX = 1_000
@@ -24,14 +24,13 @@ async def announce(shop: AsyncEventStream, show: str, starts_at: datetime) -> No
 
 async def list_guests(shop: AsyncEventStream, start: Announced) -> None:
     """Appends an event for each paid order, so that each mail fails and is repeated alone."""
-    batch = await shop.read((ANNOUNCED | PAID | REMINDER_DUE).query(f"show:{start.show}"))
+    batch = await shop.read((ANNOUNCED | PAID).query(f"show:{start.show}"))
     facts = [event.data for event in batch.events]
     announcements = [fact for fact in facts if isinstance(fact, Announced)]
     # A show that was moved has another timer.
     if announcements[-1] != start:
         return
-    listed = {fact.order for fact in facts if isinstance(fact, ReminderDue) and fact.starts_at == start.starts_at}
-    sales = [fact for fact in facts if isinstance(fact, Paid) and fact.order not in listed]
-    reminders = [SHOP.event(ReminderDue(**vars(sale), starts_at=start.starts_at)) for sale in sales]
+    due = [ReminderDue(**vars(fact), starts_at=start.starts_at) for fact in facts if isinstance(fact, Paid)]
+    reminders = [SHOP.event(data, id=f"reminder:{data.order}:{data.starts_at.isoformat()}") for data in due]
     for first in range(0, len(reminders), APPEND_EVENTS_MAX):
-        await shop.append(reminders[first : first + APPEND_EVENTS_MAX])
+        await shop.append_skipping_stored(reminders[first : first + APPEND_EVENTS_MAX])

@@ -14,6 +14,8 @@ export async function register(shop: Shop, customer: string, email: string, hash
   const tags = [`customer:${customer}`, `email:${hash}`];
   const query = tags.map((tag) => ({ types: ["registered"] as const, tags: [tag] }));
   await shop.decide(query, (events) => {
+    // A retry finds its own registration.
+    if (events.some((event) => tags.every((tag) => event.tags.includes(tag)))) return [];
     if (events.length > 0) throw new Refusal("the customer or the address is registered already");
     return [{ type: "registered", tags, data: { email } }];
   });

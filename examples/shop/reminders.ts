@@ -15,13 +15,14 @@ export async function announce(shop: Shop, show: string, startsAt: Date): Promis
 
 /** Appends an event for each paid order, so that each mail fails and is repeated alone. */
 export async function listGuests(shop: Shop, { show, startsAt }: Start): Promise<void> {
-  const { events } = await shop.read([{ types: ["announced", "paid", "reminder-due"], tags: [`show:${show}`] }]);
+  const { events } = await shop.read([{ types: ["announced", "paid"], tags: [`show:${show}`] }]);
   // A show that was moved has another timer.
   if (events.findLast((event) => event.type === "announced")?.data.startsAt !== startsAt) return;
-  const listed = new Set(
-    events.flatMap(({ type, data }) => (type === "reminder-due" && data.startsAt === startsAt ? data.order : [])),
-  );
-  const sales = events.flatMap(({ type, data }) => (type === "paid" && !listed.has(data.order) ? data : []));
-  const reminders = sales.map((sale) => ({ type: "reminder-due" as const, data: { ...sale, startsAt } }));
-  while (reminders.length > 0) await shop.append(reminders.splice(0, APPEND_EVENTS_MAX));
+  const sales = events.flatMap(({ type, data }) => (type === "paid" ? data : []));
+  const reminders = sales.map((sale) => ({
+    type: "reminder-due" as const,
+    id: `reminder:${sale.order}:${startsAt}`,
+    data: { ...sale, startsAt },
+  }));
+  while (reminders.length > 0) await shop.appendSkippingStored(reminders.splice(0, APPEND_EVENTS_MAX));
 }

@@ -9,7 +9,7 @@ import { ordersOf, programme } from "./lists.ts";
 import { seatsOf } from "./models.ts";
 import { followOrder, linkTo } from "./page.ts";
 import { reactions, subscribe } from "./reactions.ts";
-import { announce } from "./reminders.ts";
+import { announce, listGuests } from "./reminders.ts";
 import { bestCustomers, customers, revenue, revenueOfShows, search, spending } from "./views.ts";
 
 const DAY_MS = 86_400_000;
@@ -82,6 +82,16 @@ test("a guest is reminded once, on the day before a show that was moved", async 
     return handler(request);
   });
   assert.equal(mails.length, 2);
+});
+
+test("two deliveries of an announcement that overlap list each guest once", async () => {
+  const { shop } = await openShop(1);
+  const start = { show: "jazz", startsAt: "2040-05-02T20:00:00.000Z" };
+  await order(shop, TICKET);
+  await pay(shop, "o1");
+  await announce(shop, "jazz", new Date(start.startsAt));
+  await Promise.all([listGuests(shop, start), listGuests(shop, start)]);
+  assert.equal((await shop.read([{ types: ["reminder-due"] }])).events.length, 1);
 });
 
 test("a replay mails no ticket again", async () => {

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from unittest import IsolatedAsyncioTestCase
 from unittest.mock import patch
@@ -10,11 +10,11 @@ from unittest.mock import patch
 from leat_events import AsyncEventStream, Event, MemoryStore, UnavailableError
 
 from commands import RefusalError, forget, order, pay, register, schedule
-from events import PAID, SHOP, Price, Ticket
+from events import PAID, REMINDER_DUE, SHOP, Announced, Price, Ticket
 from models import Seats, seats_of
 from pages import PROGRAMME, orders_of
 from reactions import reactions, subscribe
-from reminders import announce
+from reminders import announce, list_guests
 
 KEY = "a key for tests"
 TO_PAY = timedelta(minutes=15)
@@ -103,6 +103,15 @@ class Shop(IsolatedAsyncioTestCase):
         await shop.subscribe("reminders", url="https://shop.example/hook", query=query, when="due", start=0)
         await self.deliver()
         self.assertEqual(len(self.mails), 2)
+
+    async def test_two_deliveries_of_an_announcement_that_overlap_list_each_guest_once(self):
+        shop = await self.open_shop(1)
+        start = Announced("jazz", datetime(2040, 5, 2, 20, tzinfo=UTC))
+        await order(shop, ticket())
+        await pay(shop, "o1")
+        await announce(shop, "jazz", start.starts_at)
+        await asyncio.gather(list_guests(shop, start), list_guests(shop, start))
+        self.assertEqual(len((await shop.read(REMINDER_DUE.query())).events), 1)
 
     async def test_a_replay_mails_no_ticket_again(self):
         shop = await self.open_shop(1)

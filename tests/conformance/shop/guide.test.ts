@@ -49,15 +49,19 @@ test("the shops have the same stack and style", () => {
   }
 })
 
-test("the trace in the guide leads from a request into its reaction", async (context) => {
+test("the trace in the guide leads from a request into its reaction, which survives a replay", async (context) => {
   const tracing = sections.filter((text) => text.startsWith("A trace"))
   const program = new URL("trace.mts", import.meta.url)
-  writeFileSync(program, blocksOf(tracing, "ts")[0])
+  writeFileSync(program, `${blocksOf(tracing, "ts")[0]}export { store, shop, handler }`)
   context.after(() => rmSync(program))
   const log = context.mock.method(console, "log", () => {})
-  await import(program.href)
+  const { store, shop, handler } = await import(program.href)
   assert.deepEqual(
     log.mock.calls.map((call) => call.arguments),
     [[true]],
   )
+  await shop.unsubscribe("mails")
+  await shop.subscribe("mails", { url: "https://shop.example/", query: [{ types: ["paid"] }], from: "start" })
+  await store.deliver(handler)
+  assert.equal((await shop.read([{ types: ["mailed"] }])).events.length, 1)
 })
