@@ -12,12 +12,15 @@ Usage: python samples.py [PAGE...]
 - A program that names `postgres` gets an empty cluster of PostgreSQL in the variables PGHOST and so on.
 - A block is left out only below the line `<!-- not run: REASON -->`, or `<!-- input of: COMMAND -->`, with which
   tests/conformance/commands_in_pages.rs runs it.
+- A program with a command or a handler needs tests in tests/bad_days, whose README describes them. They import the
+  program, so it still runs only once.
 """
 
 import difflib
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -38,6 +41,8 @@ BLOCK = re.compile(
     r"(?P<indent>[ >]*)(?P<fence>```+|~~~+) *(?P<language>\w*)[^\n]*\n(?P<code>.*?)^(?P=indent)(?P=fence)",
     re.MULTILINE | re.DOTALL,
 )
+BAD_DAYS = ROOT / "tests/bad_days"
+COMMAND_OR_HANDLER = re.compile(r"\.decide\(|[hH]andler\(|failIfEventsMatch|Condition\(")
 URL_IN_PAGES = "http://127.0.0.1:4437"
 ROOT_TOKEN = "root-token-of-the-samples"
 TIMEOUT_SECONDS = 120
@@ -57,6 +62,12 @@ class Program:
     def path_in(self, folder: Path) -> Path:
         name = re.sub(r"\W", "_", f"{self.page.parent.name}_{self.page.stem}_{self.language}")
         return folder / (name + SUFFIXES[self.language])
+
+    @property
+    def bad_day(self) -> Path:
+        """The file with the tests of this program, which may be missing."""
+        name = re.sub(r"\W", "_", os.path.relpath(self.page.with_suffix(""), ROOT)).lower()
+        return BAD_DAYS / (name + (".py" if self.language == "python" else ".mjs"))
 
 
 def programs_of(page: Path) -> list[Program]:
@@ -98,17 +109,36 @@ def empty_leat(variables: dict[str, str]) -> Iterator[str]:
             leat.kill()
 
 
-def run(program: Program, folder: Path) -> tuple[int, list[str]]:
-    """Returns the exit status of a program, and the lines that it has printed."""
+def with_exports(code: str) -> str:
+    """Lets a test read and replace the top-level names of a JavaScript module, as it can in Python."""
+    names = re.findall(r"(?m)^(?:export )?(?:const|let|class|(?:async )?function) (\w+)", code)
+    accessors = [f"get {name}() {{ return {name}; }}, set {name}($value) {{ {name} = $value; }}" for name in names]
+    return re.sub(r"(?m)^const ", "let ", code) + f"\nexport default {{ {', '.join(accessors)} }};\n"
+
+
+def install(program: Program, folder: Path, url: str) -> list[str]:
+    """Prepares a program for the Leat at this URL. Returns the command that runs it, and then its tests."""
     path = program.path_in(folder)
-    interpreter = sys.executable
+    interpreter = [sys.executable]
     if program.language != "python":
         path = path.with_suffix(".mjs")
-        interpreter = "node"
+        interpreter = ["node", "--test-reporter=spec", "--test-reporter-destination=stderr"]
+    code = path.read_text("utf-8").replace(URL_IN_PAGES, url)
+    if not program.bad_day.exists():
+        path.write_text(code, "utf-8")
+        return [*interpreter, str(path)]
+    tests = folder / f"tests_of_{path.stem}"
+    shutil.copytree(BAD_DAYS, tests)
+    (tests / f"page{path.suffix}").write_text(code if program.language == "python" else with_exports(code), "utf-8")
+    return [*interpreter, str(tests / program.bad_day.name)]
+
+
+def run(program: Program, folder: Path) -> tuple[int, list[str]]:
+    """Returns the exit status of a program, and the lines that it has printed."""
     # The output goes to a file, because the start of PostgreSQL prints, too.
-    output = path.with_suffix(".out")
+    output = program.path_in(folder).with_suffix(".out")
     output.touch()
-    command = ["sh", "-c", 'exec "$@" >"$0"', str(output), "timeout", str(TIMEOUT_SECONDS), interpreter, str(path)]
+    command = ["sh", "-c", 'exec "$@" >"$0"', str(output), "timeout", str(TIMEOUT_SECONDS)]
     if "postgres" in program.code:
         command.insert(0, str(ROOT / "tests/conformance/with-postgres"))
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("LEAT_", "PG"))}
@@ -121,7 +151,7 @@ def run(program: Program, folder: Path) -> tuple[int, list[str]]:
         settings = {"LEAT_ROOT_TOKEN": ROOT_TOKEN}
         variables |= {"LEAT_ROOT_TOKEN": ROOT_TOKEN, "LEAT_TOKEN": ROOT_TOKEN}
     with empty_leat(settings) as url:
-        path.write_text(path.read_text("utf-8").replace(URL_IN_PAGES, url), "utf-8")
+        command += install(program, folder, url)
         status = subprocess.call(command, cwd=folder, env=variables | {"LEAT_URL": url})
     return status, output.read_text("utf-8").splitlines()
 
@@ -143,6 +173,9 @@ def main(names: list[str]) -> None:
     programs = [program for page in pages for program in programs_of(page)]
     if not programs:
         sys.exit("These pages have no samples.")
+    for program in programs:
+        if COMMAND_OR_HANDLER.search(program.code) and not program.bad_day.exists():
+            sys.exit(f"{program.page} has a command or a handler. Test it on a bad day, in {program.bad_day}.")
     # Node finds the packages in the folder above.
     with tempfile.TemporaryDirectory(prefix="samples-", dir=Path.cwd()) as name:
         folder = Path(name)
@@ -151,7 +184,9 @@ def main(names: list[str]) -> None:
         results = [types_are_right(folder)]
         results += [prints_what_it_says(program, folder) for program in programs]
     if not all(results):
-        sys.exit("A sample has a wrong type, fails, or prints something else than its page says.")
+        sys.exit(
+            "A sample has a wrong type, fails by itself or on a bad day, or prints something else than its page says."
+        )
 
 
 if __name__ == "__main__":

@@ -33,6 +33,9 @@ class WrongSamples(unittest.TestCase):
         text = "<!-- not run: a reason -->\n" + block("js", "process.exit(3);") + block("js", "process.exit(4);")
         self.assertIn("exit status 4", self.failure_of(text))
 
+    def test_a_command_needs_a_test_on_a_bad_day(self) -> None:
+        self.assertIn("Test it on a bad day", self.failure_of(block("js", "await shop.decide([], () => []);")))
+
     def test_another_name_of_a_language_is_refused(self) -> None:
         self.assertIn("`py` is not run", self.failure_of(block("py", "print(1)")))
 

@@ -1,0 +1,84 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Deliveries, losingResponses, typesOf } from "./faults.mjs";
+import page from "./page.mjs";
+
+const { store, reactions } = page;
+const shop = store.open({ erased: "skip" });
+page.shop = shop;
+const handler = shop.fetchHandler(reactions);
+const paid = (order, show = "folk") => ({ type: "paid", tags: [`order:${order}`, `show:${show}`], data: order });
+
+test("each mail is sent once, and only a refused one is parked", async () => {
+  const sent = [];
+  page.sendMail = async ({ key }) => {
+    if (key === "mailed:11") return 422;
+    sent.push(key);
+    return 200;
+  };
+  const { first } = await shop.append([paid(10), paid(11), paid(12)]);
+  const deliveries = new Deliveries(store, handler);
+  await deliveries.run();
+  await deliveries.replay();
+  assert.deepEqual(sent, ["mailed:10", "mailed:12"]);
+  assert.deepEqual(store.parked("mails"), [first + 1]);
+});
+
+test("no failure of the mail service counts against the event", async (context) => {
+  await shop.append([paid(13)]);
+  const refuse = () => Promise.reject(new TypeError("fetch failed"));
+  const statuses = [401, 403, 408, 429, 500].map((status) => async () => status);
+  const hang = async ({ signal }) => {
+    timeout.abort();
+    signal.throwIfAborted();
+  };
+  const timeout = new AbortController();
+  const timeouts = context.mock.method(AbortSignal, "timeout", () => timeout.signal);
+  for (const failure of [refuse, ...statuses, hang]) {
+    page.sendMail = failure;
+    await assert.rejects(store.deliver(handler), /answered 503/);
+  }
+  timeouts.mock.restore();
+  page.sendMail = async () => 200;
+  await store.deliver(handler);
+  assert.deepEqual(await typesOf(shop, "order:13"), ["paid", "mailed"]);
+});
+
+test("each step of the saga keeps its first outcome", async () => {
+  await shop.append([20, 21].map((order) => ({ type: "reserved", tags: [`order:${order}`], data: order })));
+  page.charge = () => Promise.reject(new TypeError("fetch failed"));
+  await assert.rejects(store.deliver(handler), /fetch failed/);
+  page.charge = async ({ key }) => (key === "charge:20" ? "declined" : "charged");
+  const deliveries = new Deliveries(store, handler);
+  await deliveries.run();
+  page.charge = () => assert.fail("A card is charged again.");
+  await deliveries.replay();
+  assert.deepEqual(await typesOf(shop, "order:20"), ["reserved", "declined", "released"]);
+  assert.deepEqual(await typesOf(shop, "order:21"), ["reserved", "charged"]);
+});
+
+test("a fan-out that fails halfway refunds each order once, also after an erasure and a second closing", async () => {
+  await shop.unsubscribe("mails");
+  const { cursor } = await shop.last();
+  const payments = Array.from({ length: 1_002 }, (_, index) => paid(100 + index, "rock"));
+  const closed = { type: "closed", data: "rock" };
+  await shop.append(payments.slice(0, 1_000));
+  await shop.append([...payments.slice(1_000), closed, closed]);
+  await assert.rejects(
+    losingResponses(() => store.deliver(handler)),
+    /response is lost/,
+  );
+  await shop.erase([{ types: ["paid"], tags: ["order:107"] }]);
+  await new Deliveries(store, handler).run();
+  const { events } = await shop.read([{ types: ["refund-due"] }], { after: cursor });
+  assert.deepEqual(
+    events.map(({ tags }) => tags[0]),
+    payments.map(({ tags }) => tags[0]),
+  );
+});
+
+test("no reaction acknowledges a type that it does not know", async () => {
+  for (const reaction of [...Object.values(reactions), page.greetings, page.reports]) {
+    await assert.rejects(async () => reaction({ type: "new", position: 0, tags: [] }, {}), { code: "unknown_version" });
+  }
+});

@@ -1,0 +1,28 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Deliveries, typesOf } from "./faults.mjs";
+import page from "./page.mjs";
+
+const { store, shop, handler, DAY_MS } = page;
+const timer = (days, ...tags) => ({ type: "renewal-due", tags, dueAt: store.now().getTime() + days * DAY_MS });
+
+async function pass(days) {
+  const deliveries = new Deliveries(store, handler);
+  store.advance(days * DAY_MS);
+  await deliveries.run();
+  await deliveries.replay();
+}
+
+test("a move that arrives after the termination does not revive the contract", async () => {
+  await shop.append([{ type: "terminated", tags: ["contract:8"] }, timer(1, "contract:8")]);
+  await pass(65);
+  assert.deepEqual(await typesOf(shop, "contract:8"), ["terminated", "renewal-due"]);
+});
+
+test("each period is renewed once, and timers without a time or a contract are parked", async () => {
+  const withoutTime = { type: "renewal-due", tags: ["contract:10"] };
+  const { last } = await shop.append([timer(30, "contract:9"), withoutTime, timer(1)]);
+  await pass(65);
+  assert.equal((await shop.read([{ types: ["renewed"], tags: ["contract:9"] }])).events.length, 2);
+  assert.deepEqual(store.parked("renewals"), [last - 1, last]);
+});
