@@ -24,6 +24,7 @@ type Answer = {
 
 export async function erase(client: Client, query: Query, options: EraseOptions): Promise<Erasure> {
   const erasure = await send(client, query, options);
+  if (options.dryRun) return erasure;
   const { stream } = client.options;
   // The erasure has succeeded, so a failure of this request must not fail the call.
   const isFeed = await client.reader.isFeed({ signal: options.signal, isSingleAttempt: true }).catch(() => undefined);
