@@ -55,10 +55,9 @@ fn role_writes(role: &Role) -> bool {
 fn tool_writes(tool: &Tool) -> bool {
     match tool {
         Tool::Completions(_) | Tool::LargestStreams(..) => false,
-        Tool::Import(_) => true,
+        Tool::Import(_) | Tool::OrphanSweep(_) => true,
         // A follower collects the changes of a feed.
         Tool::Export(config) => config.follow,
-        Tool::OrphanSweep(config) => !config.dry_run,
         Tool::Repair(config) => !config.dry_run,
         Tool::Retention(config) => !config.dry_run,
         Tool::Backup(config) => match &config.action {
@@ -127,7 +126,6 @@ mod tests {
         for words in [
             "setup",
             "sweep",
-            "sweep --orphans",
             "repair",
             "restore --from ./backup",
             "retention demo-basin infinite",
@@ -137,6 +135,7 @@ mod tests {
             run(&format!("{words} --dry-run")).unwrap();
         }
         for words in [
+            "sweep --orphans",
             "import demo-basin",
             "export demo-basin s --follow",
             "backup --to ./backup",
