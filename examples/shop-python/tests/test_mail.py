@@ -67,7 +67,9 @@ class Mails(IsolatedAsyncioTestCase):
                 if is_in_text and command != ".":
                     continue
                 is_in_text = command == "DATA"
-                writer.write(f"{replies.get(command[:4], '250 ok')}\r\n".encode())
+                # Newer releases of Python send an empty recipient for an address that they cannot parse.
+                reply = "501 5.1.3 Bad address" if command == "RCPT TO:<>" else replies.get(command[:4], "250 ok")
+                writer.write(f"{reply}\r\n".encode())
             writer.close()
 
         server = await asyncio.start_server(converse, "127.0.0.1", 0)
