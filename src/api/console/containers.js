@@ -119,14 +119,14 @@ export function home(query) {
           kind === "basins" && h("td", { class: "soft" }),
           h("td", { class: "soft" }, since(item.created_at)),
         ),
-      none: () => empty(`No ${noun} yet`, none, button(`Create a ${one.toLowerCase()}`, () => create(open), "main")),
+      none: () => empty(kind === "buckets" ? "No Durable Streams yet" : `No ${noun} yet`, none, button(`Create a ${one.toLowerCase()}`, () => create(open), "main")),
       onshown: (_items, body) => describeVisible(body, (row) => describeContainer(row, kind)),
     })
     const head = h("header", { class: "bar" }, h("h2", {}, many), h("span", { class: "soft" }, api), h("span", { class: "grow" }), search, button("Create", () => create(open), "", { "aria-label": `Create a ${one.toLowerCase()}` }))
     return { ready, section: h("section", {}, head, element) }
   }
   const basins = list("basins", async (done) => (await forms()).createBasin(done), "A basin contains streams that the SDKs of S2 use.")
-  const buckets = list("buckets", async (done) => (await forms()).createBucket(done), "A bucket contains streams with a URL and a content type. Clients of Durable Streams create it when they need it.")
+  const buckets = list("buckets", async (done) => (await forms()).createBucket(done), "That protocol groups its streams into buckets, which are not S3 buckets. Its clients create one when they need it.")
   return {
     title: "Streams",
     ready: Promise.all([basins.ready, buckets.ready]),

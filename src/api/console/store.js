@@ -139,7 +139,7 @@ export function store() {
         ["Objects removed", count(sum(now, "leat_sweep_objects_removed_total")), "", "By the sweeps of this server since its start."],
       )
     } else if (now) {
-      tiles.push(["Sweeper", "unknown", "", "This server has completed no sweep. `leat sweep --dry-run` shows what is due."])
+      tiles.push(["Sweeper", "no sweep by this server yet", "", "This server is new, leaves the sweeps to another process, or cannot finish one. `leat sweep --dry-run` shows what is due."])
     }
     const failedSweeps = now ? sum(now, "leat_sweeps_total", ({ outcome }) => outcome === "failed") : 0
     if (failedSweeps > 0) tiles.push(["Failed sweeps", count(failedSweeps), "bad", "Sweeps of this server that ended with an error. The log names it."])

@@ -72,7 +72,7 @@ await step("a browser gets the console, and curl a text", async () => {
 await step("an empty store says what to do", async () => {
   await go("")
   await seen("No basins yet")
-  await seen("No buckets yet")
+  await seen("No Durable Streams yet")
   await isAccessible("empty store")
 })
 

@@ -264,7 +264,7 @@ await step("only a sweeper that is on time is green", async () => {
 await step("a server that has not swept claims nothing about the sweeper", async () => {
   await page.route(`${url}/metrics`, (route) => route.fulfill({ body: "leat_memory_held_bytes 0\n" }))
   await page.reload()
-  await shows('.tile:has-text("Sweep") strong', ["unknown"])
+  await shows('.tile:has-text("Sweep") strong', ["no sweep by this server yet"])
 })
 
 await leave()
