@@ -11,7 +11,7 @@ permissions:
 jobs:
   repeats:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 270
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
@@ -40,6 +40,20 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - run: rustup update stable
+      - uses: Swatinem/rust-cache@v2
+      - run: ulimit -S -n 4096 && cargo test --locked --no-fail-fast
+      - name: Run infra/smoke with Apple's Python
+        run: |
+          target/debug/leat serve --store memory: --log warn &
+          curl --fail --retry 10 --retry-connrefused http://127.0.0.1:4437/ready
+          /usr/bin/python3 infra/smoke --samples 1 http://127.0.0.1:4437
+
   simulate:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
@@ -50,6 +64,7 @@ jobs:
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }
+          - { subset: feed_timers, seeds: 2000 }
     steps:
       - uses: actions/checkout@v6
       - uses: Swatinem/rust-cache@v2

@@ -459,6 +459,7 @@ fn ctrl_c_ends_an_idle_server() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn the_server_raises_its_limit_of_open_files() {
     let plain = ServerOptions::on("memory:").command();
     let mut limited = Command::new("sh");
@@ -495,18 +496,16 @@ fn the_log_can_be_json() {
     assert_eq!(event["level"], "INFO");
 }
 
-/// Returns outputs that fail: a pipe without a reader, and a full disk.
-fn broken_outputs() -> [Stdio; 2] {
+/// Returns outputs that fail: a pipe without a reader, and on Linux a full disk.
+fn broken_outputs() -> Vec<Stdio> {
     let (reader, writer) = pipe().expect("a pipe");
     drop(reader);
-    [
-        writer.into(),
-        File::options()
-            .write(true)
-            .open("/dev/full")
-            .expect("the device exists")
-            .into(),
-    ]
+    let mut outputs = vec![writer.into()];
+    if cfg!(target_os = "linux") {
+        let full = File::options().write(true).open("/dev/full");
+        outputs.push(full.expect("the device exists").into());
+    }
+    outputs
 }
 
 #[test]

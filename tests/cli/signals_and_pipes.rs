@@ -97,6 +97,7 @@ async fn dropped_lines(address: &str, kind: &str) -> u64 {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reopens a pipe through /proc")]
 async fn a_log_that_works_again_reports_its_dropped_lines() {
     let (reader, output) = std::io::pipe().unwrap();
     let (mut server, address) = serve(output.into()).await;

@@ -176,6 +176,7 @@ async fn the_operator_sees_why_the_store_denies_a_request_and_clients_do_not() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs SSL_CERT_FILE")]
 async fn each_client_says_how_to_trust_a_private_authority() {
     let folder = tempfile::tempdir().unwrap();
     let save = |name: &str, pem: String| {

@@ -421,6 +421,7 @@ async fn measure_a_rolling_restart_with_a_thousand_streams() {
 
 /// The certificate must have the name in the URL, and the other server must trust it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs SSL_CERT_FILE")]
 async fn servers_forward_over_tls() {
     let _alone = PROCESSORS.lock().await;
     let bucket = SharedStore::bucket().await;
