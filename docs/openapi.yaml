@@ -743,8 +743,9 @@ paths:
           in: query
           description: >-
             Only events with this timestamp or a later one, in milliseconds since 1970. It acts like `after` with the position before the
-            first such event, and the higher of both counts. It gets 409 `events_gone` if the stream has lost its start and keeps no
-            earlier event. It is refused wherever `until` is. Releases before 0.1.12 refuse it with 400
+            first such event, and the higher of both counts. It gets 409 `events_gone` if the stream has lost its start, keeps no
+            earlier event, and has had an event since that time; add `after` to read the events that are kept.
+            It is refused wherever `until` is. Releases before 0.1.12 refuse it with 400
           schema: { $ref: '#/components/schemas/Number' }
         - name: until
           in: query
@@ -1147,7 +1148,8 @@ paths:
 
         **Parking.** The answer 422 with the header `leat-refused: <position>` parks that event at once. Attempts do not count towards
         `park_after` while the receiver is unavailable. No answer, or the status 403, 404, 408, 502, 504 or 520 to 530, can mean an
-        outage or a bad event. Leat then sends a batch without events, and counts the attempt only if that succeeds. An `expired` event
+        outage or a bad event. Leat then sends a batch without events, and counts the attempt only if that succeeds. Every second retry
+        of a lone event sends that batch first, in case the event crashes the receiver. An `expired` event
         is parked without a copy. A resend is retried while the receiver is unavailable. After any other failure, the event stays parked,
         and the log says so. Without `park_after`, no batch without events is sent, so an unclear failure leaves the event parked.
         With `park_after`, it does so after 64 failures in a row, which take about an hour.
@@ -1157,12 +1159,14 @@ paths:
         **Queries and delays.** A `query` for types or tags matches neither encrypted records nor changes such as `deleted`. A delay counts
         from the arrival of an event, whatever its timestamp, so for imported events from the import.
 
-        **Handlers in Rust.** The URL `leat:handler` needs a `stream` and the format `events`. Its status shows failures with the status
+        **Handlers in Rust.** The URL `leat:handler` needs the format `events`. Its status shows failures with the status
         codes of a webhook.
 
         **Timers.** With `"when":"due"`, these rules apply:
 
-        - The stream needs infinite retention. A trim also removes waiting timers, which `last_error` reports.
+        - The stream or feed needs infinite retention. A trim also removes waiting timers, which `last_error` reports.
+        - In a feed, only `query` selects timers, and `prefix` and `types` are refused. The timers of a deleted stream still come, and
+          the order holds only among those that the feed has collected. Releases before 0.1.13 refuse timers of a feed.
         - Batches have `"when":"due"` and the format `events`. Their positions do not rise, and `leat-next` counts in the order of the
           batch.
         - A new subscription or query also gets the timers that already wait. `position` 0 adds the past ones.
@@ -3453,14 +3457,14 @@ components:
         headers: { type: [object, 'null'], additionalProperties: { type: string }, description: Headers of each call. Their values are never shown }
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         group_by_tag: { type: string, description: Begin of the tag that is the group of a message in a FIFO queue }
-        stream: { type: string, description: Stream to follow instead of the feed }
+        stream: { type: string, description: 'Stream to follow instead of the feed. The name of the feed means the feed, and is shown as `null`' }
         history: { type: [string, 'null'], description: 'The `history` in which `position` was read. In another one, the request gets 409 `other_history`' }
         prefix: { type: string, description: Begin of the names of the streams }
         types: { type: array, items: { type: string }, description: Types of events; all by default }
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
         position: { type: integer, format: int64, minimum: 0, description: First position; the end of the feed or stream by default }
         format: { type: string, enum: [records, events], description: '`records` by default. With `events`, the receiver gets each event as a read of events gives it' }
-        when: { type: string, enum: [arrival, due], description: '`arrival` by default. With `due`, each event is sent at its `due_at`, in the format `events`. That needs a `stream` with infinite retention' }
+        when: { type: string, enum: [arrival, due], description: '`arrival` by default. With `due`, each event is sent at its `due_at`, in the format `events`. That needs a stream or feed with infinite retention' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         batch_events: { type: integer, minimum: 1, maximum: 1000, description: 'Most events in one batch, 1,000 by default' }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000, description: 30 seconds by default }
@@ -3469,7 +3473,7 @@ components:
       format: int64
       minimum: 0
       maximum: 316224000000
-      description: Time from the arrival of an event until it is sent. It needs a `stream`, and must be shorter than its retention
+      description: Time from the arrival of an event until it is sent. It needs a `stream` other than the feed, and must be shorter than its retention
     PermittedEvents:
       type: [array, 'null']
       description: >-

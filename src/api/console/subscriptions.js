@@ -313,9 +313,9 @@ class Card {
       confirmName("Delete the subscription", "Its receiver gets no more events, and its position is lost.", name, () =>
         call("DELETE", path).then(reload),
       )
-    this.timers = button("Waiting timers", () =>
-      showWaitingTimers(name, path, { kind: "basins", container, name: this.shown.stream }),
-    )
+    const showTimers = async () =>
+      showWaitingTimers(name, path, { kind: "basins", container, name: await this.followedName() })
+    this.timers = button("Waiting timers", () => showTimers().catch(report))
     const actions = [
       this.timers,
       this.pause,
@@ -417,12 +417,17 @@ class Card {
     this.show(await call("PATCH", this.path, { json }))
   }
 
+  /**
+   * The name of the stream or feed that the subscription follows.
+   * @returns {Promise<string>}
+   */
+  async followedName() {
+    return this.shown.stream ?? (await call("GET", `v1/basins/${encodeURIComponent(this.container)}/feed`)).name
+  }
+
   async showEvent() {
-    const {
-      stream,
-      failed_batch: { first: position },
-    } = this.shown
-    const name = stream ?? (await call("GET", `v1/basins/${encodeURIComponent(this.container)}/feed`)).name
+    const position = this.shown.failed_batch.first
+    const name = await this.followedName()
     const options = { query: { seq_num: position, count: 1 }, headers: { "s2-basin": this.container } }
     const [record] = (await call("GET", `v1/streams/${encodeURIComponent(name)}/records`, options)).records
     dialog(`Event ${position}`, record?.seq_num === position ? content(record) : h("p", {}, "It has expired."), {

@@ -112,20 +112,13 @@ impl Create {
         }
         let query = self.query.unwrap_or_default();
         query.check().map_err(invalid)?;
-        if self.stream.is_some()
-            && (!prefix.is_empty() || !types.is_empty() || query.names_stream())
-        {
-            return Err(Error::invalid(
-                "`prefix`, `types` and a `stream` in the `query` select in the feed: leave them out, or leave out `stream`",
-            ));
-        }
         if let Some(tag) = &self.group_by_tag {
             check_length("`group_by_tag`", tag.len(), 1..=TERM_BYTES_MAX).map_err(invalid)?;
         }
         let has_timers = self.when == Some(When::Due);
-        if has_timers && self.stream.is_none() {
+        if has_timers && !(prefix.is_empty() && types.is_empty()) {
             return Err(Error::invalid(
-                "`when` \"due\" needs a `stream`: a subscription of the feed has no timers",
+                "`when` \"due\" finds its timers only by `query`: leave out `prefix` and `types`",
             ));
         }
         if has_timers && self.format == Some(Format::Records) {

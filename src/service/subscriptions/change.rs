@@ -93,11 +93,6 @@ impl Tuning {
                 "a subscription with `when` \"due\" has no `delay_ms`: add the delay to the `due_at` of its events",
             ));
         }
-        if settings.delay_ms.is_some() && settings.stream.is_none() {
-            return Err(Error::invalid(
-                "`delay_ms` needs a `stream`: a subscription of the feed cannot be delayed",
-            ));
-        }
         if settings.group_by_tag.is_some() && !queues::is_fifo(settings.queue()) {
             return Err(Error::invalid(
                 "`group_by_tag` needs a `queue` whose name ends with `.fifo`",
@@ -219,7 +214,7 @@ impl Change {
                 Delay::new(source, &doc.settings).check()?;
             }
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
-            self.apply_query(&mut doc)?;
+            self.apply_query(&mut doc);
         } else if self.tuning != Tuning::default()
             || self.query.is_some()
             || self.skip.or(self.park).is_some()
@@ -290,18 +285,11 @@ impl Change {
     }
 
     /// Replaces the query. Parked events stay, also if they do not match the new one.
-    fn apply_query(&self, doc: &mut Subscription) -> Result<()> {
-        let Some(query) = self.new_query(doc) else {
-            return Ok(());
-        };
-        if doc.settings.stream.is_some() && query.names_stream() {
-            return Err(Error::invalid(
-                "a `stream` in the `query` selects in the feed, and this subscription follows one stream: leave it out",
-            ));
+    fn apply_query(&self, doc: &mut Subscription) {
+        if let Some(query) = self.new_query(doc) {
+            doc.settings.set_query(query);
+            doc.progress.select_again();
         }
-        doc.settings.set_query(query);
-        doc.progress.select_again();
-        Ok(())
     }
 
     /// For a request with both a new query and `skip` or `park`: fails if the new query matches an event before
@@ -316,7 +304,7 @@ impl Change {
             return Ok(());
         }
         let mut changed = doc.clone();
-        self.apply_query(&mut changed)?;
+        self.apply_query(&mut changed);
         scan(source, &mut changed).await?;
         let first = SourceReader(source).next_event(&changed).await?;
         match first.map(|event| event.position()) {

@@ -23,9 +23,12 @@ impl<'a> Delay<'a> {
     }
 
     /// Refuses a delay that is not shorter than the stream's retention, because events would expire before they are
-    /// due.
+    /// due. Refuses any delay on a feed.
     pub(super) fn check(self) -> Result<()> {
         match (self.delay_ms, self.source.retention_secs()?) {
+            (Some(_), _) if self.source.feed.is_some() => Err(Error::invalid(
+                "`delay_ms` needs a `stream` other than the feed: give the events a `due_at`, and subscribe with `when` \"due\"",
+            )),
             (Some(delay_ms), Some(secs)) if delay_ms / 1_000 >= secs => {
                 Err(Error::invalid(format!(
                     "`delay_ms` must be shorter than the retention of the stream, which deletes events after {}, got {delay_ms}",

@@ -82,7 +82,13 @@ async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option<u64>) -> u
 
 /// Arrival time of the oldest change that waits, if it can still be read.
 async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
-    let (name, from) = if doc.settings.delivery() == Delivery::Events {
+    let (name, from) = if doc.settings.has_timers {
+        // The timer of a feed can outlive its stream, so the arrival of its copy counts.
+        (
+            source.stream.identity.name.clone(),
+            doc.progress.next_position(),
+        )
+    } else if doc.settings.delivery() == Delivery::Events {
         let Event::Change(event, _) = SourceReader(source).next_event(doc).await.ok()?? else {
             return None;
         };

@@ -29,7 +29,7 @@ pub(crate) trait Reactions: fmt::Debug + Send + Sync {
     fn subscribed_query(&self, name: &SubscriptionName) -> Option<Query>;
 }
 
-/// The reactions of this process for some subscriptions of one stream.
+/// The reactions of this process for some subscriptions of one stream or feed.
 #[derive(Debug)]
 pub(crate) struct LocalHandler {
     pub(crate) basin: BasinName,

@@ -62,7 +62,7 @@ impl Management<'_> {
         self,
         container: &ContainerName,
         name: &SubscriptionName,
-        settings: Settings,
+        mut settings: Settings,
         position: Option<u64>,
         history: Option<History>,
     ) -> Result<(Status, Provision)> {
@@ -70,8 +70,8 @@ impl Management<'_> {
         self.subscriptions
             .check_url(settings.url.as_deref(), &settings)
             .await?;
-        let check_is_same = |found: &Subscription| {
-            if found.container == *container && found.settings.is_repeated_by(&settings) {
+        let check_is_same = |found: &Subscription, settings: &Settings| {
+            if found.container == *container && found.settings.is_repeated_by(settings) {
                 Ok(())
             } else {
                 Err(Error::Taken(name.clone()))
@@ -81,7 +81,7 @@ impl Management<'_> {
             && self.active_feed(container).await?.is_none()
         {
             if let Some(found) = self.durable_subscription(name).await? {
-                check_is_same(&found)?;
+                check_is_same(&found, &settings)?;
             }
             self.durable.buckets().ensure_bucket(bucket).await?;
             let config = match self.feeds.setup().feed(container).await? {
@@ -94,7 +94,10 @@ impl Management<'_> {
             };
             Box::pin(self.feeds.setup().enable_feed(container, &config)).await?;
         }
-        let source = self.required_source(container, &settings).await?;
+        let source = self.named_source(container, &settings).await?;
+        if source.feed.is_some() {
+            settings.stream = None;
+        }
         let source = source.collected().await?;
         Delay::new(&source, &settings).check()?;
         Positions(&source).check_given(history)?;
@@ -133,7 +136,7 @@ impl Management<'_> {
         // If this fails, the next sweep tries again, and reports the cause.
         let _ = Box::pin(overlooked_answers::remove(self.subscriptions, &mut new)).await;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
-        check_is_same(&stored)?;
+        check_is_same(&stored, &settings)?;
         let provision = if stored == new {
             Provision::Created
         } else {
@@ -152,17 +155,29 @@ impl Management<'_> {
         if !settings.has_timers {
             return Ok(None);
         }
-        let source = self.required_source(container, settings).await?;
+        let source = self.named_source(container, settings).await?;
         timers::stream_to_index(&source, settings).await
     }
 
-    /// Opens the feed or stream that these settings follow. Fails if it is missing, or cannot be followed with these
-    /// settings.
+    /// Opens the feed or stream that stored or saved settings follow. Fails if a feed has taken the name of their
+    /// stream, because its positions name other events.
     async fn required_source(
         self,
         container: &ContainerName,
         settings: &Settings,
     ) -> Result<Source> {
+        let source = self.named_source(container, settings).await?;
+        match &settings.stream {
+            Some(name) if source.feed.is_some() => Err(Error::invalid(format!(
+                "stream `{name}` is the feed now, and not the stream that the subscription has followed: subscribe again"
+            ))),
+            _ => Ok(source),
+        }
+    }
+
+    /// Opens the stream that these settings name, or the feed if they name it or no stream. Fails if it is missing, or
+    /// cannot be followed with these settings.
+    async fn named_source(self, container: &ContainerName, settings: &Settings) -> Result<Source> {
         let (ContainerName::Basin(basin), Some(name)) = (container, &settings.stream) else {
             return self.required_feed(container).await;
         };
@@ -180,8 +195,9 @@ impl Management<'_> {
             .await?
             .ok_or_else(|| ServiceError::StreamNotFound(name.to_string()))?;
         let why = match &source.version()?.doc {
-            found if found.is_feed() => {
-                "is the feed, which no handler can follow: subscribe to each of its streams; only the HTTP API subscribes to a feed, with a request that names no stream"
+            found if found.is_feed() => return Box::pin(self.required_feed(container)).await,
+            _ if settings.selects_in_feed() => {
+                "is not the feed, so this subscription follows one stream: leave out `prefix`, `types` and any `stream` in the `query`"
             }
             found if found.cipher.is_some() && settings.has_timers => {
                 "is encrypted, which hides the due times of its events"
@@ -379,7 +395,7 @@ impl Management<'_> {
         if let Some(query) = &change.query {
             let mut settings = doc.settings.clone();
             settings.set_query(query);
-            // Refuses a query on an encrypted stream, whose types and tags cannot be read.
+            // Refuses a query on an encrypted stream, whose types and tags cannot be read, and one that needs a feed.
             self.required_source(&doc.container, &settings).await?;
         }
         Positions(&source).check_given(change.history)?;

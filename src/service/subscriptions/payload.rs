@@ -59,11 +59,11 @@ impl Event {
         }
     }
 
-    /// Whether a query excludes this event of a followed stream. No query excludes expired events or a placeholder.
+    /// Whether a query excludes this event. No query excludes expired events or a placeholder.
     pub(super) fn is_outside(&self, query: &Query) -> bool {
         match self {
             Self::Expired { .. } => false,
-            Self::Change(_, record) => Header::terms(&record.headers, Source::Stream)
+            Self::Change(_, record) => Header::terms(&record.headers, Source::Feed)
                 .is_some_and(|terms| !query.matches(&terms)),
         }
     }

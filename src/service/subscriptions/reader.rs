@@ -55,8 +55,7 @@ impl SourceReader<'_> {
         self.read_range(settings, from..u64::MAX, bytes_max).await
     }
 
-    /// Reads the selected events in a range of positions. The end of the range counts only for a single stream, because
-    /// a feed has no delay and no timers.
+    /// Reads the selected events in a range of positions.
     pub(super) async fn read_range(
         self,
         settings: &Settings,
@@ -64,10 +63,9 @@ impl SourceReader<'_> {
         bytes_max: u64,
     ) -> Result<SelectedEvents> {
         if self.0.feed.is_none() {
-            return Box::pin(self.read_stream(settings, range, bytes_max)).await;
+            return Box::pin(self.search(settings, range, bytes_max)).await;
         }
-        // Subscriptions of a feed have no delay.
-        let mut page = Box::pin(self.read_feed(range.start, bytes_max)).await?;
+        let mut page = Box::pin(self.read_feed(range, bytes_max)).await?;
         let selects = settings.selector();
         let container = &self.0.topic.container;
         // Older versions of Leat may have added the copies of parked events to the feed. They must not be delivered as
@@ -87,7 +85,9 @@ impl SourceReader<'_> {
         Ok(page.into_events(from).next())
     }
 
-    async fn read_stream(
+    /// Finds the matches of the query in a range, and loads only those. In a feed, it applies no other filter, and leaves
+    /// out placeholders, so it serves only to load timers that were found before.
+    pub(super) async fn search(
         self,
         settings: &Settings,
         range: Range<u64>,
@@ -111,7 +111,10 @@ impl SourceReader<'_> {
             EventKind::Record
         };
         let records = found.records.into_iter();
-        let events = records.map(|record| self.in_feed_form(kind, record));
+        let events = records.filter_map(|record| match self.0.feed {
+            Some(_) => Some((FeedEvent::parse(&record)?, record)),
+            None => Some(self.in_feed_form(kind, record)),
+        });
         let oldest = found.oldest.min(tail);
         let next = if found.rest.is_empty() {
             end.max(oldest)
@@ -152,7 +155,8 @@ impl SourceReader<'_> {
         (event, record)
     }
 
-    async fn read_feed(self, from: u64, bytes_max: u64) -> Result<SelectedEvents> {
+    async fn read_feed(self, range: Range<u64>, bytes_max: u64) -> Result<SelectedEvents> {
+        let from = range.start;
         let Self(source) = self;
         let memory = source.subscriptions.context.engine.hold_batch(bytes_max);
         let _memory = memory.await.map_err(|error| source.failed(error))?;
@@ -166,13 +170,15 @@ impl SourceReader<'_> {
             .records
             .into_iter()
             .map(|record| Some((FeedEvent::parse(&record)?, record)));
-        let events: Vec<_> = parsed
+        let mut events: Vec<_> = parsed
             .skip_while(Option::is_none)
             .map_while(|event| event)
             .collect();
         let first = events
             .first()
             .map_or(batch.next_seq_num, |(_, first)| first.seq_num);
+        // The feed may have grown since the end was chosen, by timers that the agenda lacks.
+        events.retain(|(_, record)| record.seq_num < range.end);
         Ok(SelectedEvents {
             expired: first.saturating_sub(from),
             next: first + events.len() as u64,

@@ -319,7 +319,9 @@ impl Scheduler {
 
     async fn list(&mut self, listing: &Listing) -> Result<()> {
         let handler = self.subscriptions.handler.as_ref();
-        if let Some(handler) = handler {
+        if let Some(handler) = handler
+            && self.topic.stream.is_some()
+        {
             let current = handler.find_stream(&self.subscriptions.containers).await?;
             self.topic.stream = current.or(self.topic.stream);
         }

@@ -155,6 +155,7 @@ pub(crate) async fn run_handler(
     let handler = Arc::new(handler);
     let mut stop = handler.stop.clone();
     let mut appends = subscriptions.context.engine.followed_appends();
+    let mut changes = subscriptions.context.engine.feed_changes();
     subscriptions.handler = Some(handler.clone());
     let mut schedulers = Schedulers::new(subscriptions);
     schedulers.signal(topic.clone());
@@ -163,6 +164,10 @@ pub(crate) async fn run_handler(
             biased;
             _ = stop.wait_for(|stop| *stop) => break,
             append = appends.recv() => append.map_or(true, |(basin, stream)| handler.stream_in(basin) == stream),
+            changed = changes.recv(), if topic.stream.is_none() => {
+                let changed = changed.ok().and_then(|basin| schedulers.subscriptions.topic_of(basin, None));
+                changed.is_none_or(|changed| changed == topic)
+            }
             Some(_) = schedulers.tasks.join_next() => true,
         };
         // A scheduler that polls ends only with a panic. The signal then starts another one.

@@ -8,6 +8,7 @@ mod delays;
 mod erasure;
 mod events;
 mod failures;
+mod feed_timers;
 mod format;
 mod histories;
 mod idle;

@@ -113,9 +113,6 @@ async fn a_sweep_marks_a_stream_if_the_creation_could_not() {
 #[apply(simulated_test!)]
 async fn a_subscription_ends_with_its_stream_and_not_with_the_feed() {
     let leat = Setup::following(&["0"], json!({"url": "ok"})).await;
-    leat.of_basin("PUT", "t", json!({"url": "ok", "stream": "$all"}))
-        .await
-        .refused(422, "invalid", "is the feed");
     leat.of_basin(
         "PUT",
         "t",
@@ -235,4 +232,30 @@ async fn records_of_an_encrypted_stream_are_sent_and_parked_as_references() {
         json!({"type": "reference", "headers": [], "body": ""}),
     );
     assert_eq!(leat.show("s/parked").await["parked"][0]["event"], event);
+}
+
+#[apply(simulated_test!)]
+async fn a_stream_that_names_the_feed_means_the_feed() {
+    let leat = Setup::new().await;
+    let mut settings = json!({"url": "ok", "types": ["record"], "query": [{"stream": "b"}]});
+    settings["stream"] = json!("$all");
+    for status in [201, 200] {
+        let created = leat.of_basin("PUT", "s", settings.clone()).await;
+        assert_eq!(created.is(status).json()["stream"], json!(null));
+    }
+    settings.as_object_mut().unwrap().remove("stream");
+    leat.of_basin("PUT", "s", settings).await.is(200);
+    for stream in ["a", "b"] {
+        leat.client.append_bodies(stream, &["0"]).await;
+    }
+    assert_eq!(leat.positions("ok").await, json!([[3]]));
+    let delayed = json!({"url": "ok", "stream": "$all", "delay_ms": 5});
+    for (method, name, body) in [
+        ("PUT", "t", delayed),
+        ("PATCH", "s", json!({"delay_ms": 5})),
+    ] {
+        leat.of_basin(method, name, body)
+            .await
+            .refused(422, "invalid", "other than the feed");
+    }
 }

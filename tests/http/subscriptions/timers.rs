@@ -81,7 +81,7 @@ impl Timers {
     }
 
     /// Delivers in a new function whose clock shows this second. Yields when it wants to run again.
-    async fn invoke_at(&self, second: i64) -> Option<Duration> {
+    pub(super) async fn invoke_at(&self, second: i64) -> Option<Duration> {
         let clock = Clock::manual(self.ms(second));
         let function = Service::new(self.leat.store.clone(), clock, Options::default());
         function.set_webhooks(self.leat.receivers.clone());
@@ -90,7 +90,7 @@ impl Timers {
         function.deliver(&basin, deadline).await.unwrap().due
     }
 
-    async fn stop_server(&self) {
+    pub(super) async fn stop_server(&self) {
         self.leat.stop.send_replace(true);
         wait(5).await;
     }
@@ -387,7 +387,8 @@ async fn settings_that_could_lose_timers_are_refused() {
     let short = json!({"retention_policy": {"age": 3_600}});
     leat.client.stream_with("short", short.clone()).await;
     for (mut settings, why) in [
-        (json!({}), "needs a `stream`"),
+        (json!({"prefix": "a"}), "only by `query`"),
+        (json!({"types": ["record"]}), "only by `query`"),
         (json!({"stream": "short"}), "infinite retention"),
         (json!({"stream": "a", "delay_ms": 5}), "has no `delay_ms`"),
         (

@@ -194,7 +194,7 @@ impl Listing<'_> {
         let settings = &self.doc.settings;
         let ready: Vec<_> = self.cursor.ready().take(self.size.events).collect();
         let reads = futures::stream::iter(ready)
-            .map(|Cursor { position, .. }| reader.read_range(settings, position..position + 1, 1));
+            .map(|Cursor { position, .. }| reader.search(settings, position..position + 1, 1));
         let mut reads = reads.buffered(LOADS_AT_ONCE);
         let mut events = Vec::new();
         let mut bytes = 0;

@@ -53,7 +53,7 @@ pub(super) async fn stream_to_index(
     // A request that will be refused must not change the stream.
     let url = settings.url.as_deref();
     source.subscriptions.check_url(url, settings).await?;
-    if !version.doc.header.has_default_retention() {
+    if source.feed.is_some() || !version.doc.header.has_default_retention() {
         check_retention(source)?;
     }
     Ok(Some(source.stream.identity.name.clone()))
@@ -72,8 +72,13 @@ pub(super) fn check_retention(source: &Source) -> Result<()> {
     let Some(secs) = source.retention_secs()? else {
         return Ok(());
     };
+    let kind = if source.feed.is_some() {
+        "feed"
+    } else {
+        "stream"
+    };
     Err(Error::invalid(format!(
-        "timers need a stream with infinite retention, but this one deletes events after {}, even if they still wait: \
+        "timers need a {kind} with infinite retention, but this one deletes events after {}, even if they still wait: \
          change its `retention_policy`",
         duration(secs)
     )))

@@ -142,10 +142,10 @@ impl Settings {
         self.url == other.url && self.queue == other.queue
     }
 
-    /// Whether `url` would send these events to a handler inside a process. Such a handler takes only the events of one
-    /// stream, so with other settings [`HANDLER_URL`] is just an invalid URL.
+    /// Whether `url` would send these events to a handler inside a process. Such a handler takes only the format
+    /// `events`, so with other settings [`HANDLER_URL`] is just an invalid URL.
     pub(crate) fn names_handler(&self, url: &str) -> bool {
-        url == HANDLER_URL && self.stream.is_some() && self.has_event_format
+        url == HANDLER_URL && self.has_event_format
     }
 
     /// Whether only the processes that have a handler for the subscription deliver it.
@@ -169,6 +169,11 @@ impl Settings {
     /// The query that the records of the events must match.
     pub(crate) fn to_query(&self) -> Query {
         query::from_proto(&self.query)
+    }
+
+    /// Whether the settings have a filter that only a feed can apply.
+    pub(crate) fn selects_in_feed(&self) -> bool {
+        !self.prefix.is_empty() || !self.types.is_empty() || self.to_query().names_stream()
     }
 
     /// A predicate that says whether the subscription sends an event of the feed. It applies the prefix, the types and
