@@ -9,8 +9,9 @@
 //!
 //! A timeout may be caused by a bad event or by an outage, and only a bad event should be parked. If parking is
 //! enabled, the attempt tells them apart with a *probe*, which is an empty batch. The probe follows the failure, but
-//! precedes the retry of a resend: an event that crashes its receiver would make each later probe fail, and so would
-//! never return to the parked ones. See `docs/design/subscriptions.md`.
+//! precedes every second retry of a lone event. Either order alone can block a subscription for good: an event that
+//! crashes its receiver fails each later probe, and an earlier probe uses up a receiver's rate limit. See
+//! `docs/design/subscriptions.md`.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::lease::{AttemptLease, PROBE_TIMEOUT_MS};
+use crate::service::subscriptions::lease::{AttemptLease, PROBE_TIMEOUT_MS, is_alone};
 use crate::service::subscriptions::outcome::{AttemptOutcome, Refusal, Span, named_event};
 use crate::service::subscriptions::payload::{self, Batch, Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
@@ -42,6 +43,16 @@ const TINY_BODY_BYTES: usize = 16 * 1_024;
 /// Failures in a row, which take about an hour, after which an unclear one ends a resend. A receiver can fail each
 /// probe although it runs, and a bad event would then block the subscription for good.
 const RESEND_FAILURES_MAX: u32 = 64;
+/// Retries after which the probe shifts between the even and the odd ones. Otherwise a receiver whose restart outlasts
+/// exactly one retry could miss each probe.
+const PROBE_SHIFT_RETRIES: u32 = 8;
+
+/// Whether the next attempt is one of the retries that begin with the probe.
+fn probes_first(doc: &Subscription) -> bool {
+    let retry = doc.progress.failures;
+    let has_turn = retry % 2 == (retry / PROBE_SHIFT_RETRIES) % 2;
+    retry > 0 && has_turn && is_alone(&doc.settings, &doc.progress)
+}
 
 /// The events that an attempt may send, unless it resends a parked one.
 pub(super) enum DueEvents {
@@ -148,8 +159,7 @@ impl<'a> Attempt<'a> {
             Box::pin(start(timeout).probe())
         };
         let may_probe = doc.settings.park_after.is_some() && doc.settings.queue.is_none();
-        let is_resend = doc.progress.batches.to_resend().is_some();
-        let earlier_probe = if may_probe && is_resend && doc.progress.failures > 0 {
+        let earlier_probe = if may_probe && probes_first(doc) {
             Some(probe().await)
         } else {
             None
@@ -183,6 +193,10 @@ impl<'a> Attempt<'a> {
                 if refusal.cause == Cause::Unclear && may_probe && span.events == 1 =>
             {
                 let probed = match earlier_probe {
+                    // A timeout that a deadline has shortened says nothing about the event.
+                    Some(_) if timeout < limit && attempt.time_left().is_zero() => {
+                        Probed::Unavailable
+                    }
                     Some(probed) => probed,
                     None => probe().await,
                 };

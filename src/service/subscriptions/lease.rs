@@ -8,13 +8,19 @@ use std::time::Duration;
 
 use crate::service::context::Context;
 use crate::service::subscriptions::{COMMITS_MS, TIMEOUT_MS_MAX};
-use crate::storage::format::subscription::Subscription;
+use crate::storage::format::subscription::{Progress, Settings, Subscription};
 use crate::types::time::{Clock, Deadline};
 
 /// Timeout of the empty batch that tells a bad event from an outage.
 pub(super) const PROBE_TIMEOUT_MS: u64 = 3_000;
 /// Requests end this long before their lease, so that the outcome can be stored before another sender takes over.
 const OUTCOME_TIME: Duration = Duration::from_millis(250);
+
+/// Whether the next batch can have only one event.
+pub(super) fn is_alone(settings: &Settings, progress: &Progress) -> bool {
+    progress.batches.events_max(settings.batch_events) == 1
+        || progress.batches.to_resend().is_some()
+}
 
 /// The lease of one attempt, as its holder measures it.
 pub(super) struct AttemptLease {
@@ -39,9 +45,10 @@ impl AttemptLease {
             .min(TIMEOUT_MS_MAX)
             + COMMITS_MS;
         // Only an event that is sent alone causes a probe, and a local handler answers that at once.
-        let is_alone = progress.batches.events_max(settings.batch_events) == 1
-            || progress.batches.to_resend().is_some();
-        if is_alone && settings.park_after.is_some() && !settings.is_for_handler() {
+        if is_alone(settings, progress)
+            && settings.park_after.is_some()
+            && !settings.is_for_handler()
+        {
             length_ms += PROBE_TIMEOUT_MS;
         }
         let end = Deadline::after(Duration::from_millis(length_ms));

@@ -1,4 +1,4 @@
-//! Parked events that are resent while their receiver is down, or that take it down.
+//! Events that are sent or resent while their receiver is down, or that take it down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +21,8 @@ use crate::support::server::ServerOptions;
 
 /// Time that the receiver needs to start again after a crash. The probe after that crash finds it down.
 const RESTART: Duration = Duration::from_secs(5);
+/// A restart that outlasts one retry with the longest backoff, but never two.
+const SLOW_RESTART: Duration = Duration::from_secs(80);
 
 /// How a call fails while the receiver is down.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +75,18 @@ impl Webhooks for Restarting {
         let batch: Value = serde_json::from_slice(&call.body).unwrap();
         let events = batch["events"].as_array().unwrap();
         if events.iter().any(|event| event["body"] == "poison") {
+            let restart = if call.url == "restarts slowly" {
+                SLOW_RESTART
+            } else {
+                RESTART
+            };
+            *self.up_at.lock() = Instant::now() + restart;
+            return closed();
+        }
+        if call.url == "one a second" {
+            *self.up_at.lock() = Instant::now() + Duration::from_secs(1);
+        }
+        if events.is_empty() && call.url == "restarts without events" {
             *self.up_at.lock() = Instant::now() + RESTART;
             return closed();
         }
@@ -88,13 +102,22 @@ impl Webhooks for Restarting {
     }
 }
 
-/// Parks one event, and resends it to a receiver that is down for `down_secs`. A further event follows. Returns what
-/// the receiver has handled in the end, and the positions that are still parked.
+/// Like [`send`], for an event that was parked.
 async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -> (Value, Value) {
-    let is_probe_useless = change["url"] == "crashes without events";
-    let wait_secs = if is_probe_useless { 4_500 } else { 300 };
+    change["park"] = json!(0);
+    change["resend"] = json!("all");
+    send(body, change, outage, down_secs).await
+}
+
+/// Sends one event to a receiver that is down for `down_secs`. A further event follows. Returns what the receiver has
+/// handled in the end, and the positions that are parked.
+async fn send(body: &str, change: Value, outage: Outage, down_secs: u64) -> (Value, Value) {
+    let wait_secs = match change["url"].as_str() {
+        Some("crashes without events") => 4_500,
+        Some("restarts slowly") => 1_200,
+        _ => 300,
+    };
     let leat = Setup::following(&[body], json!({"url": "503"})).await;
-    leat.change(json!({"park": 0})).await;
     let receiver = Arc::new(Restarting {
         outage,
         up_at: Mutex::new(Instant::now() + Duration::from_secs(down_secs)),
@@ -102,7 +125,6 @@ async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -
     });
     leat.stop.send_replace(true);
     wait(1).await;
-    change["resend"] = json!("all");
     leat.change(change).await;
     leat.client.append_bodies("a", &["next"]).await;
 
@@ -157,6 +179,62 @@ async fn a_resend_ends_although_its_receiver_fails_each_probe() {
     let change = json!({"park_after": 1, "url": "crashes without events"});
     let outcome = resend("poison", change, Outage::Status(502), 0).await;
     assert_eq!(outcome, (json!(["next"]), json!([0])));
+}
+
+#[apply(simulated_test!)]
+async fn an_event_that_crashes_its_receiver_is_parked() {
+    for url in ["restarts", "restarts slowly"] {
+        for outage in [Outage::Refused, Outage::Status(502)] {
+            // The first crash happens at even and at odd retries.
+            for down_secs in [0, 100, 150] {
+                let change = json!({"park_after": 1, "url": url});
+                let outcome = send("poison", change, outage, down_secs).await;
+                assert_eq!(
+                    outcome,
+                    (json!(["next"]), json!([0])),
+                    "{url} {outage:?} {down_secs}"
+                );
+            }
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_good_event_arrives_although_a_probe_takes_its_receiver_down() {
+    for (url, outage) in [
+        ("one a second", Outage::Status(429)),
+        ("restarts without events", Outage::Refused),
+        ("restarts without events", Outage::Status(502)),
+    ] {
+        for down_secs in [100, 150] {
+            let change = json!({"park_after": 1, "batch_events": 1, "url": url});
+            let expected = (json!(["good", "next"]), json!([]));
+            assert_eq!(
+                send("good", change.clone(), outage, down_secs).await,
+                expected,
+                "{url}"
+            );
+            assert_eq!(
+                resend("good", change, outage, down_secs).await,
+                expected,
+                "{url}"
+            );
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_receiver_that_is_down_parks_nothing() {
+    for outage in UNCLEAR.into_iter().chain([Outage::Refused]) {
+        // A request that still hangs when the outage ends looks like a bad event, and counts once.
+        let park_after = if matches!(outage, Outage::Silent) {
+            2
+        } else {
+            1
+        };
+        let outcome = send("good", json!({"park_after": park_after}), outage, 7_200).await;
+        assert_eq!(outcome, (json!(["good", "next"]), json!([])), "{outage:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
