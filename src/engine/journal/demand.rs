@@ -2,8 +2,8 @@
 //!
 //! A journal saves PUTs only if several streams share each entry. Otherwise it just adds latency, and makes reads by
 //! other processes dearer. [`Demand`] counts appends and streams per second, and decides whether a journal is opened,
-//! whether streams are attached, and whether there is a second journal. A stream that is attached stays so at any load.
-//! A wrong decision affects only cost and latency.
+//! whether streams are attached, whether entries wait for their interval, and whether there is a second journal. A stream
+//! that is attached stays so at any load. A wrong decision affects only cost and latency.
 
 use std::collections::HashSet;
 

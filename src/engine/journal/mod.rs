@@ -68,6 +68,7 @@ use crate::engine::journal::demand::Lane;
 use crate::engine::journal::lanes::Lanes;
 use crate::engine::journal::log::Resources;
 use crate::engine::journal::recent::RecentLogs;
+use crate::engine::journal::writer::Pace;
 use crate::engine::objects::cache::ObjectCache;
 use crate::engine::places::Places;
 use crate::runtime::priority::Priority;
@@ -82,7 +83,7 @@ use crate::types::time::{Clock, Deadline, monotonic};
 /// Age and size at which a journal ends, so that the sweeper can remove it.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// Entries at which a journal in the main store ends. Only a local folder gets so many, and lists them slowly.
+/// Entries at which a journal in the main store ends. A local folder soon gets so many, and lists them slowly.
 const ENTRIES_MAX: u64 = 100_000;
 /// Time between the opening of a journal and the first visit of the sweeper.
 const VISIT_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
@@ -95,7 +96,8 @@ const EXPRESS_APPENDS_FACTOR: u64 = 15;
 /// Settings of the journal of a server.
 #[derive(Clone, Debug)]
 pub struct JournalOptions {
-    /// Shortest time between two entries, unless the first has very many streams. An append waits half of it on average.
+    /// Shortest time between two entries while the load is high, unless the first has very many streams. An append waits
+    /// half of it on average.
     pub interval: Duration,
     /// Appends per second from which on the server opens a journal and attaches streams. With an interval and 300 times as many, it uses two.
     pub appends_min: u64,
@@ -231,7 +233,7 @@ impl Journals {
         self.writers.token()
     }
 
-    /// Counts a small append to a stream in this store, and ends the journals there that are used up or no longer needed.
+    /// Counts an append to a stream in this store, and ends the journals there that are used up or no longer needed.
     /// Returns the lane to which the stream should be attached, or `None` if the load is too low for that.
     pub(super) fn note_append(&self, hash: &StreamHash, place: Place) -> Option<Lane> {
         let JournalOptions {
@@ -270,6 +272,14 @@ impl Journals {
                 .writer
                 .take_if(|writer| !has_two || is_used_up(writer)),
         );
+        let pace = if pays {
+            Pace::Interval
+        } else {
+            Pace::Immediate
+        };
+        for writer in first.writer.iter().chain(&second.writer) {
+            writer.set_pace(pace);
+        }
         let is_odd = hash.as_bytes().last().is_some_and(|byte| byte % 2 == 1);
         pays.then_some(Lane {
             place,

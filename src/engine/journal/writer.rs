@@ -65,6 +65,16 @@ pub(crate) enum JournalOutcome {
     Indefinite,
 }
 
+/// When an entry follows the previous one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// After the journal's interval, so that more streams share its PUT.
+    #[default]
+    Interval,
+    /// At once, because the load is too low for a wait to save requests.
+    Immediate,
+}
+
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     pub(crate) log: Arc<Log>,
@@ -72,7 +82,7 @@ pub(crate) struct JournalWriter {
     pub(crate) lane: Lane,
     pub(crate) probes: Arc<Probes>,
     pub(crate) feeds: MarkedFeeds,
-    /// Shortest time between two entries, unless the first has [`FULL_ENTRY_STREAMS`].
+    /// Shortest time between two entries at [`Pace::Interval`], unless the first has [`FULL_ENTRY_STREAMS`].
     interval: Duration,
     tasks: TaskTracker,
     opened: Instant,
@@ -88,6 +98,7 @@ struct State {
     waiting: Vec<QueuedAddition>,
     /// Number of existing [`Entries`] handles.
     holders: usize,
+    pace: Pace,
     /// Earliest time of the next entry.
     due: Option<Instant>,
     /// For each stream, the entries with the records that its manifest lacks, oldest first.
@@ -230,7 +241,11 @@ impl JournalWriter {
         self.state().pieces.remove(hash);
     }
 
-    /// Whether each entry is written as soon as the one before, as on a folder.
+    pub(super) fn set_pace(&self, pace: Pace) {
+        self.state().pace = pace;
+    }
+
+    /// Whether entries follow each other without a pause at any load, as on a folder.
     pub(crate) fn has_no_interval(&self) -> bool {
         self.interval.is_zero()
     }
@@ -320,7 +335,8 @@ impl JournalWriter {
             bytes <= ENTRY_BYTES_MAX
         };
         let count = state.waiting.iter().take_while(fits).count().max(1);
-        state.due = (count < FULL_ENTRY_STREAMS).then(|| monotonic() + self.interval);
+        let waits = state.pace == Pace::Interval && count < FULL_ENTRY_STREAMS;
+        state.due = waits.then(|| monotonic() + self.interval);
         state.waiting.drain(..count).collect()
     }
 

@@ -326,8 +326,8 @@ impl StreamJournal {
             next.set_journal(base.journal);
             return Destination::ManifestKeepingJournal;
         }
-        let destination = if purpose == Purpose::Append && is_small(base, next) && !next.is_feed() {
-            self.small_append_destination(base, next)
+        let destination = if purpose == Purpose::Append && !next.is_feed() {
+            self.append_destination(base, next)
         } else {
             Destination::Manifest
         };
@@ -341,16 +341,22 @@ impl StreamJournal {
     /// The load of the server decides whether a small append attaches its stream, or moves it to the other lane. Otherwise an
     /// attached stream stays in its journal, however low the load is: its followers on other servers then need no polls of
     /// the manifest, and the stream needs no further PUT to return.
-    fn small_append_destination(&self, base: Option<&Manifest>, next: &mut Draft) -> Destination {
+    fn append_destination(&self, base: Option<&Manifest>, next: &mut Draft) -> Destination {
         let journals = &self.shared.journals;
         let lane = journals.note_append(&self.hash, next.place);
+        // Large appends open a journal, too, because servers find each other through their journals.
+        let wanted = lane.and_then(|lane| journals.writer(lane));
+        if !is_small(base, next) {
+            return Destination::Manifest;
+        }
         // A stream cannot stay in a journal of the express store while its manifest moves to the main store.
         let own = base
             .and_then(|base| self.own(base))
             .filter(|own| own.writer.lane.place == next.place);
-        if let Some(lane) = lane
-            && own.as_ref().is_none_or(|own| own.writer.lane != lane)
-            && let Some(writer) = journals.writer(lane)
+        if let Some(writer) = wanted
+            && own
+                .as_ref()
+                .is_none_or(|own| own.writer.lane != writer.lane)
             && self.may_attach(judged_version(&writer, base, next), next.place)
         {
             return Destination::attaching(writer, next);
