@@ -1,16 +1,16 @@
-//! Finds interrupted creations of streams that have no due marker.
+//! Finds interrupted creations of streams that have no due marker, or one that is a year away.
 //!
 //! A creation writes its catalog entry before its manifest, so a crash can leave a listed name without a stream. One
 //! catalog marker stands for all creations in a basin during a week. When it is due, this module loads the manifest of
 //! each such entry, and schedules a visit where no live stream exists. Only that visit removes anything. Restored
-//! streams have markers of their own.
+//! streams have markers of their own. A crash can also follow the manifest, so the check adds a missing note `has-events`.
 //!
 //! A large catalog is checked in steps. Each step writes the marker of the next before it deletes its own, so a crash
 //! only repeats a step.
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::engine::Engine;
+use crate::engine::{Engine, StreamIndex};
 use crate::storage::cas::document::load;
 use crate::storage::format::catalog_marker::{CREATION_MS_MAX, CatalogMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
@@ -83,13 +83,13 @@ async fn check_entry(
         |found: &Manifest| found.header.is_live() && found.header.incarnation == entry.incarnation;
     match load::<Manifest>(&*store, &identity).await {
         Ok(Some(found)) if is_live(&found.doc) => {
-            if found.doc.is_self_contained()
-                || engine.stream(&identity).leave_ended_journal().await.is_ok()
-            {
+            let stream = engine.stream(&identity);
+            StreamIndex(&stream).ensure_note(&found.doc).await?;
+            if found.doc.is_self_contained() || stream.leave_ended_journal().await.is_ok() {
                 return Ok(());
             }
         }
-        // The manifest is lost. A stream with chunks has its own due marker, and that visit reports the loss.
+        // The manifest is lost. A stream with chunks or events has its own due marker, and that visit reports the loss.
         Ok(_)
             if LostStream::find(&*store, &identity, entry.incarnation)
                 .await?

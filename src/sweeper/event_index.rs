@@ -29,9 +29,26 @@ pub(crate) struct IndexWork {
     pub(crate) has_merged: bool,
 }
 
+/// Whether a stream has reached the size of its first segment. Otherwise its index has nothing to build or remove.
+pub(super) fn may_have_segments(manifest: &Manifest) -> bool {
+    // Large records get fine segments, which outlast the chunks of those records.
+    let may_have_dropped_chunks = manifest.first_held() > 0 && manifest.classes_used != 0;
+    manifest.header.event_index().is_some_and(|index| {
+        index.covered_end(manifest.log.next_seq_num) > 0
+            || manifest.metered_bytes() > index.sizes().scanned_bytes_max
+            || may_have_dropped_chunks
+    })
+}
+
 impl IndexWork {
     /// Builds missing segments for at most [`BUILD_TIME_MAX`], and finds the unused ones.
-    pub(crate) async fn run(stream: &Stream, now_ms: u64) -> engine::Result<Self> {
+    pub(crate) async fn run(stream: &Stream, base: &Manifest, now_ms: u64) -> engine::Result<Self> {
+        if !may_have_segments(base) {
+            return Ok(Self {
+                completed: base.header.event_index().map(|index| index.id),
+                ..Self::default()
+            });
+        }
         let completed = match StreamIndex(stream)
             .complete(Deadline::after(BUILD_TIME_MAX))
             .await

@@ -18,7 +18,7 @@
 
 use std::sync::Arc;
 
-use crate::engine::ManifestVersion;
+use crate::engine::{ManifestVersion, StreamIndex};
 use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
@@ -31,7 +31,7 @@ use crate::storage::key;
 use crate::storage::placement::OUTDATED_MS;
 use crate::sweeper::compaction::Compaction;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
-use crate::sweeper::event_index::IndexWork;
+use crate::sweeper::event_index::{IndexWork, may_have_segments};
 use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::permits::MemoryPermit;
@@ -277,7 +277,7 @@ impl Visit<'_> {
         }
         // A trim that has arrived since needs another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
-        let builds_index = base.header.event_index().is_some() && !self.sweeper.options.dry_run;
+        let builds_index = may_have_segments(base) && !self.sweeper.options.dry_run;
         if !self.sweeper.admit(&mut memory, base).await
             || builds_index && !memory.try_acquire().await
         {
@@ -330,13 +330,11 @@ impl Visit<'_> {
                 progress.is_unfinished = true;
             }
         }
-        let mut index = IndexWork::default();
-        if base.header.event_index().is_some() {
-            index = Box::pin(IndexWork::run(&due.stream, started_ms))
-                .await
-                .map_err(|error| due.failed(error))?;
-            garbage::remove(&*due.store, &index.unused, report).await?;
-        }
+        StreamIndex(&due.stream).ensure_note(base).await?;
+        let index = Box::pin(IndexWork::run(&due.stream, base, started_ms))
+            .await
+            .map_err(|error| due.failed(error))?;
+        garbage::remove(&*due.store, &index.unused, report).await?;
         // An outage of the express store fails the visit only after its commit, so that it cannot hold up the retention.
         let leftovers = due.stream.remove_versions_before(&newest).await;
         progress.leftovers_ms = *leftovers.as_ref().unwrap_or(&Some(started_ms));

@@ -72,11 +72,19 @@ pub(super) struct Pages {
 
 impl PagesRequest {
     pub(super) async fn open(&self) -> ServiceResult<Pages> {
-        let mut reader = Box::pin(
-            self.events
-                .open_reader(&self.stream, self.params.read.clone()),
-        )
-        .await?;
+        let reader = self
+            .events
+            .open_reader(&self.stream, self.params.read.clone());
+        self.pages_of(Box::pin(reader).await?)
+    }
+
+    /// Like [`Self::open`], but relies on what the first read of the same request has found out about the stream.
+    pub(super) async fn open_after(&self, first: &Pages) -> ServiceResult<Pages> {
+        let reader = first.reader.open_another(self.params.read.clone());
+        self.pages_of(Box::pin(reader).await?)
+    }
+
+    fn pages_of(&self, mut reader: EventReader) -> ServiceResult<Pages> {
         if self.params.needs_feed && !reader.is_feed() {
             return Err(ServiceError::Invalid(
                 "`prefix` and `types` filter a feed, and this stream is none: select events with `type` and `tag`".to_owned(),

@@ -5,8 +5,6 @@
 //!
 //! A read that fails by itself, or whose page does not fit beside the others, gets `null`. The client then sends it alone.
 
-use std::time::Duration;
-
 use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -48,20 +46,15 @@ pub(super) async fn respond(
     }
     let terms: usize = requests.iter().map(count_terms).sum();
     let has_whole_search = requests.iter().any(searches_whole_stream);
-    let Some((first, others)) = requests.split_first_mut() else {
+    let Some((first, others)) = requests.split_first() else {
         return Err(Error::invalid("`reads` must have at least one read"));
     };
 
     let first = first.open().await?;
     let mut held = first.wait_for_memory().await?;
     held.shrink(0);
-    // The first read has just checked that the cached version is recent enough (I-7), so the others need no store
-    // request.
-    for other in others.iter_mut() {
-        other.params.read.max_age = Duration::MAX;
-    }
-    let mut opened = vec![first];
-    opened.extend(try_join_all(others.iter().map(PagesRequest::open)).await?);
+    let mut opened = try_join_all(others.iter().map(|other| other.open_after(&first))).await?;
+    opened.insert(0, first);
 
     // The budget counts a page only when it is complete. So searches run at the same time only if memory is plentiful.
     let room = if terms <= TERMS_AT_ONCE {

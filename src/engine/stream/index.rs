@@ -19,7 +19,7 @@ use crate::engine::versions::{ManifestVersion, Updated};
 use crate::runtime::freeze::Stopwatch;
 use crate::storage::event_index::EventIndex;
 use crate::storage::format::{erased::Form, manifest::Manifest};
-use crate::storage::key;
+use crate::storage::{self, cas::document::load, key};
 use crate::store::Listed;
 use crate::types::error::describe;
 use crate::types::event::Direction;
@@ -88,6 +88,36 @@ impl StreamIndex<'_> {
                 "cannot note that a stream has events"
             );
         }
+    }
+
+    /// Writes the note of [`Self::note_events`] for a committed version with an index, if a crash or a failure has left it out.
+    pub(crate) async fn ensure_note(
+        self,
+        committed: &Manifest,
+    ) -> std::result::Result<(), storage::Error> {
+        let store = &self.0.shared().store;
+        let note = key::events_note(&committed.hash, committed.header.incarnation);
+        if committed.header.event_index().is_none()
+            || store
+                .get(&note)
+                .await
+                .map_err(storage::Error::Store)?
+                .is_some()
+        {
+            return Ok(());
+        }
+        // The note is also missing if the stream was deleted and purged meanwhile. Nothing would remove it again.
+        let current = Box::pin(load::<Manifest>(&**store, &self.0.identity)).await?;
+        let header = current.map(|current| current.doc.header);
+        if header
+            .is_some_and(|now| now.is_live() && now.incarnation == committed.header.incarnation)
+        {
+            store
+                .put(&note, Bytes::new())
+                .await
+                .map_err(storage::Error::Store)?;
+        }
+        Ok(())
     }
 
     /// Builds the segments that are missing, until the deadline. `None` if the stream has no index.

@@ -21,7 +21,7 @@ pub(crate) use reader::PageSize;
 
 use std::sync::Arc;
 
-use futures::FutureExt;
+use futures::future::{FutureExt, try_join};
 use metrics::counter;
 
 use crate::engine::{
@@ -44,6 +44,7 @@ use crate::types::event::{
     Appended, AppendedBatch, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent,
 };
 use crate::types::feed::FeedConfig;
+use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::overload::SLOW_ID_SEARCH;
 use crate::types::query::{Pattern, Query};
@@ -52,6 +53,22 @@ use crate::types::time::Deadline;
 
 /// Attempts of an append whose stream is deleted after it was created for the append.
 const ATTEMPTS_MAX: usize = 16;
+
+/// What one attempt of an append has found.
+enum AppendAttempt {
+    Found(EventOutcome),
+    /// The stream is missing, and this cached record of its basin allows its creation.
+    Missing(Arc<BasinRecord>),
+}
+
+/// The record of the basin in which an append has missed its stream.
+#[derive(Clone)]
+enum KnownBasin {
+    /// The append has loaded the record.
+    Current(Arc<BasinRecord>),
+    /// The record may be outdated, so a creation must load it again (I-9).
+    Cached(Arc<BasinRecord>),
+}
 
 /// Appends and reads the events of S2 streams and feeds.
 #[derive(Clone, Debug)]
@@ -143,8 +160,13 @@ impl Events {
             config,
             ..
         } = target;
+        let declined = request.condition.and_then(decline_without_events);
         for _ in 0..ATTEMPTS_MAX {
             let deadline = self.0.context.deadline();
+            // If this append would create a missing stream, the creation loads the basin instead of `call_stream`.
+            let cached = self.0.containers.cached_record::<BasinRecord>(basin);
+            let creates_in = &cached
+                .filter(|cached| declined.is_none() && self.check_creatable(cached, name).is_ok());
             // The inner error has a message for the client, in place of the one that `call_stream` would choose.
             let append = |stream| async move {
                 let append = engine::StreamEvents(&stream).append(request, deadline);
@@ -157,7 +179,11 @@ impl Events {
                     {
                         Ok(Err(being_indexed(name)))
                     }
-                    outcome => outcome.map(Ok),
+                    Err(engine::Error::NoStream) => match creates_in {
+                        Some(cached) => Ok(Ok(AppendAttempt::Missing(cached.clone()))),
+                        None => Err(engine::Error::NoStream),
+                    },
+                    outcome => outcome.map(|outcome| Ok(AppendAttempt::Found(outcome))),
                 }
             };
             let record = match self
@@ -167,24 +193,30 @@ impl Events {
                 .await?
             {
                 StreamCallOutcome::Done(outcome) => match outcome? {
-                    EventOutcome::Appended(appended) => return Ok(Ok(appended)),
-                    EventOutcome::Declined(why) => return Ok(Err(why)),
-                    EventOutcome::NotReady => match Box::pin(self.prepare(basin, name)).await {
-                        Ok(()) | Err(Error::StreamNotFound(_)) => continue,
-                        Err(error) => return Err(error),
-                    },
+                    AppendAttempt::Found(EventOutcome::Appended(appended)) => {
+                        return Ok(Ok(appended));
+                    }
+                    AppendAttempt::Found(EventOutcome::Declined(why)) => return Ok(Err(why)),
+                    AppendAttempt::Found(EventOutcome::NotReady) => {
+                        match Box::pin(self.prepare(basin, name)).await {
+                            Ok(()) | Err(Error::StreamNotFound(_)) => continue,
+                            Err(error) => return Err(error),
+                        }
+                    }
+                    AppendAttempt::Missing(cached) => KnownBasin::Cached(cached),
                 },
-                StreamCallOutcome::NoStream(record) => record,
+                StreamCallOutcome::NoStream(record) => {
+                    let creatable = self.check_creatable(&record, name);
+                    if creatable.is_err() || declined.is_some() {
+                        Box::pin(self.check_never_stored(record.header.incarnation, name)).await?;
+                    }
+                    creatable?;
+                    if let Some(why) = declined {
+                        return Ok(Err(why));
+                    }
+                    KnownBasin::Current(Arc::new(record))
+                }
             };
-            let creatable = self.check_creatable(&record, name);
-            let declined = request.condition.and_then(decline_without_events);
-            if creatable.is_err() || declined.is_some() {
-                Box::pin(self.check_never_stored(&record, name)).await?;
-            }
-            creatable?;
-            if let Some(why) = declined {
-                return Ok(Err(why));
-            }
             let config = StreamConfigLayer {
                 retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
                 ..*config
@@ -195,35 +227,50 @@ impl Events {
     }
 
     /// Creates a stream that was not found, unless that would hide lost events. Appends that wait meanwhile find it.
+    ///
+    /// Does nothing if a cached record of the basin turns out to be outdated, so the caller must look again.
     async fn create(
         &self,
-        basin: &BasinRecord,
+        basin: &KnownBasin,
         name: &StreamName,
         config: StreamConfigLayer,
     ) -> Result<()> {
+        let (KnownBasin::Current(record) | KnownBasin::Cached(record)) = basin;
         let stream = self
             .0
             .containers
-            .stream_in::<BasinRecord>(basin.header.incarnation, name);
+            .stream_in::<BasinRecord>(record.header.incarnation, name);
         let exists = || stream.known_live().ok().map(drop);
         let create = || {
             let events = self.clone();
             let basin = basin.clone();
             let stream = stream.clone();
+            let record = record.clone();
             async move {
-                events
-                    .check_never_stored(&basin, &stream.identity.name)
-                    .await?;
-                events
-                    .0
-                    .provision_for_events(&basin, &stream, config)
-                    .await?;
+                let identity = &stream.identity;
+                let check = events.check_never_stored(identity.container, &identity.name);
+                let (is_current, checked) =
+                    try_join(events.is_current(&basin), check.map(Ok)).await?;
+                if is_current {
+                    checked?;
+                    events
+                        .0
+                        .provision_for_events(&record, &stream, config)
+                        .await?;
+                }
                 Ok(())
             }
             .boxed()
         };
         let key = (stream.identity.hash(), config);
         self.0.lifecycle.creations.run(key, exists, create).await
+    }
+
+    async fn is_current(&self, basin: &KnownBasin) -> Result<bool> {
+        match basin {
+            KnownBasin::Current(_) => Ok(true),
+            KnownBasin::Cached(cached) => self.0.is_current(cached).await,
+        }
     }
 
     /// Prepares a stream for events: it gets an index, and infinite retention unless somebody has chosen another one.
@@ -256,11 +303,8 @@ impl Events {
     }
 
     /// Fails if a stream that was not found has events that a repair or a running restore would bring back.
-    async fn check_never_stored(&self, basin: &BasinRecord, name: &StreamName) -> Result<()> {
-        let stream = self
-            .0
-            .containers
-            .stream_in::<BasinRecord>(basin.header.incarnation, name);
+    async fn check_never_stored(&self, basin: Incarnation, name: &StreamName) -> Result<()> {
+        let stream = self.0.containers.stream_in::<BasinRecord>(basin, name);
         let known = stream.known();
         check_nothing_lost(
             &self.0.lifecycle,
@@ -286,12 +330,11 @@ impl Events {
     pub(crate) async fn open_reader(
         &self,
         target: &StreamRef,
-        mut read: EventRead,
+        read: EventRead,
     ) -> Result<EventReader> {
-        read.query
-            .check()
-            .map_err(|Invalid(why)| Error::Invalid(why))?;
-        let opened = match self.open(target, &read).await? {
+        check_query(&read)?;
+        let check_missing = |basin| self.check_never_stored(basin, &target.name);
+        let opened = match self.open(target, &read, check_missing).await? {
             StreamCallOutcome::Done(opened) => {
                 let manifest = opened.reader.manifest();
                 // The S2 API may have created this stream in place of a lost one. A stream with an event index has
@@ -308,11 +351,20 @@ impl Events {
                 Some(opened)
             }
             StreamCallOutcome::NoStream(basin) => {
-                Box::pin(self.check_never_stored(&basin, &target.name)).await?;
                 self.check_counts_as_empty(&basin, &target.name, &read)?;
                 None
             }
         };
+        self.reader_of(target, read, opened).await
+    }
+
+    /// The reader of a stream that is open, or that counts as empty.
+    async fn reader_of(
+        &self,
+        target: &StreamRef,
+        mut read: EventRead,
+        opened: Option<OpenStream>,
+    ) -> Result<EventReader> {
         let last_timestamp = opened.as_ref().and_then(OpenStream::last_timestamp);
         for (name, time) in [("from_time", read.from_time), ("until", read.until)] {
             if let Some(time) = time {
@@ -352,11 +404,13 @@ impl Events {
         self.check_creatable(basin, name)
     }
 
-    /// Opens the stream or feed of a read. If the stream does not exist, the result has the record of its basin.
-    async fn open(
+    /// Opens the stream or feed of a read. A stream that does not exist must pass `check_missing`, and the result then has
+    /// the record of its basin.
+    async fn open<M: Future<Output = Result<()>>>(
         &self,
         StreamRef { basin, name, .. }: &StreamRef,
         read: &EventRead,
+        check_missing: impl Fn(Incarnation) -> M,
     ) -> Result<StreamCallOutcome<OpenStream, BasinRecord>> {
         let load = |stream: Arc<Stream>| async move {
             let mut version = stream.live_within(read.max_age).await?;
@@ -368,7 +422,7 @@ impl Events {
         let (stream, version) = match self
             .0
             .containers
-            .call_stream::<BasinRecord, _, _>(basin, name, load)
+            .call_stream_or_check::<BasinRecord, _, _, _>(basin, name, load, check_missing)
             .await?
         {
             StreamCallOutcome::Done(found) => found,
@@ -441,6 +495,12 @@ impl Events {
             .await
             .map_err(|error| stream_error(name, error))
     }
+}
+
+fn check_query(read: &EventRead) -> Result<()> {
+    read.query
+        .check()
+        .map_err(|Invalid(why)| Error::Invalid(why))
 }
 
 /// Counts the outcome of an append, and logs if it has ignored a due time.

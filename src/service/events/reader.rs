@@ -13,13 +13,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready};
 
 use crate::engine::{self, Effort, Limit, MatchPage, States};
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::events::Events;
 use crate::service::events::missing::MissingStream;
 use crate::service::events::open_stream::OpenStream;
+use crate::service::events::{Events, check_query};
 use crate::service::feed::WaitKind;
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::StreamRef;
@@ -100,6 +100,18 @@ impl EventReader {
             edition: None,
             mark: None,
         }
+    }
+
+    /// Begins another read of the same stream, for the request that has just opened this one. This read has checked that
+    /// the cached version is recent enough, or that the stream is missing (I-7), so the other need not ask the store.
+    pub(crate) async fn open_another(&self, mut read: EventRead) -> Result<Self> {
+        read.max_age = Duration::MAX;
+        // A query that names a stream needs a feed, which never counts as empty.
+        if self.opened.is_some() || read.query.names_stream() {
+            return self.events.open_reader(&self.target, read).await;
+        }
+        check_query(&read)?;
+        self.events.reader_of(&self.target, read, None).await
     }
 
     /// Makes pages smaller than 1 MiB of metered bytes, unless their first event alone is larger.
@@ -528,7 +540,11 @@ impl EventReader {
 
     /// Looks up a stream that was missing. Fails if it still is, and no longer counts as empty.
     async fn open_again(&mut self) -> Result<()> {
-        match Box::pin(self.events.open(&self.target, &self.read)).await? {
+        // The read has looked for a lost manifest when it began.
+        let open = self
+            .events
+            .open(&self.target, &self.read, |_| ready(Ok(())));
+        match Box::pin(open).await? {
             StreamCallOutcome::Done(opened) => self.opened = Some(opened),
             StreamCallOutcome::NoStream(basin) => {
                 self.events

@@ -12,7 +12,7 @@ use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use futures::future::{FutureExt, try_join};
+use futures::future::{FutureExt, ready, try_join};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
@@ -356,15 +356,32 @@ impl Containers {
 
     /// Runs `call` on a stream, in the cached incarnation of its container. If the stream is missing there and the
     /// container was created again, `call` runs again in the new incarnation (I-9).
-    pub(crate) async fn call_stream<C, T, F>(
+    pub(crate) fn call_stream<C, T, F>(
         &self,
         container: &C::Id,
         name: &StreamName,
         call: impl Fn(Arc<Stream>) -> F,
+    ) -> impl Future<Output = Result<StreamCallOutcome<T, C>, C::Error>>
+    where
+        C: ContainerRecord,
+        F: Future<Output = engine::Result<T>>,
+    {
+        self.call_stream_or_check(container, name, call, |_| ready(Ok(())))
+    }
+
+    /// Like [`Containers::call_stream`], but a missing stream must pass `check_missing`. That check gets the incarnation
+    /// of the container, and runs while the container's record is loaded.
+    pub(crate) async fn call_stream_or_check<C, T, F, M>(
+        &self,
+        container: &C::Id,
+        name: &StreamName,
+        call: impl Fn(Arc<Stream>) -> F,
+        check_missing: impl Fn(Incarnation) -> M,
     ) -> Result<StreamCallOutcome<T, C>, C::Error>
     where
         C: ContainerRecord,
         F: Future<Output = engine::Result<T>>,
+        M: Future<Output = Result<(), C::Error>>,
     {
         let cached = self.cached::<C>(container);
         count_cache("container", cached.is_some());
@@ -381,11 +398,15 @@ impl Containers {
                 Err(engine::Error::NoStream) => {}
                 Err(error) => return Err(C::stream_error(name, error)),
             }
-            let current = match record.take() {
-                Some(record) => record,
-                None => self.open_container::<C>(container).await?,
+            let check = Box::pin(check_missing(incarnation));
+            let (current, checked) = match record.take() {
+                Some(record) => (record, check.await),
+                None => {
+                    Box::pin(try_join(self.open_container::<C>(container), check.map(Ok))).await?
+                }
             };
             if current.header().incarnation == incarnation {
+                checked?;
                 return Ok(StreamCallOutcome::NoStream(current));
             }
             incarnation = current.header().incarnation;

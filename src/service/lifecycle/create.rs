@@ -27,7 +27,7 @@ use crate::store;
 use crate::types::encryption::Cipher;
 use crate::types::id::Incarnation;
 
-/// Longest time until the sweeper's first visit, which also finds creations that were interrupted.
+/// Longest time until the sweeper's first visit, if no catalog marker leads it to an interrupted creation.
 const FIRST_VISIT_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// Time until the sweeper's first visit, if the stream would otherwise get none within [`FIRST_VISIT_MS_MAX`].
 const EXTRA_VISIT_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -124,24 +124,41 @@ impl<'a> PendingStream<'a> {
     /// Makes sure that a marker leads the sweeper to a new stream (I-13). Returns the value for the field `due` of its
     /// manifest.
     async fn mark_creation(&self, batch: FirstBatch) -> store::Result<String> {
-        let stream = self.stream;
         let manifest = &self.manifest;
         let now_ms = manifest.created_at_ms;
-        if manifest.needs_marker() {
-            let mut planned = manifest.clone();
-            if matches!(batch, FirstBatch::Follows) {
-                // The stream is empty only for a moment, so a visit for `delete_on_empty` would be in vain.
-                planned.config.delete_on_empty_min_age_secs = 0;
-            }
-            let at_ms = match next_visit_ms(&planned, now_ms) {
-                at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
-                at_ms => at_ms,
-            };
-            return stream
-                .schedule_visit(manifest.header.incarnation, key::due_not_before(at_ms))
-                .await;
+        if !manifest.needs_marker() {
+            self.ensure_catalog_marker().await?;
+            return Ok(key::NEVER_DUE.to_owned());
         }
-        let marker = CatalogMarker::of(stream.identity.container, now_ms);
+        if manifest.is_short_event_stream() {
+            // The first visit is a year away, so the weekly check must find an interrupted creation.
+            let visit = self.schedule_visit(next_visit_ms(manifest, now_ms));
+            let (due, marked) = Box::pin(join(visit, self.ensure_catalog_marker())).await;
+            return marked.and(due);
+        }
+        let mut planned = manifest.clone();
+        if matches!(batch, FirstBatch::Follows) {
+            // The stream is empty only for a moment, so a visit for `delete_on_empty` would be in vain.
+            planned.config.delete_on_empty_min_age_secs = 0;
+        }
+        let at_ms = match next_visit_ms(&planned, now_ms) {
+            at_ms if at_ms > now_ms + FIRST_VISIT_MS_MAX => now_ms + EXTRA_VISIT_MS,
+            at_ms => at_ms,
+        };
+        self.schedule_visit(at_ms).await
+    }
+
+    /// Writes the stream's first due marker, and returns its key.
+    async fn schedule_visit(&self, at_ms: u64) -> store::Result<String> {
+        self.stream
+            .schedule_visit(self.manifest.header.incarnation, key::due_not_before(at_ms))
+            .await
+    }
+
+    /// Writes this week's catalog marker of the basin, unless it exists. A bucket must never get one: the weekly check
+    /// looks for S2 streams, and would remove the entries of all others.
+    async fn ensure_catalog_marker(&self) -> store::Result<()> {
+        let marker = CatalogMarker::of(self.stream.identity.container, self.manifest.created_at_ms);
         // No lock, although concurrent creations may then all write the marker. In an outage, their timeouts would add
         // up.
         if self.lifecycle.catalog_markers.get(&marker).is_none() {
@@ -152,7 +169,7 @@ impl<'a> PendingStream<'a> {
             }
             self.lifecycle.catalog_markers.insert(marker, ());
         }
-        Ok(key::NEVER_DUE.to_owned())
+        Ok(())
     }
 
     /// Tries to add the catalog entry, and removes that of the tombstone. Returns whether the store has confirmed the entry.

@@ -200,7 +200,8 @@ impl Records {
                 outcome => return outcome.map_err(|error| stream_error(&target.name, error))?,
             }
             // Beginning the creation while the basin is loaded (I-9) saves a round trip.
-            let created = self.create_with_batch(&basin, target, &input, self.is_current(&basin));
+            let created =
+                self.create_with_batch(&basin, target, &input, self.streams.is_current(&basin));
             if let Some(ack) = Box::pin(created).await? {
                 return Ok(ack);
             }
@@ -245,13 +246,6 @@ impl Records {
         }
         let ack = Box::pin(self.append_to_missing(basin, target, &input)).await?;
         Ok(Some(ack))
-    }
-
-    /// Whether a basin still has the incarnation and the configuration of a cached record.
-    async fn is_current(&self, cached: &BasinRecord) -> Result<bool> {
-        let current: BasinRecord = self.containers.open_container(&cached.name).await?;
-        Ok(current.header.incarnation == cached.header.incarnation
-            && current.config == cached.config)
     }
 
     /// Appends to a stream that was just found missing, if its basin creates streams for that.

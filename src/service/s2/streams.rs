@@ -155,6 +155,13 @@ impl Streams {
             .map(drop)
     }
 
+    /// Whether a basin still has the incarnation and the configuration of a cached record.
+    pub(in crate::service) async fn is_current(&self, cached: &BasinRecord) -> Result<bool> {
+        let current: BasinRecord = self.containers.open_container(&cached.name).await?;
+        Ok(current.header.incarnation == cached.header.incarnation
+            && current.config == cached.config)
+    }
+
     pub(super) fn defaults(&self, basin: &BasinRecord) -> Defaults {
         Defaults {
             of_basin: basin.config.default_stream_config,

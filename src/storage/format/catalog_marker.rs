@@ -6,8 +6,8 @@
 //! ```text
 //! due/catalog/<slot>/<basin incarnation>-<step>            content: key of the last entry that was checked, or nothing
 //! ```
-//! It leads the sweeper to interrupted creations of streams that have no due marker of their own (I-13). All processes use the
-//! same key. A large catalog is checked in steps, each of which writes the marker of the next.
+//! It leads the sweeper to interrupted creations of S2 streams that have no due marker, or one that is a year away (I-13).
+//! All processes use the same key. A large catalog is checked in steps, each of which writes the marker of the next.
 
 use crate::storage::key::{self, DUE_CATALOGS, DUE_SLOT_MS};
 use crate::types::id::Incarnation;

@@ -292,9 +292,12 @@ fn has_chunks_to_merge(manifest: &Manifest) -> bool {
     chunks >= MERGED_CHUNKS_MIN || levels.flatten().any(|page| is_new(&page))
 }
 
-/// Whether there may be orphans that no visit has searched for.
+/// Whether there may be orphans that no visit has searched for. A short event stream has never committed a chunk, so
+/// its rare orphans wait for the yearly visit.
 fn has_new_chunks(manifest: &Manifest) -> bool {
-    manifest.may_have_chunks() && manifest.maintenance.collected_ms < last_write_ms(manifest)
+    manifest.may_have_chunks()
+        && !manifest.is_short_event_stream()
+        && manifest.maintenance.collected_ms < last_write_ms(manifest)
 }
 
 #[cfg(test)]

@@ -403,13 +403,25 @@ impl Manifest {
 
     /// Whether the sweeper may have work. It has none with an S2 stream that keeps all its records, in its manifest (I-13).
     pub(crate) fn needs_marker(&self) -> bool {
+        self.needs_marker_without_index() || self.header.event_index().is_some()
+    }
+
+    /// Whether this is an S2 stream that needs its marker only because of its event index. One visit a year is enough for
+    /// it, because a catalog marker covers its creation. Buckets have no catalog markers.
+    pub(crate) fn is_short_event_stream(&self) -> bool {
+        let kind = self.identity.as_ref().map(|identity| identity.kind);
+        kind == Some(key::StreamKind::S2)
+            && self.header.event_index().is_some()
+            && !self.needs_marker_without_index()
+    }
+
+    fn needs_marker_without_index(&self) -> bool {
         self.config.retention_policy != RetentionPolicy::Infinite
             || self.config.delete_on_empty_min_age_secs > 0
             || self.log.last_trim() > 0
             || self.log.durable.is_some()
             || self.classes_used != 0
             || self.inbox.epoch > 0
-            || self.header.event_index().is_some()
     }
 
     /// Checks I-13.

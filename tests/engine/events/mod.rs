@@ -1,5 +1,6 @@
 //! Events: queries, append conditions, the event index and saved states.
 
+mod aggregates;
 mod basics;
 mod batches;
 mod command_reads;
