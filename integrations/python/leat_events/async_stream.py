@@ -666,7 +666,8 @@ class AsyncEventStream(Handlers):
         async with nullcontext() if views is None else self._views().erasing(views, dry_run=dry_run):
             with explaining_denial(bound.items):
                 erasure = await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
-        await self._routes.warn_about_kept_originals(bound.items)
+        if not dry_run:
+            await self._routes.warn_about_kept_originals()
         types = Counter[str]()
         for name, count in erasure.types.items():
             types[bound.declarations.name_of(name)] += count

@@ -149,8 +149,8 @@ class ServerCase(FeedCase):
     def enable(self, **settings: object) -> dict[str, Any]:
         return call("PUT", f"basins/{self.basin}/feed", {"history": True, **FOREVER, **settings})
 
-    def with_token(self, prefix: str, *operations: str) -> EventStream:
-        scope = {"basins": {"exact": self.basin}, "streams": {"prefix": prefix}, "ops": operations}
+    def with_token(self, prefix: str, *operations: str, **rights: object) -> EventStream:
+        scope = {"basins": {"exact": self.basin}, "streams": {"prefix": prefix}, "ops": operations, **rights}
         issued = call("POST", "access-tokens", {"id": uuid4().hex, "scope": scope, "auto_prefix_streams": bool(prefix)})
         return self.new_stream(name="$all", token=issued["access_token"])
 
@@ -244,8 +244,8 @@ class Reads(ServerCase):
     def test_a_link_reads_the_events_of_its_query(self) -> None:
         self.feed.set_up()
         self.feed.for_stream("ann").append([*paid(1), Event("noted", data=2)])
-        for subject in [PAID, TOTAL]:
-            link = self.with_token("", "read").link(subject)
+        for subject, rights in [(PAID, {}), (TOTAL, {}), (PAID, {"only_events": PAID})]:
+            link = self.with_token("", "read", **rights).link(subject)
             without_query = f"{link.url}/v1/streams/$all/events?basin={self.basin}&link={link.link}"
             for url in [link.events_url, without_query]:
                 with urlopen(url) as response:
@@ -266,7 +266,8 @@ class Reads(ServerCase):
         self.create_basin()
         self.enable(name="changes")
         with recorded_warnings() as warnings:
-            self.feed.for_stream("changes").erase(PAID, dry_run=True)
+            for dry_run in [True, False]:
+                self.feed.for_stream("changes").erase(PAID, dry_run=dry_run)
         self.assert_warnings(warnings, "for_stream(name).erase")
 
 

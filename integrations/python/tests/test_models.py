@@ -223,7 +223,9 @@ class Models(ClientCase):
             self.stream.append(add(*[1] * 600))
         with self.erasing_before_later_pages(range(10)) as requests:
             self.assertEqual(self.stream.state(self.total), 1_200)
-        self.assertEqual((methods(requests).count("GET"), methods(requests).count("PUT")), (8, 0))
+        # Each erasure asks whether its stream is a feed.
+        others = methods(sent for sent in requests if "types=record" not in sent.target)
+        self.assertEqual((others.count("GET"), others.count("PUT")), (8, 0))
 
     @slow
     def test_a_fold_whose_own_events_keep_being_erased_fails_when_its_time_is_over(self):

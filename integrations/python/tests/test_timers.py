@@ -16,6 +16,7 @@ from wsgiref.simple_server import make_server
 from support import WAIT_SECONDS, ClientCase, InMemory
 
 from leat_events import BadEventError, Event, EventStream, LeatError, MemoryStore, Model, UnavailableError, event_type
+from leat_events.memory.basin import MemoryBasin
 from leat_events.memory.limits import RefusalError
 
 # No test lets Leat send an event to it.
@@ -266,5 +267,5 @@ class Deliveries(TestCase):
     def test_a_release_without_timers_is_named_as_the_cause(self):
         for field, call in [("due_at", lambda: self.append(1)), ("when", self.subscribe)]:
             refusal = RefusalError(400, "bad_json", f"unknown field `{field}`")
-            with patch.object(self.store, "_stream", side_effect=refusal):
+            with patch.object(MemoryBasin, "stream", side_effect=refusal):
                 self.assertRaisesRegex(LeatError, r"timer.*0\.1\.7", call)

@@ -111,13 +111,13 @@ class Routes:
     def bind(self, query: Query | TypedQuery[D]) -> BoundQuery[D]:
         return BoundQuery(query, self.declarations)
 
-    async def is_feed(self, query: Query, *, is_single_attempt: bool = False) -> bool | None:
-        """Whether the stream is the feed of its basin, or `None` if the token may not read this query.
+    async def is_feed(self, *, is_single_attempt: bool = False) -> bool | None:
+        """Whether the stream is the feed of its basin, or `None` if the token may not read it.
 
         It asks with the filter `types`, which only a feed takes, because the settings of a feed need other rights.
         """
         try:
-            page = await self.page(query, START, types="record", before=0, limit=1, is_single_attempt=is_single_attempt)
+            page = await self.page([], START, types="record", before=0, limit=1, is_single_attempt=is_single_attempt)
         except LeatError as error:
             if error.code == "permission_denied":
                 return None
@@ -126,9 +126,9 @@ class Routes:
             raise
         return page["history"] is not None and not self.api.namespace
 
-    async def counts_as_feed(self, query: Query, *, is_single_attempt: bool = False) -> bool:
+    async def counts_as_feed(self, *, is_single_attempt: bool = False) -> bool:
         """Like `is_feed`, but the name decides if the token may not ask."""
-        is_feed = await self.is_feed(query, is_single_attempt=is_single_attempt)
+        is_feed = await self.is_feed(is_single_attempt=is_single_attempt)
         return self.name == FEED_NAME if is_feed is None else is_feed
 
     async def first_pages(self, reads: Sequence[FirstRead], waited: float, max_age_ms: int | None) -> list[Json | None]:
@@ -398,10 +398,10 @@ class Routes:
             fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
             raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
 
-    async def warn_about_kept_originals(self, query: Query) -> None:
+    async def warn_about_kept_originals(self) -> None:
         """Warns after an erasure in a feed. That erasure has succeeded, so this never fails."""
         try:
-            is_feed = await self.counts_as_feed(query, is_single_attempt=True)
+            is_feed = await self.counts_as_feed(is_single_attempt=True)
         except LeatError:
             is_feed = self.name == FEED_NAME
         if is_feed:
@@ -412,7 +412,7 @@ class Routes:
 
     async def link(self, query: Query, expires_in: int) -> Link:
         # Reading a feed takes the right to read all its streams. The query still limits the events.
-        is_feed = self.name == FEED_NAME and await self.is_feed(query)
+        is_feed = self.name == FEED_NAME and await self.is_feed()
         streams = {"prefix": ""} if is_feed else {"stream": self.name}
         body = {"basin": self.basin, **streams, "query": query, "expires_in": expires_in}
         with needing_field("query", "limit a link to a query"):

@@ -11,7 +11,7 @@ from ..http.api import FOREVER, Json, Request
 from .routes import FEED_NAME, Routes
 
 UNREADABLE = ("basin_not_found", "stream_not_found", "permission_denied")
-# Leat does not apply this default to a stream that an append of events creates.
+# The first event of a stream makes this built-in retention infinite.
 DEFAULT_RETENTION_SECONDS = 7 * 24 * 60 * 60
 INFINITE = '{"infinite":{}}'
 
@@ -63,14 +63,14 @@ class SetUp:
             # Another process may have enabled the feed between the two requests.
             feed = await self._find_feed()
             if feed is None:
-                self._routes.warn(
+                self._warn(
                     f"{FEED_NAME!r} is an ordinary stream in the basin {basin!r}, so set_up has not enabled the feed. "
                     "To get the events of all streams, delete that stream, and call set_up again"
                 )
                 return None
         if feed and feed["name"] != FEED_NAME:
             fact = f"The feed of the basin {basin!r} is named {feed['name']!r}"
-            self._routes.warn(f"{fact}, so set_up has not created {FEED_NAME!r}. Open that name instead")
+            self._warn(f"{fact}, so set_up has not created {FEED_NAME!r}. Open that name instead")
             return None
         if feed and feed["state"] == "active":
             return feed
@@ -91,26 +91,28 @@ class SetUp:
         return feed if feed and feed["state"] != "removing" else None
 
     def _check_feed(self, feed: Json) -> None:
-        warn = self._routes.warn
         subject = f"The feed {FEED_NAME!r}"
         remedy = "remove the feed, and call set_up again"
         if seconds := retention_seconds(feed):
-            warn(f"{subject} deletes events after {seconds} seconds: set its retention_policy to {INFINITE}")
+            self._warn(f"{subject} deletes events after {seconds} seconds: set its retention_policy to {INFINITE}")
         if not feed["history"]:
             fact = f"{subject} was enabled without history, so it lacks the events from before that"
-            warn(f"{fact}. To get them, {remedy}")
+            self._warn(f"{fact}. To get them, {remedy}")
         if not feed["bodies"]:
-            warn(f"{subject} was enabled without bodies, so its events have no data. To get it, {remedy}")
+            self._warn(f"{subject} was enabled without bodies, so its events have no data. To get it, {remedy}")
 
     def _check_basin(self, config: Json) -> None:
         basin = self._routes.basin
         if not config.get("create_stream_on_append"):
             remedy = "set its create_stream_on_append to true, or call set_up for each stream"
-            self._routes.warn(f"The basin {basin!r} does not create streams on append: {remedy}")
+            self._warn(f"The basin {basin!r} does not create streams on append: {remedy}")
         seconds = retention_seconds(config.get("default_stream_config") or {})
         if seconds not in (None, DEFAULT_RETENTION_SECONDS):
             remedy = f"set the retention_policy of its default_stream_config to {INFINITE}"
-            self._routes.warn(f"New streams of the basin {basin!r} delete events after {seconds} seconds: {remedy}")
+            self._warn(f"New streams of the basin {basin!r} delete events after {seconds} seconds: {remedy}")
+
+    def _warn(self, message: str) -> None:
+        self._routes.warn_once(message, message)
 
     async def _read(self, **options: int) -> Json | None:
         request = Request("GET", f"{self._routes.path}/events", self._in_basin | options, expects="events")

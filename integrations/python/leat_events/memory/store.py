@@ -186,7 +186,7 @@ class MemoryStore:
                     raise RefusalError(
                         400, "bad_json", "a basin needs 8 to 48 of a-z, 0-9 and '-', and no '-' at its start or end"
                     )
-                self._basins.setdefault(body["basin"], MemoryBasin(body["config"], self._clock))
+                self._basins.setdefault(body["basin"], MemoryBasin(body.get("config", {}), self._clock))
             case "GET", ["basins", basin]:
                 return self._basin(basin).config
             case "GET", ["basins", basin, "feed"]:

@@ -91,7 +91,7 @@ class Subscription:
     async def _is_own(self, found: Json) -> bool:
         """A subscription of the feed names no stream."""
         if found.get("stream") is None:
-            return await self._routes.counts_as_feed(found.get("query") or [{}])
+            return await self._routes.counts_as_feed()
         return bool(found["stream"] == self._stream)
 
     async def _create(self, wanted: Settings) -> None:

@@ -8,7 +8,6 @@ from places import SCHEMA, ViewCase, in_databases, join, joined, rows
 from support import InMemory, call, methods, recorded_requests
 
 from leat_events import BadEventError, Event, StoredEvent, event_type
-from leat_events.memory.stream import MemoryStream
 from leat_events.sqlite import SetAside, SetAsideEvent
 
 NOTES = f"{SCHEMA}; CREATE TABLE notes (at BIGINT REFERENCES people DEFERRABLE INITIALLY DEFERRED)"
@@ -105,7 +104,8 @@ class SettingAside(InMemory, BadCase):
         files = [str(path) for path in self.folder.glob("*/*.sqlite")]
         places = self.select(view, lambda db: rows(db, "SELECT current_schema()")[0]) if kind == "schema" else files
         self.assertEqual([place], list(places))
-        self.store._basins[self.basin]["shop"] = MemoryStream()
+        del self.store._basins[self.basin]
+        self.stream.set_up()
         self.stream.append(joined("e"))
         self.assertEqual(summary(), (None, 0, True))
 

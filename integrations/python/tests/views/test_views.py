@@ -13,7 +13,6 @@ from support import URL, WAIT_SECONDS, attempts, call, methods, needs_leat, reco
 
 from leat_events import Event, LeatError, Model, event_type
 from leat_events.memory.erasures import Erasures
-from leat_events.memory.stream import MemoryStream
 
 
 @dataclass
@@ -195,7 +194,9 @@ class Reads(ViewCase):
         view = self.view()
         self.stream.append(joined("ann"))
         self.names(view)
-        replaced = self.store._basins[self.basin]["shop"] = MemoryStream()
+        del self.store._basins[self.basin]
+        self.stream.set_up()
+        replaced = self.store._stream(self.basin, "shop")
         self.assertEqual(self.names(view), [])
         self.stream.append(joined("bob", "eve"))
         self.assertEqual(self.names(view), ["bob", "eve"])
