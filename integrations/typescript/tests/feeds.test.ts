@@ -162,6 +162,15 @@ test("forStream sends nothing, and its clients share the cached states", async (
   assert.deepEqual(cursors, [undefined, "1"]);
 });
 
+test("the clients of forStream remember together that a gateway refuses several reads", async (context) => {
+  const blocked = context.mock.fn(refuse(403, "gateway"));
+  const gateway = (target: string, init: RequestInit) => (target.includes("/query") ? blocked() : fetch(target, init));
+  const all = new Bank(context).open({ fetch: gateway });
+  await all.setUp();
+  for (const name of ["a", "b"]) await all.forStream(name).decide({ sum, other: { ...sum, name: "other" } }, () => []);
+  assert.equal(blocked.mock.callCount(), 1);
+});
+
 test("commands wait for those on their own stream, and for no others", async (context) => {
   // A wait for a turn then never times out.
   context.mock.timers.enable({ apis: ["setTimeout"] });
@@ -241,6 +250,15 @@ test("an ordinary stream named $all stays one, and its link reads no other strea
   assert.equal((await page.read()).events.length, 1);
   await assert.rejects(page.forStream("a").read(), { code: "permission_denied" });
   await bank.all.erase(PAID);
+  bank.expectWarnings("is an ordinary stream");
+});
+
+testOfLeat("setUp also warns about an ordinary $all if the token may not see its settings", async (context) => {
+  const bank = new Bank(context);
+  await bank.call("POST", "basins", { basin: bank.basin });
+  await bank.call("POST", "streams", { stream: "$all" });
+  const ops = ["read", "create-stream", "get-basin-config", "reconfigure-basin", "reconfigure-stream"];
+  await (await bank.withToken(ops)).setUp();
   bank.expectWarnings("is an ordinary stream");
 });
 

@@ -34,6 +34,8 @@ export class FeedSetup {
       this.#checkBasin(await this.#call({ path: this.#basinPath }));
       if (await this.#mayLackIndex()) await this.#call({ ...this.#ofStream("/index"), method: "PUT" });
     } catch (error) {
+      // A token that may not see the settings of streams learns only now that the name is taken.
+      if (hasCode(error, "resource_already_exists")) return this.#warnAboutStream();
       if (!hasCode(error, "permission_denied")) throw error;
       if (!(await isReadable(this.#client)) && !(await this.#streamExists())) throw error;
     }

@@ -103,7 +103,6 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
-  #aloneUntilMs = -Infinity;
 
   constructor(
     connection: Connection,
@@ -270,7 +269,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
    * Sends several reads in one request. The caller sends each read that gets no page alone, to get its page or error.
    */
   async #fetchTogether(group: FirstRead[], { maxAgeMs, ...limits }: SharedOptions): Promise<(Page<E> | null)[]> {
-    if (group.length < 2 || performance.now() < this.#aloneUntilMs) return [];
+    if (group.length < 2 || performance.now() < this.#connection.readsAloneUntilMs) return [];
     const reads = group.map(({ query, cursor, state }) => ({
       query: this.#storedForm(query),
       after: cursor.position,
@@ -290,7 +289,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
       );
     } catch (error) {
       if (!(error instanceof LeatError) || isThrottled(error) || isAbort(error, limits.signal)) throw error;
-      if (refusesSeveralReads(error)) this.#aloneUntilMs = performance.now() + ALONE_MS;
+      if (refusesSeveralReads(error)) this.#connection.readsAloneUntilMs = performance.now() + ALONE_MS;
       return [];
     }
   }

@@ -68,6 +68,8 @@ export class Connection {
   readonly refreshes = new Refreshes();
   /** The tab in which the client runs, if it is in a browser. */
   readonly tab: Tab | undefined;
+  /** Until then, each read gets its own request, because Leat or a gateway has refused several in one. */
+  readsAloneUntilMs = -Infinity;
   readonly #url: string;
   readonly #headers: Headers;
   readonly #headersOfLargePage: Headers;
