@@ -289,6 +289,10 @@ testOfLeat("a restricted token needs an existing feed, and a tenant cannot read 
   await assert.rejects(tenant.watch(sum).next(), failure);
   await assert.rejects(tenant.follow().next(), failure);
   bank.expectWarnings();
+
+  await bank.call("PATCH", `basins/${bank.basin}`, { create_stream_on_append: false });
+  await tenant.setUp();
+  bank.expectWarnings("on append");
 });
 
 test("a link of the feed reads only its query, and its state is not that of a stream", async (context) => {

@@ -82,8 +82,14 @@ export class FeedSetup {
   /** Only an indexed stream has an edition. With a tenant's token, the name means another stream. */
   async #mayLackIndex(): Promise<boolean> {
     const request = { ...this.#ofStream("/events", { before: 0, limit: 1 }), expects: "events" };
-    const answer = await this.#client.connection.call<Page>(request).catch(ignoring("permission_denied"));
-    return !answer || (answer.body.edition === undefined && namespaceOf(answer.headers) === undefined);
+    try {
+      const { body, headers } = await this.#client.connection.call<Page>(request);
+      return body.edition === undefined && namespaceOf(headers) === undefined;
+    } catch (error) {
+      if (hasCode(error, "permission_denied")) return true;
+      if (hasCode(error, "stream_not_found")) return false;
+      throw error;
+    }
   }
 
   #checkFeed({ retention_policy, history, bodies }: Feed): void {
