@@ -8,15 +8,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use crate::backup::feed_positions::{NewFeed, OriginalFeed};
 use crate::backup::job::Job;
 use crate::backup::restorer::Restorer;
-use crate::backup::subscriptions::{FeedStart, SavedSubscriptions};
+use crate::backup::subscriptions::SavedSubscriptions;
 use crate::backup::table::container_in;
 use crate::backup::{Error, Mode, Restored, Result};
 use crate::engine::{ManifestVersion, Stream};
 use crate::service::feed::{FormerFeed, Predecessor, UncollectedChanges};
 use crate::service::walk::Container;
 use crate::service::{DurableError, ServiceError};
+use crate::storage::cas::header::DocumentHeader;
 use crate::storage::feed_role::{Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name};
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row};
 use crate::storage::format::feed_backlog::SavedBacklog;
@@ -71,6 +73,7 @@ pub(super) fn shown_by_feed(
 
 /// What a generation says about the events of a feed.
 struct SavedEvents {
+    header: DocumentHeader,
     /// The position after the last saved event.
     end: u64,
     last_timestamp: u64,
@@ -153,8 +156,13 @@ impl SavedFeed {
     }
 
     /// Turns the job for the feed's stream into a job that restores the saved events as an ordinary stream. Returns
-    /// `None` if there are no events to restore.
-    pub(super) fn keep_events(&mut self, mut job: Job, generation: &Generation) -> Option<Job> {
+    /// `None` if there are no events to restore. `version` is that of the stream's row.
+    pub(super) fn keep_events(
+        &mut self,
+        mut job: Job,
+        version: u64,
+        generation: &Generation,
+    ) -> Option<Job> {
         if *job.saved.header.feed_role()?.feed() != self.link.feed {
             return None;
         }
@@ -168,7 +176,11 @@ impl SavedFeed {
         if !is_current {
             self.backlog = None;
         }
+        // The history depends on the version number, which only the row has.
+        let mut header = job.saved.header.clone();
+        header.version = version;
         self.events = Some(SavedEvents {
+            header,
             end: job.saved.log.next_seq_num,
             last_timestamp: job.saved.log.last_timestamp,
             is_complete: is_current && is_complete(&job.saved, self.link.first_seq_num),
@@ -315,14 +327,12 @@ impl SavedFeed {
             }
             return Ok(());
         }
-        let mut kept_from = 0;
+        let mut former = None;
         if restorer.mode == Mode::Apply {
-            let former = Box::pin(self.former(restorer)).await?;
-            let mut predecessor = Predecessor::Absent;
-            if let Some((former, first_kept)) = &former {
-                predecessor = Predecessor::Saved(former);
-                kept_from = *first_kept;
-            }
+            former = Box::pin(self.former(restorer)).await?;
+            let predecessor = former.as_ref().map_or(Predecessor::Absent, |(former, _)| {
+                Predecessor::Saved(former)
+            });
             let feeds = restorer.target.feeds();
             match Box::pin(feeds.rebuild(container, &self.link.config, predecessor)).await {
                 Err(DurableError::Other(
@@ -345,20 +355,60 @@ impl SavedFeed {
             }
         }
         report.feeds += u64::from(self.current.is_none());
-        if !self.exists() {
-            report.changed_feeds.add(self.describe(current.as_ref()));
+        let mut new_feed = None;
+        if let Some(link) = current.as_ref().filter(|link| link.feed != self.link.feed) {
+            new_feed = Some(Box::pin(self.new_feed(restorer, link, former)).await?);
         }
-        // The saved positions of subscriptions mean nothing in another feed, so there the subscriptions begin at the first event.
-        let start = current
-            .as_ref()
-            .filter(|link| link.feed != self.link.feed)
-            .map(|link| FeedStart {
-                first: link.first_seq_num,
-                kept_from,
-            });
-        self.subscriptions
-            .restore(restorer, current.map(|link| link.feed.id), start, report)
-            .await
+        let id = current.as_ref().map(|link| link.feed.id);
+        let earlier = report.subscriptions;
+        let restarted = self
+            .subscriptions
+            .restore(restorer, id, new_feed.as_ref(), report)
+            .await?;
+        if !self.exists() {
+            let mut parts = vec![self.describe(current.as_ref())];
+            if restorer.mode == Mode::Apply {
+                parts.extend(describe_subscriptions(
+                    report.subscriptions - earlier,
+                    &restarted,
+                ));
+            }
+            report.changed_feeds.add(parts.join("; "));
+        }
+        Ok(())
+    }
+
+    /// Finds out where the saved positions lie in the feed of this `link`. `former` is the result of [`Self::former`].
+    async fn new_feed(
+        &self,
+        restorer: &Restorer,
+        link: &FeedLink,
+        former: Option<(FormerFeed, u64)>,
+    ) -> Result<NewFeed> {
+        let mut new_feed = NewFeed {
+            first: link.first_seq_num,
+            kept_from: former.as_ref().map_or(0, |(_, kept_from)| *kept_from),
+            original: None,
+        };
+        // The subscriptions of a bucket also have offsets in incarnations of streams, which a restore replaces.
+        if let (Some(record @ Container::Basin(_)), Some(saved), Some((former, _))) =
+            (&self.record, &self.events, former)
+            && !self.subscriptions.is_empty()
+        {
+            let feed = restorer
+                .target
+                .engine()
+                .stream(&record.identity(&link.config.name));
+            if let Some(kept_from) = former.first_copied(link, &feed).await? {
+                new_feed.kept_from = kept_from;
+                new_feed.original = Some(OriginalFeed {
+                    id: self.link.feed.id,
+                    header: saved.header.clone(),
+                    positions: self.link.first_seq_num..saved.end,
+                });
+            }
+        }
+        Ok(new_feed)
     }
 
     /// Tells the operator what has become of the saved feed.
@@ -383,4 +433,21 @@ impl SavedFeed {
         };
         format!("{}: {how}{events}", self.link.feed.container)
     }
+}
+
+/// Tells the operator where the `restored` subscriptions of a new feed stand. The `restarted` ones are among them.
+fn describe_subscriptions(restored: u64, restarted: &[String]) -> Vec<String> {
+    let mut parts = Vec::new();
+    let mut others = "its";
+    if !restarted.is_empty() {
+        let names = restarted.join(", ");
+        parts.push(format!(
+            "these subscriptions deliver all its events unless you set their `position`: {names}"
+        ));
+        others = "its other";
+    }
+    if restored > restarted.len() as u64 {
+        parts.push(format!("{others} subscriptions continue where they were saved, so set `position` 0 for a receiver that starts over"));
+    }
+    parts
 }

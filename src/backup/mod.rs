@@ -22,7 +22,7 @@
 //! | `pass`, `opening` | a pass of a restore over the rows of a generation, and the creation of its basins and buckets |
 //! | `job`, `restorer` | one stream to restore, and its restore |
 //! | `takeover` | stops the appends to a lost stream before it is restored |
-//! | `feed`, `subscriptions` | restore the feed and the subscriptions of a basin or bucket |
+//! | `feed`, `feed_positions`, `subscriptions` | restore the feed and the subscriptions of a basin or bucket |
 //! | `erasures` | finds the erasures whose records a generation may still have |
 //! | `prune`, `unused`, `verify` | removal of generations and of their objects, and their check |
 //! | `schedule` | backups at an interval, for a function |
@@ -43,6 +43,7 @@ mod erased_rows;
 mod erasures;
 mod feed;
 mod feed_backlog;
+mod feed_positions;
 mod job;
 mod loss;
 mod marker;

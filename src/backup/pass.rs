@@ -170,7 +170,7 @@ impl Pass {
                 if let Some(job) = self
                     .feeds
                     .last_mut()
-                    .and_then(|feed| feed.keep_events(job, generation))
+                    .and_then(|feed| feed.keep_events(job, row.version, generation))
                 {
                     self.start(job).await?;
                 }
@@ -347,7 +347,7 @@ impl Pass {
                 saved
                     .restore(restorer, None, None, &mut part)
                     .await
-                    .map(|()| part)
+                    .map(|_| part)
             },
         );
         parts.extend(subscriptions.try_collect::<Vec<_>>().await?);

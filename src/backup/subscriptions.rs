@@ -1,14 +1,16 @@
 //! Restores the subscriptions of a basin or bucket.
 //!
 //! Subscriptions come back paused, so that a restored copy of a store does not call production receivers. A saved
-//! position is valid only in the feed or stream that it was saved with. So a subscription starts over in a rebuilt
-//! feed, and is left out if another stream has taken the name of the one that it followed.
+//! position is valid only in the feed or stream that it was saved with. So it is translated for a feed that
+//! begins with copies of the saved events. A subscription starts over in any other feed, and is left out if another
+//! stream has taken the name of the one that it followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
+use crate::backup::feed_positions::NewFeed;
 use crate::backup::restorer::Restorer;
 use crate::backup::{Error, Mode, Restored, Result};
 use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
@@ -31,25 +33,6 @@ pub(super) struct SavedSubscriptions {
 struct SavedStream {
     incarnation: Incarnation,
     created_at_ms: u64,
-}
-
-/// The start of a feed that replaces the saved one.
-#[derive(Clone, Copy)]
-pub(super) struct FeedStart {
-    pub(super) first: u64,
-    /// The position in the saved feed before which events had expired, and so were not restored.
-    pub(super) kept_from: u64,
-}
-
-impl FeedStart {
-    /// The position at which a saved subscription starts in the new feed. If it had not yet delivered some events that
-    /// are gone, that is just before the feed's first event, so that its receiver is told about the gap.
-    fn position_for(self, document: &Bytes) -> u64 {
-        match Subscription::decode_any(document) {
-            Ok(saved) if saved.progress.position < self.kept_from => self.first.saturating_sub(1),
-            _ => self.first,
-        }
-    }
 }
 
 fn followed_stream(document: &Bytes) -> Option<String> {
@@ -100,6 +83,10 @@ impl SavedSubscriptions {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.documents.is_empty()
+    }
+
     /// The number of subscriptions that are restored at the same time.
     pub(super) fn weight(&self) -> u64 {
         self.documents.len().min(ITEMS_AT_ONCE) as u64
@@ -111,16 +98,18 @@ impl SavedSubscriptions {
             .retain(|_, saved| followed_stream(saved).is_some_and(|followed| followed == stream));
     }
 
-    /// Creates the subscriptions that the store lacks. They are paused, at the `start` of another feed or else at their saved position.
+    /// Creates the subscriptions that the store lacks. They are paused at their saved position, or where that lies
+    /// in the `new_feed`. Returns the names of those that start over instead.
     pub(super) async fn restore(
         &self,
         restorer: &Restorer,
         feed: Option<Incarnation>,
-        start: Option<FeedStart>,
+        new_feed: Option<&NewFeed>,
         report: &mut Restored,
-    ) -> Result<()> {
-        if self.documents.is_empty() {
-            return Ok(());
+    ) -> Result<Vec<String>> {
+        let mut restarted = Vec::new();
+        if self.is_empty() {
+            return Ok(restarted);
         }
         let container = &self.container;
         let manage = restorer.target.subscriptions().manage();
@@ -131,21 +120,27 @@ impl SavedSubscriptions {
             {
                 return Ok(None);
             }
-            let position = start.map(|start| start.position_for(saved));
+            let moved = new_feed.and_then(|new_feed| new_feed.translate(saved));
+            let saved = moved.as_ref().map_or(saved, |moved| &moved.document);
+            let position = moved.as_ref().map(|moved| moved.position);
             let created = match restorer.mode {
                 Mode::DryRun => Ok(()),
                 Mode::Apply => {
                     Box::pin(manage.restore_subscription(container, saved, position)).await
                 }
             };
-            Ok::<_, Error>(Some((name, created)))
+            let starts_over = moved.is_some_and(|moved| moved.starts_over);
+            Ok::<_, Error>(Some((name, created, starts_over)))
         });
         while let Some(creation) = creations.try_next().await? {
-            let Some((name, created)) = creation else {
+            let Some((name, created, starts_over)) = creation else {
                 continue;
             };
             match created {
-                Ok(()) => report.subscriptions += 1,
+                Ok(()) => {
+                    report.subscriptions += 1;
+                    restarted.extend(starts_over.then(|| name.clone()));
+                }
                 Err(SubscriptionError::Taken(_)) => report.problems.add(format!(
                     "{container}: another bucket has the name of its subscription {name:?}"
                 )),
@@ -154,7 +149,7 @@ impl SavedSubscriptions {
                 Err(error) => return Err(failed(error)),
             }
         }
-        Ok(())
+        Ok(restarted)
     }
 
     /// The names of the saved subscriptions that the store has. Damaged ones are among them, and are reported.

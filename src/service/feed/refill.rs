@@ -14,13 +14,15 @@ use crate::service::error::durable::Result;
 use crate::service::error::{Error, Result as ServiceResult, stream_error};
 use crate::service::feed::continuation::{Continuation, UncollectedChanges};
 use crate::service::feed::{Feed, Feeds, LinkedFeed, has_events_of};
-use crate::storage::feed_role::Completeness;
+use crate::storage::feed_role::{Completeness, FeedLink};
 use crate::storage::format::feed_position::with_completeness;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::StreamKind;
 use crate::types::feed::{EventForm, FeedEvent};
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
-use crate::types::record::{AppendInput, ReadLimits, Record, Rejection};
+use crate::types::record::{
+    AppendInput, BeyondTail, ReadLimits, ReadRequest, ReadStart, Record, Rejection, SequencedRecord,
+};
 
 /// Metered bytes of saved events that are buffered for one append.
 const APPEND_BYTES: u64 = 4 * 1024 * 1024;
@@ -36,6 +38,72 @@ pub(crate) struct FormerFeed {
     /// even those are not enough.
     pub(crate) complete_count: Option<u64>,
     pub(crate) uncollected: UncollectedChanges,
+}
+
+impl FormerFeed {
+    /// The position in this saved feed of the event with which another `feed` begins. `None` unless a restore has
+    /// filled that feed with the saved events.
+    ///
+    /// The copies are consecutive, so one pair of an event and its copy decides this. The pair is searched, and not
+    /// computed, because the oldest events may have expired during the restore, or since an interrupted one.
+    pub(crate) async fn first_copied(
+        &self,
+        link: &FeedLink,
+        feed: &Stream,
+    ) -> engine::Result<Option<u64>> {
+        if !link.has_saved_events {
+            return Ok(None);
+        }
+        let Some((mut wanted, original)) = Box::pin(self.last_event()).await? else {
+            return Ok(None);
+        };
+        wanted.incarnation =
+            Continuation::new(&link.feed, &self.uncollected).renewed(wanted.incarnation);
+        let version = feed.refresh_live().await?;
+        let request = ReadRequest {
+            start: ReadStart::Timestamp(original.timestamp),
+            beyond_tail: BeyondTail::Clamp,
+            limits: ReadLimits::default(),
+            wait_secs: None,
+        };
+        let mut from = Box::pin(feed.resolve_start(&version, &request)).await?;
+        while from < version.doc.log.next_seq_num {
+            let read = feed.read_batch(&version, from, request.limits, BATCH_METERED_BYTES_MAX);
+            let batch = Box::pin(read).await?;
+            for copy in &batch.records {
+                if copy.timestamp > original.timestamp {
+                    return Ok(None);
+                }
+                if FeedEvent::parse(copy).as_ref() == Some(&wanted) {
+                    let earlier_copies = copy.seq_num.saturating_sub(link.first_seq_num);
+                    return Ok(original.seq_num.checked_sub(earlier_copies));
+                }
+            }
+            from = batch.next_seq_num;
+        }
+        Ok(None)
+    }
+
+    /// One of the last saved events, with its record. Placeholders are skipped with growing steps.
+    async fn last_event(&self) -> engine::Result<Option<(FeedEvent, SequencedRecord)>> {
+        let Some((stream, version)) = &self.events else {
+            return Ok(None);
+        };
+        let end = version.doc.log.next_seq_num;
+        let mut from = end;
+        while from > version.doc.first_held() {
+            from = from.saturating_sub(end - from + 1);
+            let batch = stream
+                .read_batch(version, from, ReadLimits::default(), 1)
+                .await?;
+            if let Some(record) = batch.records.into_iter().next()
+                && let Some(event) = FeedEvent::parse(&record)
+            {
+                return Ok(Some((event, record)));
+            }
+        }
+        Ok(None)
+    }
 }
 
 /// Copies the saved events into a feed that was just begun, lets all streams join it, and activates it.

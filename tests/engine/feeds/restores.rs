@@ -342,7 +342,7 @@ async fn subscriptions_return_paused_at_a_position_that_skips_nothing() {
             .subscriptions,
         1
     );
-    for (process, position) in [(&copy, first), (&source, 2)] {
+    for (process, position) in [(&copy, first + 2), (&source, 2)] {
         let shown = call(process, "GET", mailer, "").await;
         assert!(
             shown["status"] == "paused" && shown["position"] == position && shown["url"] == url,
@@ -463,4 +463,46 @@ async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
         call(&process, "PATCH", mailer, r#"{"position":1}"#).await["status"],
         "active"
     );
+}
+
+#[apply(simulated_test!)]
+async fn a_subscription_keeps_its_place_only_in_a_feed_that_has_the_saved_events() {
+    let mailer = "/v1/basins/test-basin/subscriptions/mailer";
+    let (source, _) = saved(&small()).await;
+    call(&source, "PUT", mailer, r#"{"url":"receiver","position":2}"#).await;
+    source.save().await;
+    let restored = async |advice: &str| {
+        let report = restore(&source, whole_basin(), Expired::Remove).await;
+        let report = report.expect("restored").to_string();
+        assert!(report.contains(advice), "{report}");
+        let first = source.read_all("$all", 0).await.expect("readable")[0].seq_num;
+        let shown = call(&source, "GET", mailer, "").await;
+        shown["position"].as_u64().expect("a position") - first
+    };
+    let remove_feed = async || {
+        call(&source, "DELETE", "/v1/basins/test-basin/feed", "").await;
+        source.sweep().await.expect("swept");
+        source.clock.advance_ms(1_000);
+    };
+    remove_feed().await;
+    assert_eq!(restored("continue where they were saved").await, 2);
+
+    // A restore that is interrupted after it has filled the feed leaves the same state.
+    call(&source, "DELETE", mailer, "").await;
+    assert_eq!(restored("set `position` 0").await, 2);
+
+    // The saved feed is now itself a restored one.
+    source.save().await;
+    remove_feed().await;
+    assert_eq!(restored("continue where they were saved").await, 2);
+
+    remove_feed().await;
+    call(
+        &source,
+        "PUT",
+        "/v1/basins/test-basin/feed",
+        r#"{"history":true}"#,
+    )
+    .await;
+    assert_eq!(restored("unless you set their `position`: mailer").await, 0);
 }

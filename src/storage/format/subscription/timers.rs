@@ -168,6 +168,20 @@ impl Timers {
         self.advance(Cursor::after_due(until_ms).min(next));
     }
 
+    /// Replaces each position by the one that it has in another feed. The agenda has only times, so it stays valid.
+    pub(crate) fn translate(&mut self, new_position: impl Fn(u64) -> u64) {
+        // 0 stands for the start of a second in any feed.
+        if self.clock.position > 0 {
+            self.clock.position = new_position(self.clock.position);
+        }
+        self.kept_from = new_position(self.kept_from);
+        self.losses = std::mem::take(&mut self.losses)
+            .into_iter()
+            .map(|(start, end)| (new_position(start), new_position(end)))
+            .filter(|(start, end)| start < end)
+            .collect();
+    }
+
     /// Lets the other step go first, so that a backlog of one does not stop the other.
     pub(crate) fn end_turn(&mut self) {
         self.set_step(match self.step() {
@@ -205,5 +219,21 @@ impl Timers {
             }
         }
         1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_translation_reports_no_loss_again_and_keeps_the_place_within_a_second() {
+        let mut timers = Timers::new(Cursor::start_of(7).next(), 2);
+        timers.note_placeholder(4);
+        timers.translate(|position| position + 100);
+        assert_eq!((timers.clock.second, timers.clock.position), (7, 101));
+        assert_eq!(timers.note_oldest(102, 110), 0);
+        assert_eq!(timers.note_placeholder(104), 0);
+        assert_eq!(timers.note_placeholder(105), 1);
     }
 }
