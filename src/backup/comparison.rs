@@ -5,20 +5,19 @@
 //! next backup run would make, against the newest complete generation and those that it keeps for lost records (I-29).
 //!
 //! Unlike a run, this comparison accepts what a repair has already told the operator: placeholders, guessed positions,
-//! and streams, basins and buckets that it has given another name. Nothing is written here.
+//! and streams, basins and buckets that it has given another name. But a repair takes nothing from the backup for a
+//! renamed basin or bucket, so there only the saved records themselves count. Nothing is written here.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::earlier::{EarlierGenerations, EarlierRow};
 use crate::backup::table::{container_in, manifest_in};
 use crate::backup::{Error, Result, Selection, archive::Archive, scan::newest_first};
-use crate::backup::{copier::proves_deletion, loss::StreamState};
+use crate::backup::{copier::proves_deletion, loss::StreamState, loss::lost_subscriptions};
 use crate::engine::Engine;
 use crate::service::walk::{self, Container, STREAMS_AT_ONCE};
-use crate::storage::cas::document::load;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::subscription::Subscription;
 use crate::storage::format::{durable_state::Stage, identity::Identity, manifest::Manifest};
@@ -38,6 +37,9 @@ const ATTEMPTS_MAX: usize = 16;
 pub(crate) struct Comparison {
     /// By the key of their rows.
     pub(crate) streams: BTreeMap<String, LackingStream>,
+    /// The streams with [`Lack::TrimmedOrLost`], by the key of their rows. They are kept apart, so that they hide no loss
+    /// that another generation shows.
+    pub(crate) trimmed: BTreeMap<String, LackingStream>,
     /// The ids of the tokens that have not expired. They may have been revoked, which leaves no trace.
     pub(crate) tokens: BTreeSet<String>,
     /// The saved position of each subscription that has no tombstone, by its basin or bucket and its name.
@@ -57,6 +59,8 @@ pub(crate) struct LackingStream {
     /// Name of the generation that has the records.
     pub(crate) generation: String,
     pub(crate) lack: Lack,
+    /// The name that a repair has given to the stream's basin or bucket, if any.
+    pub(crate) renamed_container: Option<ContainerName>,
 }
 
 /// What the store has in the place of a saved stream.
@@ -72,6 +76,9 @@ pub(crate) enum Lack {
     From(u64),
     /// A repair has built the feed again, from only what its streams had.
     FeedRebuilt,
+    /// The stream lacks only these records, which are below the trim point of its rebuilt manifest. Either a client has
+    /// trimmed them, or the repair has not found them.
+    TrimmedOrLost { start: u64, end: u64 },
 }
 
 pub(super) async fn compare(
@@ -183,7 +190,11 @@ impl Comparer<'_> {
             match difference {
                 Difference::None => {}
                 Difference::Stream(stream) => {
-                    found.streams.entry(key).or_insert(stream);
+                    let streams = match stream.lack {
+                        Lack::TrimmedOrLost { .. } => &mut found.trimmed,
+                        _ => &mut found.streams,
+                    };
+                    streams.entry(key).or_insert(stream);
                 }
                 Difference::Token(id) => {
                     found.tokens.insert(id);
@@ -230,7 +241,8 @@ impl Comparer<'_> {
         let lack = match (&name, current) {
             (Some(_), _) => Box::pin(self.compare_until_stable(saved, current)).await?,
             (None, Some(current)) if current.is_open() && saved.is_of_parent => {
-                return Box::pin(self.compare_subscriptions(row)).await;
+                let lost = Box::pin(lost_subscriptions(self.store(), row)).await?;
+                return Ok(Difference::Subscriptions(lost));
             }
             (None, Some(_)) => None,
             (None, None) => {
@@ -240,13 +252,21 @@ impl Comparer<'_> {
                 renamed.is_none().then_some(Lack::ContainerGone)
             }
         };
-        Ok(lack.map_or(Difference::None, |lack| {
-            Difference::Stream(LackingStream {
-                container,
-                name,
-                generation: rfc3339(saved.began_ms),
-                lack,
-            })
+        let Some(lack) = lack else {
+            return Ok(Difference::None);
+        };
+        let mut renamed_container = None;
+        if name.is_some()
+            && let Some(identity) = manifest_in(row)?.identity
+        {
+            renamed_container = self.renamed_container(&identity).await?;
+        }
+        Ok(Difference::Stream(LackingStream {
+            renamed_container: renamed_container.filter(|renamed| *renamed != container),
+            container,
+            name,
+            generation: rfc3339(saved.began_ms),
+            lack,
         }))
     }
 
@@ -257,33 +277,6 @@ impl Comparer<'_> {
             return Ok(Difference::None);
         }
         Ok(Difference::Token(token.id.as_str().to_owned()))
-    }
-
-    async fn compare_subscriptions(&self, row: &Row) -> Result<Difference> {
-        let checks = stream::iter(row.subscriptions.values()).map(|document| async move {
-            let saved = Subscription::decode_any(&Bytes::copy_from_slice(document))
-                .map_err(|why| Error::damaged(&row.key, why))?;
-            let is_missing = self.is_missing(&saved).await?;
-            Ok::<_, Error>(is_missing.then_some(saved))
-        });
-        // Many basins are compared at once, so each gets few requests.
-        let missing: Vec<_> = checks.buffered(8).try_collect().await?;
-        Ok(Difference::Subscriptions(
-            missing.into_iter().flatten().collect(),
-        ))
-    }
-
-    /// Whether a subscription has lost its document, or the entry by which senders find it.
-    async fn is_missing(&self, saved: &Subscription) -> Result<bool> {
-        match load::<Subscription>(self.store(), &saved.entry().document()).await {
-            Ok(Some(found)) if found.doc.header.is_live() => {
-                let entry = self.store().get(&found.doc.entry().key()).await?;
-                Ok(entry.is_none())
-            }
-            // The verification reports a damaged document.
-            Err(error) if error.is_damaged() => Ok(false),
-            found => Ok(found?.is_none()),
-        }
     }
 
     /// A sweeper or an erasure may replace objects while they are read. So only the same result twice in a row counts as a loss.
@@ -335,6 +328,8 @@ impl Comparer<'_> {
         let mut places: Vec<_> = named.iter().chain([identity, &moved]).collect();
         places.dedup();
         let mut lack = container.map_or(Lack::ContainerGone, |_| Lack::Gone);
+        let feed = container.and_then(|record| record.header().feed_link());
+        let has_restored_feed = feed.is_some_and(|link| link.has_saved_events);
         for place in places {
             let Some(now) = walk::load_stream(self.engine, place).await? else {
                 continue;
@@ -343,15 +338,20 @@ impl Comparer<'_> {
             if place == identity && proves_deletion(&now, &earlier.row, &saved.header, now_ms) {
                 return Ok(None);
             }
-            let is_named = named.as_ref() == Some(place);
-            if !now.doc.header.is_live() || !self.is_reachable(place, container).await? {
+            if !now.doc.header.is_live() {
                 continue;
             }
-            let Some(from) = Box::pin(self.first_lost(&earlier.row, &now.doc)).await? else {
+            if container.is_some_and(|record| record.header().incarnation == place.container) {
+                match Box::pin(self.lack_after_repair(&earlier.row, &now.doc)).await? {
+                    harmless @ (None | Some(Lack::TrimmedOrLost { .. })) => return Ok(harmless),
+                    Some(Lack::FeedRebuilt) if has_restored_feed => return Ok(None),
+                    Some(found) if named.as_ref() == Some(place) => lack = found,
+                    Some(_) => {}
+                }
+            } else if self.renamed_container(place).await?.is_some()
+                && Box::pin(self.has_all_records(&earlier.row, &now.doc)).await?
+            {
                 return Ok(None);
-            };
-            if is_named {
-                lack = lack_in(&now.doc, &saved, from);
             }
         }
         // A repair completes a noted deletion with a tombstone of another lineage.
@@ -362,23 +362,46 @@ impl Comparer<'_> {
         Ok((!is_deleted && !has_expired).then_some(lack))
     }
 
-    /// Whether clients can reach a stream: through `container`, or through the record that a repair has written for it.
-    async fn is_reachable(&self, stream: &Identity, container: Option<&Container>) -> Result<bool> {
-        if container.is_some_and(|record| record.header().incarnation == stream.container) {
-            return Ok(true);
-        }
+    /// The name of the record that a repair has written for the basin or bucket of a stream, if it could not keep its own.
+    async fn renamed_container(&self, stream: &Identity) -> Result<Option<ContainerName>> {
         let name = LostContainer(stream.container).new_name(stream.kind);
-        Ok(Container::load(self.store(), &name).await?.is_some())
+        let record = Container::load(self.store(), &name).await?;
+        Ok(record.map(|_| name))
     }
 
-    async fn first_lost(&self, row: &Row, live: &Manifest) -> Result<Option<u64>> {
+    /// Whether a stream has all saved records. A placeholder or a guess does not count.
+    async fn has_all_records(&self, row: &Row, live: &Manifest) -> Result<bool> {
+        let now_ms = self.now_ms();
+        let mut later = StreamState::live(self.archive, self.store(), live, now_ms).await?;
+        let mut saved = StreamState::of_row(self.archive, row)?;
+        let lost = saved.first_lost(&mut later, self.store(), &row.key, now_ms);
+        Ok(lost.await?.is_none())
+    }
+
+    /// What a stream lacks, apart from the placeholders and guesses that the plan of its repair has named.
+    async fn lack_after_repair(&self, row: &Row, live: &Manifest) -> Result<Option<Lack>> {
         let now_ms = self.now_ms();
         let later = StreamState::live(self.archive, self.store(), live, now_ms).await?;
         let mut later = later.allowing_repairs();
         let mut saved = StreamState::of_row(self.archive, row)?;
-        saved
-            .first_lost(&mut later, self.store(), &row.key, now_ms)
-            .await
+        let lost = saved.first_lost(&mut later, self.store(), &row.key, now_ms);
+        let Some(start) = lost.await? else {
+            return Ok(None);
+        };
+        let end = later
+            .manifest
+            .log
+            .last_trim()
+            .min(saved.manifest.log.next_seq_num);
+        if start >= end || live.created_at_ms != saved.manifest.created_at_ms {
+            return Ok(Some(lack_in(live, &saved.manifest, start)));
+        }
+        saved.manifest.log.trim_point = end;
+        let lost = saved.first_lost(&mut later, self.store(), &row.key, now_ms);
+        Ok(Some(match lost.await? {
+            Some(from) => lack_in(live, &saved.manifest, from),
+            None => Lack::TrimmedOrLost { start, end },
+        }))
     }
 }
 

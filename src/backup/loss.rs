@@ -1,4 +1,4 @@
-//! Detects saved records that a later state of a stream lacks.
+//! Detects saved records that a later state of a stream lacks, and saved subscriptions that a store has lost.
 //!
 //! A backup that simply mirrored the store would also mirror its data loss, and pruning would then remove the last good
 //! copy. So a run compares each stream with its earlier rows, and a restore or repair compares an existing stream with the
@@ -15,19 +15,27 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
+use bytes::Bytes;
+use futures::TryStreamExt;
+
 use crate::backup::erasures::erased_positions;
 use crate::backup::table::manifest_in;
-use crate::backup::{Result, archive::Archive};
+use crate::backup::{Error, Result, archive::Archive};
+use crate::runtime::concurrent::each_up_to;
 use crate::storage::format::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::parked_answer::without_answer;
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
 use crate::storage::format::record::{StampedRecord, decode_run};
-use crate::storage::format::{backup::Row, manifest::Manifest};
-use crate::storage::index_page::IndexWalk;
+use crate::storage::format::{backup::Row, manifest::Manifest, subscription::Subscription};
+use crate::storage::{index_page::IndexWalk, subscriptions};
 use crate::store::Store;
 use crate::types::{id::ObjectId, record::SequencedRecord};
+
+/// Subscriptions of one basin or bucket that are checked at the same time. Many basins are compared at once.
+const SUBSCRIPTIONS_AT_ONCE: usize = 8;
+
 /// What a comparison needs of a record.
 #[derive(Clone, Copy)]
 struct Summary {
@@ -322,6 +330,21 @@ impl<'a> StreamState<'a> {
             summaries,
         })
     }
+}
+
+/// The subscriptions in the row of a basin or bucket that a store has lost.
+pub(super) async fn lost_subscriptions(store: &dyn Store, row: &Row) -> Result<Vec<Subscription>> {
+    let mut saved = Vec::new();
+    for document in row.subscriptions.values() {
+        let decoded = Subscription::decode_any(&Bytes::copy_from_slice(document));
+        saved.push(decoded.map_err(|why| Error::damaged(&row.key, why))?);
+    }
+    let checks = each_up_to(saved, SUBSCRIPTIONS_AT_ONCE, |saved| async move {
+        let is_lost = subscriptions::is_lost(store, &saved.entry()).await?;
+        Ok::<_, Error>(is_lost.then_some(saved))
+    });
+    let lost: Vec<_> = checks.try_collect().await?;
+    Ok(lost.into_iter().flatten().collect())
 }
 
 /// A version as a backup keeps it: without index pages, and without what is trimmed or expired at this time.

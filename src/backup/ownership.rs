@@ -2,31 +2,43 @@
 //!
 //! A repair would find nothing in the backup of another store, and give up records that the right one has. Usually the
 //! ids of the stores decide that. But the accident may have removed `meta/store`, too, after which the next server has
-//! given the store a new id. So a backup also belongs to a store that still has one of its basins or buckets. Their
-//! incarnations are random, and a restore gives them new ones.
+//! given the store a new id. So a backup also belongs to a store that still has one of its basins or buckets, or the
+//! manifest of one of its streams. The incarnations of basins and buckets are random, a restore gives them new ones, and
+//! the key of a manifest depends on them.
+
+use std::collections::HashSet;
 
 use futures::TryStreamExt;
 
-use crate::backup::table::{TableReader, container_in};
-use crate::backup::{Result, archive::Archive, save, scan::newest_first};
+use crate::backup::table::{TableReader, container_in, load_section};
+use crate::backup::{Error, Result, archive::Archive, save, scan::newest_first};
 use crate::engine::Engine;
 use crate::runtime::concurrent::each;
 use crate::service::walk::{self, Container};
 use crate::storage::format::backup::{Generation, Subject};
 use crate::storage::key;
 use crate::store::Store;
+use crate::types::id::StreamHash;
 
 /// Fails if the backup belongs to another store.
 pub(super) async fn check(archive: &Archive, store: &Engine) -> Result<()> {
-    let record = save::load_record(store).await?;
+    let id = save::source_id(save::load_record(store).await?.as_ref());
+    let store = &**store.store();
     let keys = archive.generations().await?;
     let mut generations = newest_first(archive, &keys);
     let mut refusal = Ok(());
     while let Some(found) = generations.try_next().await? {
-        refusal = save::check_source(&found.doc, record.as_ref());
-        if refusal.is_ok() || has_container_of(archive, &found.doc, &**store.store()).await? {
+        if found.doc.source == id
+            || has_container_of(archive, &found.doc, store).await?
+            || has_manifest_of(archive, &found.doc, store).await?
+        {
             return Ok(());
         }
+        refusal = Err(Error::Refused(format!(
+            "this is the backup of the store with the id {}, not of {id}, which has none of its streams: \
+             check --from and --store; if the store has lost all of them, use `leat restore`",
+            found.doc.source
+        )));
         // An unfinished generation may not have reached any basin or bucket.
         if found.doc.is_complete() {
             break;
@@ -70,4 +82,29 @@ async fn has_remains_of(store: &dyn Store, saved: &Container) -> Result<bool> {
         Err(error) if error.is_damaged() => Ok(false),
         found => Ok(found?.is_some_and(|found| found.header().incarnation == id)),
     }
+}
+
+/// Whether the store has the manifest of a saved stream. A listing checks a thousand of them with one request.
+async fn has_manifest_of(
+    archive: &Archive,
+    generation: &Generation,
+    store: &dyn Store,
+) -> Result<bool> {
+    let mut saved = HashSet::new();
+    for section in &generation.sections {
+        let rows = match load_section(archive, section).await {
+            Err(error) if error.is_damage() => continue,
+            rows => rows?,
+        };
+        let manifests = rows.values().filter_map(|row| row.manifest().ok());
+        saved.extend(manifests.map(|manifest| manifest.hash));
+    }
+    let mut manifests = walk::objects(store, key::MANIFESTS, None);
+    while let Some(listed) = manifests.try_next().await? {
+        let hash = listed.key.rsplit('/').next().and_then(StreamHash::parse);
+        if hash.is_some_and(|hash| saved.contains(&hash)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -134,12 +134,22 @@ impl Rescue {
         id: Incarnation,
     ) -> Result<Option<Container>> {
         let key = Subject::Container(name.clone()).key();
-        for rows in self.searched_generations(&key).await? {
+        for rows in self.searched_generations(Some(&key)).await? {
             if let Some(row) = rows.row(&key).await?
                 && let Ok(saved) = container_in(&row, name)
                 && saved.header().incarnation == id
             {
                 return Ok(Some(saved));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The name under which the backup has saved an incarnation of a basin or bucket.
+    pub(crate) async fn container_name(&self, id: Incarnation) -> Result<Option<ContainerName>> {
+        for rows in self.searched_generations(None).await? {
+            if let Some(name) = rows.container_name(id).await? {
+                return Ok(Some(name));
             }
         }
         Ok(None)
@@ -202,7 +212,7 @@ impl Rescue {
 
     async fn load_tables(&self, name: &ContainerName, now_ms: u64) -> Result<Vec<Table>> {
         let row_key = Subject::Container(name.clone()).key();
-        let generations = Box::pin(self.searched_generations(&row_key));
+        let generations = Box::pin(self.searched_generations(Some(&row_key)));
         let in_store = Box::pin(self.load_erasures_under_marker(name, now_ms));
         let (generations, (stored, unreadable)) = try_join(generations, in_store).await?;
         let mut tables = Vec::new();
@@ -244,22 +254,27 @@ impl Rescue {
         Ok((stored, unreadable))
     }
 
-    /// The generations that are searched for the basin or bucket with this row key, newest first.
-    async fn searched_generations(&self, container: &str) -> Result<Vec<Arc<SavedRows>>> {
+    /// The generations that are searched for the basin or bucket with this row key, or else for any, newest first.
+    async fn searched_generations(&self, container: Option<&str>) -> Result<Vec<Arc<SavedRows>>> {
         let keys = self.keys.get_or_try_init(|| self.archive.generations());
         let mut searched = Vec::new();
         let mut kept = BTreeSet::new();
+        // The searched generations by their scope. Those that cover all that is asked for count under `None`.
+        let mut counts = HashMap::<Option<String>, usize>::new();
         for key in keys.await?.iter().rev() {
-            if (searched.len() < GENERATIONS_MAX || kept.contains(key))
+            let is_needed = |scope: &Option<String>| {
+                counts.get(scope) < Some(&GENERATIONS_MAX) || kept.contains(key)
+            };
+            if is_needed(&None)
                 && let Some(rows) = self.complete_generation(key).await?
-                && rows
-                    .generation
-                    .scope
-                    .as_deref()
-                    .is_none_or(|scope| scope == container)
             {
-                kept.extend(rows.generation.kept.iter().cloned());
-                searched.push(rows);
+                let scope = rows.generation.scope.clone();
+                let other = scope.filter(|scope| Some(scope.as_str()) != container);
+                if other.is_none() || (container.is_none() && is_needed(&other)) {
+                    *counts.entry(other).or_default() += 1;
+                    kept.extend(rows.generation.kept.iter().cloned());
+                    searched.push(rows);
+                }
             }
         }
         Ok(searched)

@@ -9,12 +9,15 @@
 //! since every deleted stream would return otherwise. Access tokens are restored only before the first basin or bucket
 //! exists, since a revocation leaves no trace. See `docs/design/backup.md`.
 
-use futures::StreamExt;
+use std::collections::HashSet;
+
+use futures::{StreamExt, TryStreamExt};
 
 use crate::backup::candidates::{Candidates, is_in_time};
 use crate::backup::marker::Marker;
 use crate::backup::restorer::{Expired, Restorer};
 use crate::backup::save::{load_record, source_id};
+use crate::backup::scan::newest_first;
 use crate::backup::table::{load_row, load_section, section_of};
 use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
 use crate::runtime::concurrent::each;
@@ -22,7 +25,7 @@ use crate::runtime::progress::Progress;
 use crate::service::Service;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Row, Subject};
-use crate::storage::key;
+use crate::storage::{cas::header::State, key};
 use crate::store::{Store, write_despite_throttling};
 use crate::types::{error::describe, time::rfc3339};
 
@@ -97,12 +100,10 @@ impl Restore {
     /// Restores what the store lacks.
     pub async fn run(&self, expired: Expired, mode: Mode) -> Result<Restored> {
         let marker = Marker::of(&self.target, &self.selection);
-        let is_new = self.selection == Selection::Store
-            && Container::names(&**self.target.engine().store())
-                .await?
-                .is_empty();
         let begun = marker.load().await?;
         let generations = self.archive.generations().await?;
+        let is_new =
+            self.selection == Selection::Store && Box::pin(self.is_new_store(&generations)).await?;
         let is_begun = begun
             .is_some_and(|begun| begun.may_continue && generations.contains(&begun.generation));
         if self.selection == Selection::Store && !is_new && !is_begun {
@@ -110,7 +111,8 @@ impl Restore {
             // succeed only if there is nothing to restore.
             let mut report = self.pass(expired, Mode::DryRun, Tokens::Restored).await?;
             report.dry_run = mode == Mode::DryRun;
-            let why = "the store is not empty: restore into a new one, or name the basin or bucket to restore";
+            let why = "the store is not empty: restore into a new one, or name the basin or bucket to restore; \
+                       a basin that was just deleted counts until the next `leat sweep`";
             return if report.is_empty() {
                 Ok(report)
             } else {
@@ -127,6 +129,38 @@ impl Restore {
             marker.remove().await?;
         }
         Ok(report)
+    }
+
+    /// Whether the store has no basin or bucket, and shows no sign that it ever had those of the backup. Otherwise it may
+    /// have revoked their tokens. So the tombstone of a smoke test does not count, except in the backup's own store.
+    async fn is_new_store(&self, generations: &[String]) -> Result<bool> {
+        let store = &**self.target.engine().store();
+        let names = Container::names(store).await?;
+        if names.is_empty() {
+            return Ok(true);
+        }
+        if source_id(load_record(self.target.engine()).await?.as_ref()) == self.generation.source {
+            return Ok(false);
+        }
+        let mut deleted = HashSet::new();
+        let mut records = each(&names, |name| Container::load(store, name));
+        while let Some(record) = records.next().await {
+            match record {
+                Ok(Some(record)) if record.header().state == State::Tombstone => {
+                    deleted.insert(Subject::Container(record.name()).key());
+                }
+                Err(error) if !error.is_damaged() => return Err(error.into()),
+                _ => return Ok(false),
+            }
+        }
+        // The store may have been restored from any generation.
+        let mut generations = newest_first(&self.archive, generations);
+        while let Some(found) = generations.try_next().await? {
+            if found.doc.containers.iter().any(|key| deleted.contains(key)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn pass(&self, expired: Expired, mode: Mode, tokens: Tokens) -> Result<Restored> {

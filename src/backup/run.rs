@@ -20,6 +20,7 @@ use crate::backup::containers::{ContainerState, FoundContainer, OpenContainer, r
 use crate::backup::copier::{CopiedStream, Copier};
 use crate::backup::earlier::{EarlierGenerations, EarlierRow};
 use crate::backup::erasures::Erasures;
+use crate::backup::loss::lost_subscriptions;
 use crate::backup::table::{self, TableWriter};
 use crate::backup::{Error, Findings, Result, archive::missing};
 use crate::engine::Engine;
@@ -247,7 +248,29 @@ impl Run {
                 row.subscriptions.insert(name, document);
             }
         }
+        Box::pin(self.keep_lost_subscriptions(&mut row)).await?;
         Ok(row)
+    }
+
+    /// Reports the subscriptions of the parent that the store has lost, and keeps them in the row of their basin or bucket.
+    async fn keep_lost_subscriptions(&mut self, row: &mut Row) -> Result<()> {
+        let Some(mut parent) = self.parent_row(&row.key).await? else {
+            return Ok(());
+        };
+        parent
+            .subscriptions
+            .retain(|name, _| !row.subscriptions.contains_key(name));
+        let store = self.source.store().clone();
+        for lost in lost_subscriptions(&*store, &parent).await? {
+            let name = lost.name.to_string();
+            let loss = format!("subscription {name:?} is gone, although nobody has deleted it");
+            if !self.give_up(&row.key, &loss) {
+                self.queue_damage(&row.key, format!("{loss}; an earlier state is kept"));
+                row.subscriptions
+                    .extend(parent.subscriptions.remove_entry(&name));
+            }
+        }
+        Ok(())
     }
 
     /// Queues the streams of a basin or bucket after the row key `last`. It also visits those that only an earlier

@@ -78,7 +78,7 @@ pub(super) fn source_id(record: Option<&StoreRecord>) -> String {
 }
 
 /// Fails unless a generation was made of the store with this record.
-pub(super) fn check_source(generation: &Generation, record: Option<&StoreRecord>) -> Result<()> {
+fn check_source(generation: &Generation, record: Option<&StoreRecord>) -> Result<()> {
     let id = source_id(record);
     if generation.source == id {
         return Ok(());

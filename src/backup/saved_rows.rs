@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, OnceCell};
 
-use crate::backup::table::{Rows, load_section, section_of};
+use crate::backup::table::{Rows, container_in, load_section, section_of};
 use crate::backup::{Result, archive::Archive, erasures::Erasures};
-use crate::storage::format::backup::{Generation, Row};
+use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::types::{id::Incarnation, name::ContainerName};
 
 /// Sections of one generation that stay in memory.
@@ -23,6 +23,7 @@ pub(super) struct SavedRows {
     /// The sections with their indexes. The one that was loaded last comes first.
     sections: Mutex<VecDeque<(usize, Arc<Rows>)>>,
     later_erasures: OnceCell<Vec<(ContainerName, Erasures)>>,
+    container_names: OnceCell<HashMap<Incarnation, ContainerName>>,
 }
 
 impl SavedRows {
@@ -32,6 +33,7 @@ impl SavedRows {
             generation,
             sections: Mutex::default(),
             later_erasures: OnceCell::new(),
+            container_names: OnceCell::new(),
         }
     }
 
@@ -39,6 +41,24 @@ impl SavedRows {
     pub(super) async fn row(&self, key: &str) -> Result<Option<Row>> {
         let index = section_of(&self.generation.sections, key);
         Ok(self.section(index).await?.get(key).cloned())
+    }
+
+    /// The name under which this generation has saved an incarnation of a basin or bucket.
+    pub(super) async fn container_name(&self, id: Incarnation) -> Result<Option<ContainerName>> {
+        let load = || async {
+            let mut names = HashMap::new();
+            for key in &self.generation.containers {
+                if let Ok(Subject::Container(name)) = Subject::parse(key)
+                    && let Some(row) = self.row(key).await?
+                    && let Ok(saved) = container_in(&row, &name)
+                {
+                    names.insert(saved.header().incarnation, name);
+                }
+            }
+            Result::Ok(names)
+        };
+        let names = self.container_names.get_or_try_init(load).await?;
+        Ok(names.get(&id).cloned())
     }
 
     /// The row keys of the streams in the basin or bucket with this row key, by their incarnations.

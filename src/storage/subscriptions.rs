@@ -63,6 +63,36 @@ pub(crate) async fn load_all(
     loads.try_collect().await
 }
 
+/// Whether a subscription that was live before this call has lost its entry, without which no sender finds it.
+pub(crate) async fn is_unlisted(store: &dyn Store, entry: &Entry) -> Result<bool, Error> {
+    if store
+        .get(&entry.key())
+        .await
+        .map_err(Error::Store)?
+        .is_some()
+    {
+        return Ok(false);
+    }
+    // A deletion ends the document before it removes the entry.
+    let found = load::<Subscription>(store, &entry.document()).await?;
+    Ok(found.is_some_and(|found| found.doc.is_live_as(entry)))
+}
+
+/// Whether a subscription that once existed has lost its document or its entry, although nobody has deleted it.
+pub(crate) async fn is_lost(store: &dyn Store, entry: &Entry) -> Result<bool, Error> {
+    match load::<Subscription>(store, &entry.document()).await {
+        Ok(None) => Ok(true),
+        Ok(Some(found)) if found.doc.header.is_live() => {
+            is_unlisted(store, &found.doc.entry()).await
+        }
+        // A sweep takes an entry without a document for an abandoned creation. Its tombstone then follows no version.
+        Ok(Some(tombstone)) => Ok(tombstone.doc.header.version == 1),
+        // Those who list the subscriptions report a damaged document.
+        Err(error) if error.is_damaged() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// The outcome of [`note_erasure`].
 pub(crate) enum ErasureNotice {
     /// The subscription holds no response of its receiver from before the erasure, and will store none.

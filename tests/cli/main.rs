@@ -21,6 +21,8 @@ mod places;
 mod proxies;
 mod repair;
 mod repair_comparison;
+mod repair_manual;
+mod repair_site;
 mod retention;
 mod serve;
 mod settings;

@@ -2,129 +2,12 @@
 
 use std::path::PathBuf;
 
-use leat::storage::format::manifest::Manifest;
 use serde_json::json;
-use tempfile::TempDir;
 
-use crate::support::client::Client;
-use crate::support::server::{Server, ServerOptions};
-use crate::sweep_and_inspect::{files, leat, text};
+use crate::repair_site::{FILE_VERSION_BYTES, Site, follow_advice};
+use crate::sweep_and_inspect::files;
 
-const ROOT: &str = "the-root-token-of-this-test";
 const LACKS: &str = "the store lacks records that the backup has";
-
-/// Each file of a store begins with its version.
-const FILE_VERSION_BYTES: usize = 16;
-
-/// A store in a folder, and the place of its backup.
-struct Site {
-    store: TempDir,
-    backup: TempDir,
-}
-
-impl Site {
-    /// A store in whose basin each of these streams has the records `0` and `1`.
-    async fn with(streams: &[&str]) -> Self {
-        let [store, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let site = Self { store, backup };
-        let (_server, client) = site.serve();
-        client
-            .create_basin(json!({"create_stream_on_append": true}))
-            .await;
-        for stream in streams {
-            client.append_bodies(stream, &["0", "1"]).await;
-        }
-        site
-    }
-
-    fn serve(&self) -> (Server, Client) {
-        let variables = crate::variables([
-            ("LEAT_ROOT_TOKEN", ROOT),
-            ("LEAT_WEBHOOK_HOSTS", "127.0.0.1"),
-        ]);
-        let server = ServerOptions::on_folder(self.store.path())
-            .variables(&variables)
-            .start();
-        let client = Client::on(&server, "demo-basin").with_token(ROOT);
-        (server, client)
-    }
-
-    async fn append(&self, stream: &str, body: &str) {
-        let (_server, client) = self.serve();
-        client.append_bodies(stream, &[body]).await;
-    }
-
-    async fn read(&self, stream: &str) -> Vec<String> {
-        let (_server, client) = self.serve();
-        client.read_all(stream).await
-    }
-
-    async fn delete(&self, path: &str) {
-        let (_server, client) = self.serve();
-        client.delete(path).send().await.is(202);
-    }
-
-    /// Runs a command, which must end with this exit code, and returns what it has printed.
-    #[track_caller]
-    fn run(&self, args: &[&str], code: i32) -> String {
-        let output = leat(self.store.path(), args);
-        assert_eq!(
-            output.status.code(),
-            Some(code),
-            "{args:?}: {}",
-            text(&output)
-        );
-        text(&output)
-    }
-
-    #[track_caller]
-    fn save(&self, code: i32) {
-        self.run(
-            &["backup", "--to", self.backup.path().to_str().unwrap()],
-            code,
-        );
-    }
-
-    #[track_caller]
-    fn repair(&self, args: &[&str], code: i32) -> String {
-        let from = self.backup.path().to_str().unwrap();
-        self.run(&[&["repair", "--yes", "--from", from], args].concat(), code)
-    }
-
-    fn manifest_of(&self, stream: &str) -> PathBuf {
-        let is_its = |path: &PathBuf| {
-            let content = std::fs::read(path).unwrap().split_off(FILE_VERSION_BYTES);
-            let manifest = Manifest::decode_any(&content.into());
-            let identity = manifest.ok().and_then(|manifest| manifest.identity);
-            identity.is_some_and(|identity| identity.name.as_str() == stream)
-        };
-        let mut manifests = files(self.store.path(), "manifest").into_iter();
-        manifests.find(is_its).expect("a manifest")
-    }
-
-    fn lose_manifest(&self, stream: &str) {
-        std::fs::remove_file(self.manifest_of(stream)).unwrap();
-    }
-
-    fn lose(&self, folder: &str) {
-        std::fs::remove_dir_all(self.store.path().join(folder)).unwrap();
-    }
-}
-
-/// Runs each restore that a repair has advised, as it is printed.
-#[track_caller]
-fn follow_advice(said: &str) {
-    let commands = said
-        .lines()
-        .filter_map(|line| line.strip_prefix("    leat "));
-    let commands: Vec<_> = commands.collect();
-    assert!(!commands.is_empty(), "{said}");
-    for command in commands {
-        let words = command.split(' ').map(|word| word.trim_matches('\''));
-        let output = crate::leat(&words.chain(["--yes"]).collect::<Vec<_>>(), &[]);
-        assert!(output.status.success(), "{command}: {}", text(&output));
-    }
-}
 
 #[tokio::test]
 async fn a_lost_stream_whose_name_is_taken_is_named_with_a_command_that_brings_it_back() {
@@ -303,12 +186,16 @@ async fn a_comparison_that_is_not_complete_says_so() {
 
 #[tokio::test]
 async fn a_store_that_has_lost_its_id_still_gets_its_backup() {
-    for folder in ["basins", "catalog"] {
+    for folders in [
+        &["basins"][..],
+        &["catalog"],
+        &["basins", "basin-catalog", "catalog"],
+    ] {
         let site = Site::with(&["orders"]).await;
         site.append("orders", &"x".repeat(40_000)).await;
         site.save(0);
         std::fs::remove_file(site.store.path().join("meta/store")).unwrap();
-        site.lose(folder);
+        folders.iter().for_each(|folder| site.lose(folder));
         site.lose("data");
         drop(site.serve());
         site.repair(&[], 0);
@@ -424,4 +311,138 @@ async fn a_plan_warns_of_the_backup_of_a_copy() {
         std::fs::copy(file, path).unwrap();
     }
     assert!(copy.repair(&[], 0).contains("which has the same id"));
+}
+
+#[tokio::test]
+async fn a_trim_in_a_rebuilt_manifest_gets_a_note_and_hides_no_later_loss() {
+    let site = Site::with(&["log"]).await;
+    site.append("log", &"x".repeat(40_000)).await;
+    site.save(0);
+    site.lose_manifest("log");
+    site.repair(&[], 0);
+    {
+        let (_server, client) = site.serve();
+        let trim = json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{2}"});
+        client
+            .append("log", json!({"records": [trim]}))
+            .await
+            .is(200);
+    }
+    let manifest = site.manifest_of("log");
+    let earlier = std::fs::read(&manifest).unwrap();
+    site.append("log", "newer").await;
+    site.save(1);
+    let said = site.repair(&[], 0);
+    for part in [
+        "trimmed or lost",
+        "records 0 to 1, in generation 2",
+        "--accept-losses",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
+    assert!(
+        !said.contains("restore") && !said.contains("delete"),
+        "{said}"
+    );
+
+    std::fs::write(&manifest, earlier).unwrap();
+    let said = site.repair(&[], 1);
+    assert!(said.contains("saved record 4 is the first"), "{said}");
+}
+
+#[tokio::test]
+async fn a_backup_keeps_and_reports_a_lost_subscription_until_it_is_back_or_given_up() {
+    let site = Site::with(&["orders"]).await;
+    add_tokens_and_subscriptions(&site).await;
+    site.save(0);
+    site.lose("subscriptions/entries");
+    site.save(1);
+    let said = site.run(&["repair"], 0);
+    assert!(said.contains("`mailer` is not listed"), "{said}");
+    {
+        let (_server, client) = site.serve();
+        let deletion = client.delete("/basins/demo-basin/subscriptions/deleted");
+        deletion.send().await.is(204);
+    }
+    site.save(0);
+
+    site.lose("subscriptions");
+    site.save(1);
+    site.save(1);
+    let said = site.repair(&[], 0);
+    assert!(
+        said.contains("`mailer`: it was saved at position 2"),
+        "{said}"
+    );
+    let to = site.backup.path().to_str().unwrap();
+    let said = site.run(&["backup", "--to", to, "--accept-losses"], 0);
+    assert!(said.contains("mailer"), "{said}");
+    site.save(0);
+}
+
+#[tokio::test]
+async fn only_a_tombstone_that_has_nothing_to_do_with_the_backup_allows_a_whole_restore() {
+    for (basin, is_own_store, code) in [
+        ("smoke-test", false, 0),
+        ("demo-basin", false, 1),
+        ("smoke-test", true, 1),
+    ] {
+        let mut site = Site::with(&["orders"]).await;
+        add_tokens_and_subscriptions(&site).await;
+        site.save(0);
+        if is_own_store {
+            for folder in [
+                "basins",
+                "basin-catalog",
+                "catalog",
+                "manifest",
+                "subscriptions",
+                "tokens",
+            ] {
+                site.lose(folder);
+            }
+        } else {
+            site.store = tempfile::tempdir().unwrap();
+        }
+        {
+            let (_server, client) = site.serve();
+            client
+                .post("/basins")
+                .json(&json!({"basin": basin}))
+                .send()
+                .await
+                .is(201);
+        }
+        let from = site.backup.path().to_str().unwrap();
+        let restore = ["restore", "--from", from, "--yes"];
+        site.run(&restore, 1);
+        site.delete(&format!("/basins/{basin}")).await;
+        site.run(&["sweep"], 0);
+        let said = site.run(&restore, code);
+        assert_eq!(said.contains("is not empty"), code == 1, "{said}");
+        assert_eq!(files(site.store.path(), "tokens").is_empty(), code == 1);
+    }
+}
+
+#[tokio::test]
+async fn the_files_of_a_file_manager_are_no_damage() {
+    let site = Site::with(&["orders"]).await;
+    add_tokens_and_subscriptions(&site).await;
+    site.save(0);
+    for root in [site.store.path(), site.backup.path()] {
+        for file in files(root, "") {
+            for folder in file
+                .ancestors()
+                .skip(1)
+                .take_while(|folder| folder.starts_with(root))
+            {
+                for name in [".DS_Store", "._copy", "Thumbs.db"] {
+                    std::fs::write(folder.join(name), [0; 64]).unwrap();
+                }
+            }
+        }
+    }
+    site.save(0);
+    site.run(&["sweep"], 0);
+    assert!(site.repair(&["--dry-run"], 0).contains("found no problems"));
 }

@@ -158,7 +158,7 @@ fn read(root: &Path, begin: &str) -> io::Result<Vec<String>> {
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
-        if begin.is_empty() && name == OWN_FOLDER {
+        if (begin.is_empty() && name == OWN_FOLDER) || is_of_file_manager(&name) {
             continue;
         }
         // On some file systems, `file_type` is another system call, and the file may have been removed meanwhile.
@@ -174,6 +174,15 @@ fn read(root: &Path, begin: &str) -> io::Result<Vec<String>> {
     // The system may return a file twice if it is replaced during the listing.
     entries.dedup();
     Ok(entries)
+}
+
+/// Whether macOS, Windows or KDE leaves a file of this name in a folder that somebody browses or copies. No key of Leat has
+/// such a part.
+fn is_of_file_manager(name: &str) -> bool {
+    matches!(
+        name,
+        ".DS_Store" | ".directory" | "Thumbs.db" | "desktop.ini"
+    ) || name.starts_with("._")
 }
 
 /// Whether a key, or all keys in a folder, come before the first key that the query can match.

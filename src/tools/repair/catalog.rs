@@ -3,7 +3,7 @@
 //! Entries and markers can be derived from a manifest without loss. A destroyed record of a basin cannot: the new one
 //! takes the incarnation of the orphaned catalog, which keeps the streams reachable, but its settings are gone. It gets
 //! infinite retention and the cipher of its newest stream, so that a guess neither deletes nor exposes records. With a backup,
-//! it gets the saved settings, apart from those that delete.
+//! it gets the saved name and settings, apart from those that delete.
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -83,10 +83,7 @@ pub(super) async fn add_container(
 ) -> Result<()> {
     let new_name = LostContainer(id).new_name(kind);
     let mut name = new_name.clone();
-    for (former, listed_id) in basin_entries(work.store()).await? {
-        if listed_id != id {
-            continue;
-        }
+    for former in former_names(work, id).await? {
         match Container::load(work.store(), &former).await? {
             None => name = former,
             Some(found) if found.header().incarnation == id => return Err(Error::Changed),
@@ -100,6 +97,19 @@ pub(super) async fn add_container(
         );
     }
     write_record(work, &name, id, None).await
+}
+
+/// The names that the list of basins, or else the backup, has for an incarnation of a basin or bucket.
+async fn former_names(work: &Work<'_>, id: Incarnation) -> Result<Vec<ContainerName>> {
+    let mut entries = basin_entries(work.store()).await?;
+    entries.retain(|(_, listed_id)| *listed_id == id);
+    let mut names: Vec<_> = entries.into_iter().map(|(name, _)| name).collect();
+    if names.is_empty()
+        && let Some(backup) = work.backup
+    {
+        names.extend(Box::pin(backup.container_name(id)).await?);
+    }
+    Ok(names)
 }
 
 async fn write_record(
@@ -126,7 +136,8 @@ async fn write_record(
                 name: name.clone(),
                 created_at_ms,
             };
-            record.header = header_with_feed(work, &Container::Bucket(record.clone())).await?;
+            record.header =
+                header_with_feed(work, &Container::Bucket(record.clone()), None).await?;
             return work
                 .overwrite(&key::bucket(name), record.encode(), base)
                 .await;
@@ -148,7 +159,7 @@ async fn write_record(
         creation_digest: None,
         config,
     };
-    record.header = header_with_feed(work, &Container::Basin(record.clone())).await?;
+    record.header = header_with_feed(work, &Container::Basin(record.clone()), None).await?;
     work.put(&key::basin_entry(name, id), Bytes::new()).await?;
     work.overwrite(&key::basin(name), record.encode(), base)
         .await
@@ -164,11 +175,13 @@ async fn write_saved_record(
     work.does("take its settings from the backup");
     work.loses("changes of its protection and configuration since the backup");
     let id = header.incarnation;
+    let saved_feed = saved.header().feed_link().cloned();
     let mut record = match saved {
         Container::Basin(saved) => BasinRecord { header, ..saved },
         Container::Bucket(saved) => {
             let mut record = BucketRecord { header, ..saved };
-            record.header = header_with_feed(work, &Container::Bucket(record.clone())).await?;
+            record.header =
+                header_with_feed(work, &Container::Bucket(record.clone()), saved_feed).await?;
             return work
                 .overwrite(&key::bucket(&record.name), record.encode(), base)
                 .await;
@@ -193,7 +206,7 @@ async fn write_saved_record(
         .config
         .stream_cipher
         .or(newest_cipher(work.store(), id).await?);
-    record.header = header_with_feed(work, &Container::Basin(record.clone())).await?;
+    record.header = header_with_feed(work, &Container::Basin(record.clone()), saved_feed).await?;
     work.put(&key::basin_entry(&record.name, id), Bytes::new())
         .await?;
     work.overwrite(&key::basin(&record.name), record.encode(), base)

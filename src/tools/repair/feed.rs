@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 
-use crate::engine::Engine;
+use crate::engine::{Engine, ManifestVersion};
 use crate::service::feed::Predecessor;
 use crate::service::walk::{self, CatalogItem, Container, Names};
 use crate::service::{DurableError, Options, Service};
@@ -39,7 +39,7 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
                 work.does(format!(
                     "pause the subscription {name:?} at its start; if this step fails, create it again"
                 ));
-                documents.push(found.encode());
+                documents.push(found);
             }
             Ok(None) => {}
             Err(error) if error.is_damaged() => {
@@ -66,10 +66,13 @@ pub(super) async fn rebuild(work: &mut Work<'_>, lost: &FeedLink) -> Result<()> 
         .rebuild(container, &lost.config, Predecessor::Lost(lost.feed.id))
         .await
         .map_err(failed)?;
-    for document in &documents {
+    for mut document in documents {
+        if let Some(timers) = &mut document.progress.timers {
+            timers.translate(|_| rebuilt.first_seq_num);
+        }
         Box::pin(service.subscriptions().manage().restore_subscription(
             container,
-            document,
+            &document.encode(),
             Some(rebuilt.first_seq_num),
         ))
         .await
@@ -183,10 +186,12 @@ pub(super) async fn feed_at(work: &Work<'_>, identity: &Identity) -> Result<Opti
         .map(|link| link.feed.clone()))
 }
 
-/// The header for the new record of a basin or bucket, with the feed that is among its streams.
+/// The header for the new record of a basin or bucket, with the feed that is among its streams. `saved` is the
+/// feed that the backup has for it.
 pub(super) async fn header_with_feed(
     work: &mut Work<'_>,
     record: &Container,
+    saved: Option<FeedLink>,
 ) -> Result<DocumentHeader> {
     let mut header = record.header().clone();
     let mut streams = walk::streams(work.engine, record, Names::All);
@@ -214,47 +219,60 @@ pub(super) async fn header_with_feed(
             );
             break;
         }
-        let stream = work.engine.stream(&found.identity);
-        let from = version.doc.log.next_seq_num.saturating_sub(1_000);
-        let newest = match stream
-            .read_batch(
-                &version,
-                from,
-                ReadLimits::default(),
-                BATCH_METERED_BYTES_MAX,
-            )
-            .await
-        {
-            Err(crate::engine::Error::Unreadable { .. }) => Vec::new(),
-            batch => batch?.records,
+        let saved = saved.filter(|saved| saved.feed == *feed);
+        let has_saved_events = saved
+            .as_ref()
+            .map_or(*first_seq_num > 0, |saved| saved.has_saved_events);
+        let mut config = match saved {
+            Some(saved) => saved.config,
+            None => infer_config(work, &found.identity, &version).await?,
         };
-        // Infer the lost setting `bodies` from the newest events. In doubt it is off, because unwanted copies cannot be
-        // taken back.
-        let bodies = newest
-            .iter()
-            .filter_map(FeedEvent::parse)
-            .any(|event| event.kind == EventKind::Record);
-        work.loses(format!(
-            "the settings of its feed, which goes on with `bodies` {bodies} and `history` false"
-        ));
-        let retention_policy = Some(version.doc.config.retention_policy);
-        let config = FeedConfig {
-            name: found.identity.name,
-            bodies,
-            history: false,
-            retention_policy,
-        };
+        config.retention_policy = Some(version.doc.config.retention_policy);
         let link = FeedLink {
             feed: feed.clone(),
             config,
             state: FeedState::Active,
             done_to: None,
             first_seq_num: *first_seq_num,
-            has_saved_events: *first_seq_num > 0,
+            has_saved_events,
         };
         header.version = header.version.max(feed.since_version);
         header.set_feed_role(Some(FeedRole::Container(link)));
         break;
     }
     Ok(header)
+}
+
+/// Infers the lost settings of a feed from its newest events.
+async fn infer_config(
+    work: &mut Work<'_>,
+    events: &Identity,
+    version: &Arc<ManifestVersion>,
+) -> Result<FeedConfig> {
+    let stream = work.engine.stream(events);
+    let from = version.doc.log.next_seq_num.saturating_sub(1_000);
+    let read = stream.read_batch(
+        version,
+        from,
+        ReadLimits::default(),
+        BATCH_METERED_BYTES_MAX,
+    );
+    let newest = match read.await {
+        Err(crate::engine::Error::Unreadable { .. }) => Vec::new(),
+        batch => batch?.records,
+    };
+    // In doubt `bodies` is off, because unwanted copies cannot be taken back.
+    let bodies = newest
+        .iter()
+        .filter_map(FeedEvent::parse)
+        .any(|event| event.kind == EventKind::Record);
+    work.loses(format!(
+        "the settings of its feed, which goes on with `bodies` {bodies} and `history` false"
+    ));
+    Ok(FeedConfig {
+        name: events.name.clone(),
+        bodies,
+        history: false,
+        retention_policy: None,
+    })
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::backup::{Comparison, Lack, LackingStream};
 use crate::tools::inspect::Problem;
-use crate::types::display::printable;
+use crate::types::display::{printable, records};
 use crate::types::name::{ContainerName, StreamName};
 
 /// The result of a comparison with a backup. `Display` writes it for an operator.
@@ -30,11 +30,12 @@ enum Remedy {
 impl Remedy {
     const ALL: [Self; 3] = [Self::RestoreFeed, Self::Restore, Self::DeleteAndRestore];
 
-    fn of(lack: Lack) -> Self {
+    fn of(lack: Lack) -> Option<Self> {
         match lack {
-            Lack::ContainerGone | Lack::Gone => Self::Restore,
-            Lack::NameTaken | Lack::From(_) => Self::DeleteAndRestore,
-            Lack::FeedRebuilt => Self::RestoreFeed,
+            Lack::ContainerGone | Lack::Gone => Some(Self::Restore),
+            Lack::NameTaken | Lack::From(_) => Some(Self::DeleteAndRestore),
+            Lack::FeedRebuilt => Some(Self::RestoreFeed),
+            Lack::TrimmedOrLost { .. } => None,
         }
     }
 
@@ -80,7 +81,9 @@ impl Missing {
             words.push("--bucket");
         }
         let mut names = vec![stream.container.as_str()];
-        if stream.lack != Lack::ContainerGone {
+        // The intact streams of a renamed basin or bucket are not listed, but its feed and its clients need them, too.
+        let is_renamed = stream.lack == Lack::Gone && stream.renamed_container.is_some();
+        if stream.lack != Lack::ContainerGone && !is_renamed {
             names.extend(stream.name.as_ref().map(StreamName::as_str));
         }
         self.command(&words, &names)
@@ -89,21 +92,13 @@ impl Missing {
     fn write_streams(&self, f: &mut fmt::Formatter<'_>, remedy: Remedy) -> fmt::Result {
         let streams = self.comparison.streams.values();
         let mut streams = streams
-            .filter(|stream| Remedy::of(stream.lack) == remedy)
+            .filter(|stream| Remedy::of(stream.lack) == Some(remedy))
             .peekable();
         if streams.peek().is_some() {
             writeln!(f, "{}", remedy.heading())?;
         }
         while let Some(stream) = streams.next() {
-            let message = match stream.lack {
-                Lack::ContainerGone | Lack::Gone => "it is gone".to_owned(),
-                Lack::NameTaken => "it was lost, and a new stream has its name".to_owned(),
-                Lack::From(first) => format!("saved record {first} is the first that it lacks"),
-                Lack::FeedRebuilt => "it lacks saved events".to_owned(),
-            };
-            let name = stream.name.as_ref().map(ToString::to_string);
-            let problem = Problem::new(Some(&stream.container), name, message);
-            writeln!(f, "  {problem}")?;
+            writeln!(f, "  {}", describe(stream))?;
             // One command restores all streams of a basin or bucket that is gone.
             let command = self.restore_command(stream);
             if streams
@@ -115,6 +110,53 @@ impl Missing {
         }
         Ok(())
     }
+
+    /// Names the records that may just have been trimmed. It advises no restore, which would need the deletion of a
+    /// stream that is probably healthy.
+    fn write_trimmed(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut streams = self.comparison.trimmed.values();
+        if streams.len() == 0 {
+            return Ok(());
+        }
+        writeln!(
+            f,
+            "note: these saved records were trimmed or lost, which a rebuilt manifest cannot tell apart:"
+        )?;
+        streams.try_for_each(|stream| writeln!(f, "  {}", describe(stream)))?;
+        let accept = self.accept_command();
+        writeln!(
+            f,
+            "Backups keep and report them. If they were trimmed, run `{accept}`."
+        )
+    }
+
+    fn accept_command(&self) -> String {
+        self.command(
+            &["leat", "backup", "--to", &self.url, "--accept-losses"],
+            &[],
+        )
+    }
+}
+
+fn describe(stream: &LackingStream) -> Problem {
+    let mut message = match stream.lack {
+        Lack::ContainerGone | Lack::Gone => "it is gone".to_owned(),
+        Lack::NameTaken => "it was lost, and a new stream has its name".to_owned(),
+        Lack::From(first) => format!("saved record {first} is the first that it lacks"),
+        Lack::FeedRebuilt => "it lacks saved events".to_owned(),
+        Lack::TrimmedOrLost { start, end } => {
+            format!(
+                "{}, in generation {}",
+                records(&(start..end)),
+                stream.generation
+            )
+        }
+    };
+    if let Some(renamed) = &stream.renamed_container {
+        message = format!("{message}; {renamed} may have newer records of it");
+    }
+    let name = stream.name.as_ref().map(ToString::to_string);
+    Problem::new(Some(&stream.container), name, message)
 }
 
 /// A word as a POSIX shell needs it. Control characters are escaped, because they must not reach the terminal.
@@ -163,14 +205,12 @@ impl fmt::Display for Missing {
                 "  {container}, subscription `{name}`: it was saved at position {position}"
             )?;
         }
+        self.write_trimmed(f)?;
         for remedy in Remedy::ALL {
             self.write_streams(f, remedy)?;
         }
         if !found.streams.is_empty() {
-            let accept = self.command(
-                &["leat", "backup", "--to", &self.url, "--accept-losses"],
-                &[],
-            );
+            let accept = self.accept_command();
             writeln!(f, "To give up these records instead, run `{accept}`.")?;
         }
         Ok(())

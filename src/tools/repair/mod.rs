@@ -15,6 +15,7 @@
 //! | `catalog` | records of basins and buckets, catalog entries, due markers |
 //! | `manifest`, `rebuild` | manifests, and the content of one that is lost |
 //! | `feed` | feeds, their checkpoints and markers |
+//! | `deliveries` | the objects by which senders and sweeps find subscriptions |
 //! | `journal` | journals and their streams |
 //! | `objects`, `rewrite` | chunks, index pages, snapshots, producer pages and event indexes |
 //! | `erasures` | records of erasures; erases again what a repair may have brought back |
@@ -29,6 +30,7 @@
 
 mod catalog;
 mod chunk;
+mod deliveries;
 mod effect;
 mod erased_copies;
 mod erasures;
@@ -110,6 +112,8 @@ impl Step<'_> {
             | Damage::Member(..)
             | Damage::Erasure(_)
             | Damage::UnlistedBasin(..)
+            | Damage::UnlistedSubscription(_)
+            | Damage::AnyFeed
             | Damage::LostManifest(..) => false,
             _ => true,
         }
@@ -439,6 +443,10 @@ fn repair<'a>(
             feed::add_member(work, identity, feed_ref).boxed_local()
         }
         Damage::Erasure(key) => erasures::repair(work, key).boxed_local(),
+        Damage::UnlistedSubscription(entry) => {
+            deliveries::list_subscription(work, entry).boxed_local()
+        }
+        Damage::AnyFeed => deliveries::resume_sweeps(work).boxed_local(),
         Damage::SubscriptionOrToken => impossible("a repair replaces no subscription or token"),
         Damage::Inconsistent => {
             impossible("its checksums are valid; delete the stream, and restore it from a backup")

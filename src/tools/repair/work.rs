@@ -15,6 +15,7 @@ use crate::engine::{self, Engine, Stream, Updated};
 use crate::runtime::concurrent::each;
 use crate::service::walk::Container;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::lost_container::LostContainer;
 use crate::storage::{self, damaged, placement::Placement, stream_notes::note_history};
 use crate::store::{self, Object, Store};
 use crate::tools::repair::effect::{Effect, Kind, NextStep};
@@ -27,6 +28,8 @@ const NEW_HISTORY: &str =
 
 const NOT_SAVED: &str =
     "do without the backup, which has not saved this stream, or only an earlier one of its name";
+
+const RENAMED_CONTAINER: &str = "the basin or bucket has got another name, and only `leat restore` brings its saved records back";
 
 /// Why a step cannot be planned or carried out.
 #[derive(Debug, thiserror::Error)]
@@ -117,9 +120,16 @@ impl<'a> Work<'a> {
             return Ok(());
         };
         self.saved = Box::pin(backup.stream(container, stream, history)).await?;
+        let is_in_renamed_container = stream.identity.as_ref().is_some_and(|identity| {
+            *container == LostContainer(identity.container).new_name(identity.kind)
+        });
         let action = match (self.saved_version(), self.backup_obstacle()) {
             (Some(saved), None) => format!("use the backup of {}", saved.generation),
             (_, Some(why)) => format!("take only unchanged chunks from the backup, because {why}"),
+            (None, None) if is_in_renamed_container => {
+                self.effect.refusal = Some(RENAMED_CONTAINER.to_owned());
+                format!("do without the backup, because {RENAMED_CONTAINER}")
+            }
             (None, None) => NOT_SAVED.to_owned(),
         };
         self.does(action);

@@ -196,6 +196,11 @@ impl<'a, 'w> Writer<'a, 'w> {
             self.work.effect.placeholders.push(range);
             self.work.advises(NextStep::AcceptPlaceholders);
         }
+        if lost > 0 && self.stream.is_feed() {
+            self.work.loses(
+                "what those events were: the feed may collect them again at new positions, so readers and subscriptions can get them twice",
+            );
+        }
         let guessed = needed(&self.guessed);
         for range in &guessed {
             self.work.loses_records(format!(

@@ -47,6 +47,7 @@ use crate::types::name::ContainerName;
 use crate::types::subscription::SubscriptionName;
 
 pub(crate) const ENTRIES: &str = "subscriptions/entries/";
+pub(crate) const DOCUMENTS: &str = "subscriptions/documents/";
 /// Key of the random seed of the signing keys.
 pub(crate) const SIGNING_SEED: &str = "meta/signing";
 /// Key of the list of the public signing keys.
@@ -98,16 +99,13 @@ pub(crate) struct SubscriptionKey(String);
 impl SubscriptionKey {
     pub(crate) fn new(container: &ContainerName, name: &SubscriptionName) -> Self {
         match container {
-            ContainerName::Basin(basin) => Self(format!(
-                "subscriptions/documents/{basin}/{}",
-                name_key(name)
-            )),
+            ContainerName::Basin(basin) => Self(format!("{DOCUMENTS}{basin}/{}", name_key(name))),
             ContainerName::Bucket(_) => Self::durable(name),
         }
     }
 
     pub(crate) fn durable(name: &SubscriptionName) -> Self {
-        Self(format!("subscriptions/documents/_/{}", name_key(name)))
+        Self(format!("{DOCUMENTS}_/{}", name_key(name)))
     }
 }
 

@@ -9,7 +9,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::storage::feed_role::{FeedLink, FeedRef};
-use crate::storage::format::{identity::Identity, manifest::Attachment};
+use crate::storage::format::{identity::Identity, manifest::Attachment, subscription::Entry};
 use crate::storage::key::{CatalogEntry, StreamKind};
 use crate::tools::inspect::text::quoted;
 use crate::types::display::count;
@@ -64,6 +64,10 @@ pub(crate) enum Damage {
     Member(Identity, FeedRef),
     /// The record of an erasure under this key cannot be read, or it has no due marker.
     Erasure(String),
+    /// A live subscription has lost this entry.
+    UnlistedSubscription(Entry),
+    /// The object that makes sweeps look for feeds and subscriptions is missing.
+    AnyFeed,
     /// A subscription or an access token cannot be read. Only the operator can create it again, and no stream needs it.
     SubscriptionOrToken,
     /// Objects with valid checksums contradict each other.

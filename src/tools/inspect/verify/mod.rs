@@ -8,11 +8,13 @@
 //! | `stream`, `objects` | one stream, and its chunks, index pages and event index |
 //! | `feed` | the feed of a basin or bucket |
 //! | `subscriptions` | documents and positions of subscriptions |
+//! | `deliveries` | the objects by which senders and sweeps find subscriptions |
 //! | `tokens` | access tokens |
 //! | `journals` | journals |
 //! | `erasures` | records of erasures, and their due markers |
 //! | `unlisted` | manifests to which no catalog entry leads |
 
+mod deliveries;
 mod erasures;
 mod feed;
 mod finding;
@@ -129,6 +131,7 @@ pub(crate) fn verify<'a>(
         let mut run = Run {
             shared,
             manifests: Keys::default(),
+            feeds: 0,
             done: Verification::default(),
         };
         match container {
@@ -144,6 +147,8 @@ struct Run {
     shared: Arc<CheckContext>,
     /// Manifests that were checked.
     manifests: Keys,
+    /// Number of the feeds that were checked.
+    feeds: u64,
     done: Verification,
 }
 
@@ -188,6 +193,8 @@ impl Run {
                 .await?,
         );
         self.done.add(erasures::check_all(shared.store()).await?);
+        self.done
+            .add(deliveries::check_all(shared.store(), self.feeds).await?);
         self.done.add(tokens::check_all(shared.store()).await?);
         Ok(())
     }
@@ -200,6 +207,7 @@ impl Run {
             let mut part = Self {
                 shared: shared.clone(),
                 manifests: Keys(hasher.clone(), Vec::new()),
+                feeds: 0,
                 done: Verification::default(),
             };
             let checked = Box::pin(part.check_container(&name, None)).await;
@@ -210,6 +218,7 @@ impl Run {
         });
         while let Some(part) = parts.try_next().await? {
             self.manifests.1.extend(part.manifests.1);
+            self.feeds += part.feeds;
             self.done.add(part.done);
         }
         Ok(())
@@ -299,10 +308,12 @@ impl Run {
         let Self {
             shared,
             manifests,
+            feeds,
             done,
         } = self;
         let name = container.name();
         let mut feed = FeedCheck::of(container);
+        *feeds += u64::from(feed.is_some());
         if let Some(feed) = &mut feed
             && let Err(error) = Box::pin(feed.load_positions(&shared.engine, &shared.memory)).await
         {

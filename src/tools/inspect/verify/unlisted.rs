@@ -42,6 +42,7 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
     let read = move |hash| async move { Ok((hash, read(store, hash).await)) };
     let mut manifests = hashes.map_ok(read).try_buffered(STREAMS_AT_ONCE).boxed();
     let mut one_per_container = BTreeMap::new();
+    let mut partly_listed = HashSet::new();
     while let Some((hash, found)) = manifests.try_next().await? {
         let key = key::manifest(&hash);
         others.push(&key);
@@ -51,6 +52,7 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
                 one_per_container.insert(identity.container, (key, identity, incarnation));
             }
             Ok(ManifestStatus::Unlisted(identity)) => {
+                partly_listed.insert(identity.container);
                 let message = format!("manifest `{key}` exists, but the stream is not listed");
                 done.report(
                     (None, Some(&identity.name)),
@@ -75,6 +77,8 @@ pub(super) async fn find(store: &dyn Store, checked: &mut Keys) -> Result<Verifi
     drop(manifests);
     checked.1.append(&mut others.1);
     checked.sort();
+    // A new record gets its feed and its cipher from the catalog, so that must be complete first.
+    one_per_container.retain(|container, _| !partly_listed.contains(container));
     // Load the containers after listing the manifests. A container is created before its streams, and ends after them.
     let known = if one_per_container.is_empty() {
         None
