@@ -34,8 +34,9 @@
 //!     })
 //! }
 //!
-//! async fn book(hall: &EventStream<SeatEvent>, seat: u32, guest: u32) -> Result<(), CommandError<&'static str>> {
-//!     hall.decide(&is_taken(seat), |is_taken| {
+//! async fn book(hall: &EventStream<SeatEvent>, request_id: &str, seat: u32, guest: u32) -> Result<(), CommandError<&'static str>> {
+//!     // With the id, a retry gets the first result, and is not refused because of its own booking.
+//!     hall.decide_once(request_id, &is_taken(seat), |is_taken| {
 //!         if *is_taken {
 //!             return Err("the seat is taken");
 //!         }
@@ -51,7 +52,7 @@
 //!     let hall = EventStream::new(&leat, "concert-hall", "events")?;
 //!     hall.set_up().await?;
 //!
-//!     let (first, second) = tokio::join!(book(&hall, 7, 1), book(&hall, 7, 2));
+//!     let (first, second) = tokio::join!(book(&hall, "request-1", 7, 1), book(&hall, "request-2", 7, 2));
 //!     assert_ne!(first.is_ok(), second.is_ok());
 //!
 //!     leat.close().await;
@@ -78,6 +79,7 @@
 //! | keep tables in your database, for searches and lists | [`ReadModel`](typed::ReadModel) |
 //! | change the data or the name of a type | [`Declaration`](typed::Declaration) |
 //! | send a mail after an event, or act at a deadline | [`reactions`] |
+//! | keep a stream for each aggregate, with sagas on `$all` | [`EventStream::for_stream`](typed::EventStream::for_stream) |
 //! | test commands, reactions and timers | [`testing`] |
 //! | append and read plain records, or all streams of a basin | [`Stream`] and [`Feed`] |
 //! | serve the HTTP APIs and the web console with axum | [`Leat::router`] |

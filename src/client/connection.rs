@@ -99,6 +99,11 @@ impl<T> Response<T> {
         self.headers.contains_key("leat-repeat")
     }
 
+    /// Whether the token puts a prefix before the names of streams.
+    pub(super) fn is_for_tenant(&self) -> bool {
+        self.headers.contains_key("leat-namespace")
+    }
+
     /// The history to which the positions of an append belong.
     pub(super) fn history(&self) -> Option<History> {
         self.header("leat-history")?.parse().ok()

@@ -23,6 +23,11 @@ use crate::types::time::monotonic;
 /// The time for asking where a stream ends, which a read can do without.
 const LAST_POSITION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A basin that creates streams on append shows a missing stream as empty, so a tenant would not notice.
+const NO_FEED_FOR_TENANT: &str = "this token puts a prefix before the names of streams (`auto_prefix_streams`), so `$all` is \
+    not the feed, but a stream that does not exist: keep the events of a tenant in one stream, or read the feed with a token \
+    for all streams";
+
 /// The counterpart of the service's reader.
 #[derive(Debug)]
 pub(crate) struct RemoteReader {
@@ -172,8 +177,11 @@ impl RemoteReader {
         } else {
             self.request(read, Some(limit), Some(0))
         };
-        match self.stream.fetch::<Page>(request).await {
-            Ok(Page(page)) => Ok(Ok(page)),
+        match self.stream.fetch_response::<Page>(request).await {
+            Ok(page) if page.is_for_tenant() && self.stream.is_missing_feed(&page.body.0) => {
+                Err(Invalid(NO_FEED_FOR_TENANT.to_owned()).into())
+            }
+            Ok(page) => Ok(Ok(page.body.0)),
             Err(failure) => match failure.declined() {
                 Some(declined) => Ok(Err(declined)),
                 None => Err(failure),

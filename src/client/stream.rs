@@ -15,10 +15,11 @@ use serde_json::{Value, json};
 
 use crate::client::connection::{ATTEMPT_TIMEOUT, Connection, RETRY_UNIT, Response};
 use crate::client::failure::Failure;
+use crate::client::feed_setup::FEED_NAME;
 use crate::client::request::{Request, encode, stream_path};
 use crate::client::wait::WaitLimit;
 use crate::client::wire::{
-    BatchReceipt, Page, Receipt, append_json, reads_json, skip_stored_json, state_json,
+    BatchReceipt, Page, Receipt, Retention, append_json, reads_json, skip_stored_json, state_json,
 };
 use crate::storage::cas::backoff::Backoff;
 use crate::types::erasure::{Erase, Erased, Selector};
@@ -44,28 +45,42 @@ const SILENT_TIME: Duration = Duration::from_secs(2);
 /// A stream of events on a server or function.
 #[derive(Debug)]
 pub(crate) struct RemoteStream {
-    pub(super) connection: Connection,
+    pub(super) connection: Arc<Connection>,
     pub(crate) basin: BasinName,
     pub(crate) name: StreamName,
-    pub(super) wait_limit: Mutex<WaitLimit>,
+    pub(super) wait_limit: Arc<Mutex<WaitLimit>>,
     /// Whether the log has a warning about the current outage.
-    has_warned: AtomicBool,
+    has_warned: Arc<AtomicBool>,
     /// Becomes `false` when the token turns out to lack that permission.
     may_save_states: AtomicBool,
     /// Whether the log says that the feed may lack changes.
-    has_warned_of_uncollected: AtomicBool,
+    has_warned_of_uncollected: Arc<AtomicBool>,
 }
 
 impl RemoteStream {
     pub(crate) fn new(connection: Connection, basin: BasinName, name: StreamName) -> Arc<Self> {
         Arc::new(Self {
-            connection,
+            connection: Arc::new(connection),
             basin,
             name,
-            wait_limit: Mutex::default(),
-            has_warned: AtomicBool::new(false),
+            wait_limit: Arc::default(),
+            has_warned: Arc::default(),
             may_save_states: AtomicBool::new(true),
-            has_warned_of_uncollected: AtomicBool::new(false),
+            has_warned_of_uncollected: Arc::default(),
+        })
+    }
+
+    /// Another stream of the basin, on the same connections.
+    pub(crate) fn for_stream(&self, name: StreamName) -> Arc<Self> {
+        Arc::new(Self {
+            connection: self.connection.clone(),
+            basin: self.basin.clone(),
+            name,
+            wait_limit: self.wait_limit.clone(),
+            has_warned: self.has_warned.clone(),
+            // The token may have other permissions for that stream.
+            may_save_states: AtomicBool::new(true),
+            has_warned_of_uncollected: self.has_warned_of_uncollected.clone(),
         })
     }
 
@@ -162,12 +177,18 @@ impl RemoteStream {
             Ok(Body { pages }) if pages.len() == reads.len() => Ok(pages
                 .into_iter()
                 .map(|page| page.map(|Page(page)| page))
+                .map(|page| page.filter(|page| !self.is_missing_feed(page)))
                 .inspect(|page| page.iter().for_each(|page| self.warn_of_uncollected(page)))
                 .collect()),
             Err(failure) if is_throttled(&failure) => Err(failure),
             // The token may forbid one of the reads, or a gateway may fail only this route.
             Ok(_) | Err(_) => Ok(vec![None; reads.len()]),
         }
+    }
+
+    /// Whether this stream has the name of the feed, and the page shows that it does not exist.
+    pub(super) fn is_missing_feed(&self, page: &EventPage) -> bool {
+        self.name.as_str() == FEED_NAME && page.history.is_none()
     }
 
     /// Logs once that a read-only server has sent a page of a feed that may lack changes.
@@ -286,43 +307,46 @@ impl RemoteStream {
             Err(failure) if is_denied(&failure) => failure,
             outcome => return outcome,
         };
+        Ok(self.page_if_readable().await?.ok_or(denial)?.retention_secs)
+    }
+
+    /// A page with the first event; `None` if Leat refuses the read.
+    pub(super) async fn page_if_readable(&self) -> Result<Option<EventPage>, Failure> {
         let request = Request::new(self.path("events") + "&limit=1", None);
         match self.fetch::<Page>(request).await {
-            Ok(Page(page)) => Ok(page.retention_secs),
+            Ok(Page(page)) => Ok(Some(page)),
             Err(failure) if failure.is_temporary() => Err(failure),
-            Err(_) => Err(denial),
+            Err(_) => Ok(None),
         }
     }
 
     async fn create_basin_and_stream(&self) -> Result<Option<u64>, Failure> {
+        match self.create_basin().await {
+            // The token may be for the streams of a basin that exists.
+            Err(failure) if is_denied(&failure) => {}
+            created => created?,
+        }
+        let json = json!({"stream": self.name.as_str(), "config": forever()});
+        self.create(format!("streams?basin={}", self.basin), json)
+            .await?;
+        self.retention_secs().await
+    }
+
+    pub(super) async fn create_basin(&self) -> Result<(), Failure> {
+        let config = json!({"default_stream_config": forever(), "create_stream_on_append": true});
+        let json = json!({"basin": self.basin.as_str(), "config": config});
+        self.create("basins".to_owned(), json).await
+    }
+
+    /// Loads the age at which the stream deletes events.
+    pub(super) async fn retention_secs(&self) -> Result<Option<u64>, Failure> {
         #[derive(Deserialize)]
         struct Config {
             retention_policy: Retention,
         }
 
-        #[derive(Deserialize)]
-        struct Retention {
-            age: Option<u64>,
-        }
-
-        let basin = self.basin.as_str();
-        let stream = self.name.as_str();
-        let forever = json!({"retention_policy": {"infinite": {}}});
-        let config = json!({"default_stream_config": forever, "create_stream_on_append": true});
-        match self
-            .create(
-                "basins".to_owned(),
-                json!({"basin": basin, "config": config}),
-            )
-            .await
-        {
-            // The token may be for the streams of a basin that exists.
-            Err(failure) if is_denied(&failure) => {}
-            created => created?,
-        }
-        let json = json!({"stream": stream, "config": forever});
-        self.create(format!("streams?basin={basin}"), json).await?;
-        let path = format!("streams/{}?basin={basin}", encode(stream));
+        let stream = encode(self.name.as_str());
+        let path = format!("streams/{stream}?basin={}", self.basin);
         let config: Config = self.fetch(Request::new(path, None)).await?;
         Ok(config.retention_policy.age)
     }
@@ -367,13 +391,18 @@ impl RemoteStream {
 
     /// Sends a request that changes nothing, so that its failure is never indefinite.
     pub(super) async fn fetch<T: DeserializeOwned>(&self, request: Request) -> Result<T, Failure> {
-        match self.send(request).await {
-            Ok(response) => Ok(response.body),
-            Err(mut failure) => {
-                failure.is_indefinite = false;
-                Err(failure)
-            }
-        }
+        Ok(self.fetch_response(request).await?.body)
+    }
+
+    /// Like [`Self::fetch`], with the headers.
+    pub(super) async fn fetch_response<T: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<Response<T>, Failure> {
+        self.send(request).await.map_err(|mut failure| {
+            failure.is_indefinite = false;
+            failure
+        })
     }
 
     /// Sends a request, and retries it after temporary failures.
@@ -412,6 +441,11 @@ impl RemoteStream {
     }
 }
 
-fn is_denied(failure: &Failure) -> bool {
+/// The configuration of a stream that keeps its events.
+fn forever() -> Value {
+    json!({"retention_policy": {"infinite": {}}})
+}
+
+pub(super) fn is_denied(failure: &Failure) -> bool {
     failure.code() == "permission_denied"
 }

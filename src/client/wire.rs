@@ -212,6 +212,12 @@ impl BatchReceipt {
     }
 }
 
+/// A `retention_policy` in a response.
+#[derive(Deserialize)]
+pub(super) struct Retention {
+    pub(super) age: Option<u64>,
+}
+
 /// A page from a response.
 #[derive(Deserialize)]
 #[serde(try_from = "PageJson")]

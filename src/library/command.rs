@@ -259,7 +259,7 @@ impl<'a, S> Command<'a, S> {
         };
         let appended = self.append(approval, &parts, turn).await;
         // The turn has ended, so the next command does not wait for the queue.
-        self.stream.backend.announce_appends().await;
+        self.stream.announce_appends().await;
         Ok(Attempt::Appended(appended?))
     }
 

@@ -212,9 +212,10 @@ fn describe_declined(declined: &Declined) -> String {
     match declined {
         Declined::EventsGone { oldest } => format!(
             "the events before position {oldest} {}, and any of them may have matched: to go on without them, use `reading_from_oldest`; \
-             a read or condition that continues from a position needs at least position {}",
+             a read or condition that continues from a position needs at least position {last_gone}, and a read with `from_time` needs \
+             `after({last_gone})`",
             why_gone(*oldest),
-            oldest.saturating_sub(1)
+            last_gone = oldest.saturating_sub(1)
         ),
         Declined::IdInUse { .. } | Declined::IdInUseInBatch { .. } => format!(
             "{declined}; if an event has a `HashSet`, use a `BTreeSet`, whose order is the same in each retry"

@@ -16,6 +16,7 @@ mod command;
 mod command_id;
 mod command_input;
 mod command_queues;
+mod copies;
 mod event_error;
 mod feed;
 mod folding;

@@ -4,14 +4,16 @@
 //! with [`Error::Indefinite`], or whose future is dropped, may have been stored. It is safe to retry only with a
 //! sequence number, an event id or a command id.
 
-use std::{sync::Arc, task::Poll, vec};
+use std::{sync::Arc, task::Poll, time::Duration, vec};
 
 use futures::FutureExt;
+use tokio::time::timeout;
 
-use crate::client::{Connection, RemoteStream};
+use crate::client::{Connection, FEED_NAME, RemoteStream};
 use crate::library::backend::{Backend, PageReader};
 use crate::library::command::Command;
 use crate::library::command_id::{CommandId, query_without_copied_tags, without_copied_tags};
+use crate::library::copies::drop_feed_metadata;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
@@ -31,6 +33,9 @@ use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
     SequencedRecord, StreamPosition,
 };
+
+/// The time for asking whether an erasure has run on a feed, which only a warning needs.
+const FEED_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream of plain records or untyped events; for an enum of events, use [`EventStream`](crate::typed::EventStream).
 ///
@@ -70,6 +75,21 @@ impl Stream {
         })
     }
 
+    /// Another stream of the basin, with the same connections and caches. A key or fencing token belongs to one stream.
+    pub(super) fn for_stream(&self, name: &str) -> Result<Self> {
+        let name = StreamName::try_from(name).map_err(invalid)?;
+        Ok(Self {
+            backend: match &self.backend {
+                Backend::Embedded(leat) => Backend::Embedded(leat.clone()),
+                Backend::Remote(remote) => Backend::Remote(remote.for_stream(name.clone())),
+            },
+            local: self.local.clone(),
+            target: StreamRef::new(self.target.basin.clone(), name),
+            fencing_token: None,
+            code_version: self.code_version.clone(),
+        })
+    }
+
     /// Sets the key of an encrypted stream: 32 bytes in base64. It has no effect on a stream without a cipher.
     pub fn with_key(mut self, key: &str) -> Result<Self> {
         self.target.key = Some(EncryptionKey::new(key).map_err(invalid)?);
@@ -104,8 +124,11 @@ impl Stream {
         Ok(())
     }
 
-    /// Creates the basin and the stream with infinite retention, and leaves existing ones as they are.
+    /// Creates the basin and the stream or feed with infinite retention, and leaves existing ones as they are.
     pub(super) async fn create_for_events(&self) -> EventResult<()> {
+        if self.target.name.as_str() == FEED_NAME {
+            return self.backend.set_up_feed(&self.target).await;
+        }
         if let Some(seconds) = self.backend.set_up(&self.target).await? {
             tracing::warn!(stream = %self.target.name, seconds, "the stream deletes old events: give it an infinite `retention_policy`");
         }
@@ -154,7 +177,7 @@ impl Stream {
         let service = self.backend.service("Stream::append")?;
         let appended =
             Priority::inherit(service.records().append(&self.target, input).boxed()).await;
-        self.backend.announce_appends().await;
+        self.announce_appends().await;
         Ok(appended?)
     }
 
@@ -212,12 +235,14 @@ impl Stream {
     /// # let basin = Leat::open("memory:").await?.basin("my-school")?;
     /// # basin.ensure(BasinConfig::event_store()).await?;
     /// let school = basin.stream("events")?;
-    /// let registered = NewEvent::new("registered", "{}").with_tag("name:ada");
+    /// let registered = |request_id: &str| NewEvent::new("registered", "{}").with_tag("name:ada").with_id(request_id);
     /// let is_free = Condition::no_match(Query::tag("name:ada"));
-    /// school.append_events([registered.clone()], is_free.clone()).await?;
+    /// school.append_events([registered("request-1")], is_free.clone()).await?;
     ///
-    /// let again = school.append_events([registered], is_free).await;
-    /// assert!(matches!(again, Err(AppendError::Declined(Declined::ConditionFailed { position: 0 }))));
+    /// let retry = school.append_events([registered("request-1")], is_free.clone()).await?;
+    /// assert!(retry.is_repeat);
+    /// let rival = school.append_events([registered("request-2")], is_free).await;
+    /// assert!(matches!(rival, Err(AppendError::Declined(Declined::ConditionFailed { position: 0 }))));
     /// # Ok(()) }
     /// ```
     pub async fn append_events(
@@ -237,7 +262,7 @@ impl Stream {
             .map(|event| without_copied_tags(event, given.items()))
             .collect();
         let appended = self.append_as_given(events, condition).await;
-        self.backend.announce_appends().await;
+        self.announce_appends().await;
         appended.map_err(AppendError::of)
     }
 
@@ -276,25 +301,31 @@ impl Stream {
     /// Like [`Self::append_skipping_stored`], without removing the tags of commands.
     pub(super) async fn append_new_as_given(
         &self,
-        events: Vec<NewEvent>,
+        mut events: Vec<NewEvent>,
     ) -> EventResult<AppendedBatch> {
         self.check_no_fencing_token()?;
+        events.iter_mut().for_each(drop_feed_metadata);
         let batch = self
             .backend
             .append_skipping_stored(&self.target, events)
             .await;
-        self.backend.announce_appends().await;
+        self.announce_appends().await;
         batch
     }
 
-    /// Appends events as they are, without removing the tags of commands. The caller announces the append.
+    /// Appends events without removing the tags of commands. The caller announces the append.
     pub(super) async fn append_as_given(
         &self,
-        events: Vec<NewEvent>,
+        mut events: Vec<NewEvent>,
         condition: Option<Condition>,
     ) -> EventResult<Appended> {
         self.check_no_fencing_token()?;
+        events.iter_mut().for_each(drop_feed_metadata);
         self.backend.append(&self.target, events, condition).await
+    }
+
+    pub(super) async fn announce_appends(&self) {
+        self.backend.announce_appends(&self.target).await;
     }
 
     fn check_no_fencing_token(&self) -> Result<()> {
@@ -448,6 +479,8 @@ impl Stream {
     /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
     /// error, the same call continues. A dry run counts for a few seconds, so its result may not be complete.
     ///
+    /// On a feed, it erases only the copies, and logs a warning.
+    ///
     /// ```
     /// # use leat::{BasinConfig, Erase, Leat, NewEvent, Query};
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -465,9 +498,27 @@ impl Stream {
         loop {
             let erased = self.backend.erase(&self.target, &request).await;
             let erased = erased.map_err(EventError::into_untyped)?;
-            if erased.is_complete || request.is_dry_run {
+            if request.is_dry_run {
                 return Ok(erased);
             }
+            if erased.is_complete {
+                self.warn_if_only_copies_are_erased().boxed().await;
+                return Ok(erased);
+            }
+        }
+    }
+
+    /// The erasure has succeeded, so a failure of this check must not fail the call. The name decides then.
+    async fn warn_if_only_copies_are_erased(&self) {
+        let stream = self.target.name.as_str();
+        let is_feed = match timeout(FEED_CHECK_TIMEOUT, self.backend.is_feed(&self.target)).await {
+            Ok(Ok(is_feed)) => is_feed,
+            Ok(Err(_)) | Err(_) => stream == FEED_NAME,
+        };
+        if is_feed {
+            tracing::warn!(
+                "`{stream}` is a feed, so `erase` removes only its copies, and their streams keep the data: call `for_stream(name)?.erase`, which also reaches the feed, and its read models at their next read"
+            );
         }
     }
 

@@ -177,7 +177,7 @@ impl TryFrom<NewEvent> for Record {
 pub struct StoredEvent {
     /// Sequence number of the event's record.
     pub position: u64,
-    /// Timestamp of the event's record.
+    /// Timestamp of the event's record. The library gives an event of a feed the timestamp of its original.
     pub timestamp: u64,
     /// Value of the record's first `type` header, if it has one.
     pub event_type: Option<String>,
@@ -539,8 +539,9 @@ impl EventRead {
 
     /// Reads only the events at or after this time, in milliseconds since 1970.
     ///
-    /// The read fails with [`Declined::EventsGone`] if the stream has lost its start and keeps no earlier event. A feed and
-    /// a follower refuse a time.
+    /// The read fails with [`Declined::EventsGone`] if the stream has lost its start and keeps no earlier event, unless the time
+    /// is after the stream's last event. To read the events that are kept, add [`after`](Self::after) with the position before
+    /// `oldest`. A feed and a follower refuse a time.
     #[must_use]
     #[allow(clippy::wrong_self_convention, reason = "the name in the HTTP API")]
     pub fn from_time(self, time_ms: u64) -> Self {

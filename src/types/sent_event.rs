@@ -52,6 +52,12 @@ impl SentEvent {
         Some(tags.filter(|tag| tag.starts_with(prefix)).collect())
     }
 
+    /// Like [`Self::keys`], but the only key is the stream that an event of a feed comes from.
+    pub(crate) fn stream_keys(&self) -> Option<Vec<&str>> {
+        let is_known = self.expired.is_none() && !self.is_lost;
+        is_known.then(|| Vec::from_iter(self.stream.as_deref()))
+    }
+
     pub(crate) fn to_stored(&self) -> StoredEvent {
         let texts = self.metadata.iter().map(|(name, value)| Header {
             name: name.clone().into(),

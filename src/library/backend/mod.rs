@@ -5,6 +5,7 @@
 
 mod failure;
 mod pages;
+mod setup;
 
 use std::sync::Arc;
 
@@ -14,13 +15,14 @@ use futures::future::{BoxFuture, pending};
 pub(super) use failure::error_of;
 pub(super) use pages::PageReader;
 
-use crate::client::{Address, Connection, Redirects, RemoteReader, RemoteStream};
+use crate::client::{Address, Connection, Redirects, RemoteReader, RemoteStream, set_up_feed};
+use crate::library::backend::setup::Setup;
+use crate::library::copies::restore_timestamp;
 use crate::library::event_error::EventResult;
-use crate::library::{Leat, invalid};
+use crate::library::{Leat, Process, invalid};
 use crate::runtime::priority::Priority;
 use crate::service::subscriptions::PublishedKey;
-use crate::service::{Error, Result, Service, ServiceError, s2::StreamRef};
-use crate::types::config::BasinConfig;
+use crate::service::{Error, Result, Service, s2::StreamRef};
 use crate::types::erasure::{Erase, Erased};
 use crate::types::error::describe;
 use crate::types::event::{
@@ -97,9 +99,13 @@ impl Backend {
         })
     }
 
-    /// Wakes the delivery function for the appends of this process. A server does that itself.
-    pub(super) async fn announce_appends(&self) {
+    /// Wakes the delivery function for the appends of this process, or in a test lets the feed collect them. A server
+    /// needs neither.
+    pub(super) async fn announce_appends(&self, target: &StreamRef) {
         if let Self::Embedded(leat) = self {
+            if leat.0.process == Process::Test {
+                collect_feed(leat.service(), target).boxed().await;
+            }
             leat.announce_appends().await;
         }
     }
@@ -108,8 +114,34 @@ impl Backend {
     /// seconds at which the stream deletes events.
     pub(super) async fn set_up(&self, target: &StreamRef) -> EventResult<Option<u64>> {
         match self {
-            Self::Embedded(leat) => Ok(set_up_in(leat.open_service()?, target).await?),
+            Self::Embedded(leat) => {
+                let service = leat.open_service()?;
+                Ok(Setup { service, target }.create_basin_and_stream().await?)
+            }
             Self::Remote(remote) => remote.set_up().boxed().await.map_err(error_of(remote)),
+        }
+    }
+
+    /// Creates the basin and its indexed feed, as far as they are missing.
+    pub(super) async fn set_up_feed(&self, target: &StreamRef) -> EventResult<()> {
+        match self {
+            Self::Embedded(leat) => {
+                let service = leat.open_service()?;
+                set_up_feed(&Setup { service, target }, &target.basin).await
+            }
+            Self::Remote(remote) => remote.set_up_feed().boxed().await.map_err(error_of(remote)),
+        }
+    }
+
+    /// Asks whether the stream is the feed of its basin, which its name alone does not tell.
+    pub(super) async fn is_feed(&self, target: &StreamRef) -> EventResult<bool> {
+        match self {
+            Self::Embedded(leat) => {
+                let service = leat.open_service()?;
+                let feed = Setup { service, target }.find_feed().await?;
+                Ok(feed.is_some_and(|feed| feed.name == target.name.as_str()))
+            }
+            Self::Remote(remote) => remote.is_feed().boxed().await.map_err(error_of(remote)),
         }
     }
 
@@ -182,7 +214,11 @@ impl Backend {
             Self::Embedded(_) => Ok(vec![None; reads.len()]),
             Self::Remote(remote) => {
                 let pages = remote.first_pages(reads).boxed().await;
-                pages.map_err(error_of(remote))
+                let mut pages = pages.map_err(error_of(remote))?;
+                for page in pages.iter_mut().flatten() {
+                    page.events.iter_mut().for_each(restore_timestamp);
+                }
+                Ok(pages)
             }
         }
     }
@@ -261,34 +297,20 @@ impl Backend {
     }
 }
 
+/// Copies the new changes of a basin into its feed, if it has one. A feed orders the changes of different streams by their
+/// times, which are equal while a test clock stands still. So only a collection after each append keeps their order.
+async fn collect_feed(service: &Service, target: &StreamRef) {
+    let basin = (&target.basin).into();
+    // A failure does not concern the append, and the next read of the feed reports it.
+    if let Ok(Some(feed)) = service.feeds().open_feed(&basin).boxed().await {
+        let _ = service.feeds().catch_up(&feed).boxed().await;
+    }
+}
+
 /// The error of a remote stream for a call that it cannot serve.
 pub(super) fn needs_store(call: &str) -> Error {
     Error::Invalid(format!(
         "`{call}` needs the store itself, but this stream is connected over HTTP, which serves only events and webhooks: \
          open the store with `Leat::open` for this call"
     ))
-}
-
-async fn set_up_in(service: &Service, target: &StreamRef) -> Result<Option<u64>> {
-    let StreamRef { basin, name, .. } = target;
-    let unless_existing = |error| match error {
-        ServiceError::AlreadyExists { .. } => Ok(()),
-        error => Err(error),
-    };
-    let config = BasinConfig::event_store();
-    let forever = config.default_stream_config;
-    let created = service
-        .basins()
-        .create_basin(basin, config, None)
-        .boxed()
-        .await;
-    created.map(drop).or_else(unless_existing)?;
-    let created = service
-        .streams()
-        .create_stream(basin, name, forever, None)
-        .boxed()
-        .await;
-    created.map(drop).or_else(unless_existing)?;
-    let config = service.streams().stream_config(basin, name).boxed().await?;
-    Ok(config.retention_policy.age_secs())
 }

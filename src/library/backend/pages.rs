@@ -7,6 +7,7 @@ use futures::FutureExt;
 
 use crate::client::RemoteReader;
 use crate::library::backend::failure::error_of;
+use crate::library::copies::restore_timestamp;
 use crate::library::event_error::EventResult;
 use crate::service::{Service, events::EventReader, s2::StreamRef};
 use crate::types::event::{Declined, Direction, EventPage, EventRead};
@@ -48,13 +49,17 @@ impl PageReader {
         &mut self,
         limit: usize,
     ) -> EventResult<Result<EventPage, Declined>> {
-        match self {
-            Self::Embedded(reader) => Ok(reader.try_next_page(limit).boxed().await?),
+        let mut page = match self {
+            Self::Embedded(reader) => reader.try_next_page(limit).boxed().await?,
             Self::Remote(reader) => {
                 let page = reader.next_page(limit).boxed().await;
-                page.map_err(error_of(&reader.stream))
+                page.map_err(error_of(&reader.stream))?
             }
+        };
+        if let Ok(page) = &mut page {
+            page.events.iter_mut().for_each(restore_timestamp);
         }
+        Ok(page)
     }
 
     /// Waits until the next page may have news, but at most for a minute.

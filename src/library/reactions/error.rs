@@ -48,6 +48,9 @@ impl ReactionError {
     }
 
     /// Says that no event can work for now, as when a service is down or limits its rate.
+    ///
+    /// Use it also for a refused connection or a timeout: `.map_err(ReactionError::unavailable)?`. With a bare `?`, such an
+    /// error counts against the event, so an outage can park good events.
     pub fn unavailable(cause: impl Into<Cause>) -> Self {
         Self::new(FailureKind::Unavailable, cause.into())
     }

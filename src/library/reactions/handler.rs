@@ -41,7 +41,7 @@ impl<E: DomainEvent> Handler<E> {
             }),
             parallelism: Parallelism {
                 concurrency: 1,
-                key_prefix: String::new(),
+                key_prefix: None,
             },
             report: FailureReport::Error,
             poll_interval: POLL_INTERVAL,
@@ -104,11 +104,26 @@ impl<E: DomainEvent> Handler<E> {
     ///
     /// If `concurrency` is 0.
     #[track_caller]
-    pub fn in_parallel(mut self, concurrency: usize, key_prefix: impl Into<String>) -> Self {
+    pub fn in_parallel(self, concurrency: usize, key_prefix: impl Into<String>) -> Self {
+        self.with_parallelism(concurrency, Some(key_prefix.into()))
+    }
+
+    /// Like [`in_parallel`](Self::in_parallel), for a handler of the feed: the events of each stream keep their order.
+    ///
+    /// # Panics
+    ///
+    /// If `concurrency` is 0.
+    #[track_caller]
+    pub fn in_parallel_by_stream(self, concurrency: usize) -> Self {
+        self.with_parallelism(concurrency, None)
+    }
+
+    #[track_caller]
+    fn with_parallelism(mut self, concurrency: usize, key_prefix: Option<String>) -> Self {
         assert!(concurrency > 0, "`concurrency` must be at least 1");
         self.parallelism = Parallelism {
             concurrency,
-            key_prefix: key_prefix.into(),
+            key_prefix,
         };
         self
     }

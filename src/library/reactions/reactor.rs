@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
 
+use crate::library::copies::{restore_timestamp, warn_of_reference};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::reactions::envelope::Envelope;
@@ -34,7 +35,7 @@ pub(super) type Reaction<T, E> = Arc<
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ReactionContext<E> {
-    /// The stream of the handler, for reads and commands.
+    /// The stream of the handler, for reads and commands. [`EventStream::for_stream`] leads from a feed to the other streams.
     pub stream: EventStream<E>,
     /// The name of the subscription.
     pub subscription: String,
@@ -43,6 +44,8 @@ pub struct ReactionContext<E> {
     /// Whether the event was parked, and now comes after later ones.
     pub is_resent: bool,
     /// The history to which the event's position belongs. It changes when the stream is restored.
+    ///
+    /// So keep both out of the id of an effect, and use one that names the effect once, such as `refund:<payment>`.
     pub history: Option<History>,
     end: Deadline,
 }
@@ -50,7 +53,7 @@ pub struct ReactionContext<E> {
 impl<E> ReactionContext<E> {
     /// The time until the handler must respond. A reaction that still runs then is cancelled, and its event has failed.
     ///
-    /// Use it as the timeout of a request to another service, and report that timeout as
+    /// Use it as the timeout of a request to another service, and report that timeout or a refused connection as
     /// [`ReactionError::unavailable`].
     #[must_use]
     pub fn time_left(&self) -> Duration {
@@ -230,6 +233,7 @@ impl<E: DomainEvent> Reactor<E> {
         if stored.is_erased && envelope.has_timers() {
             return Ok(());
         }
+        warn_of_reference(&self.stream.untyped().target.basin, &stored);
         let event = self.stream.codec.decode(stored)?;
         let reaction = self.reactions.get(&envelope.subscription);
         reaction.expect("`open` has checked the name")(event, context).await
@@ -237,8 +241,10 @@ impl<E: DomainEvent> Reactor<E> {
 
     /// The whole event, which is read from the stream if it was too large to send. `None` if it has expired.
     async fn resolve(&self, sent: &SentEvent) -> EventResult<Option<StoredEvent>> {
+        let mut received = sent.to_stored();
+        restore_timestamp(&mut received);
         if !sent.is_reference {
-            return Ok(sent.expired.is_none().then(|| sent.to_stored()));
+            return Ok(sent.expired.is_none().then_some(received));
         }
         let read = EventRead::default()
             .after(sent.position.checked_sub(1))
@@ -249,7 +255,9 @@ impl<E: DomainEvent> Reactor<E> {
         };
         match matches.next_with_command().await? {
             // The placeholder of a repair need not have the timestamp of its event.
-            Some(event) if event.is_lost || event.timestamp == sent.timestamp => Ok(Some(event)),
+            Some(event) if event.is_lost || event.timestamp == received.timestamp => {
+                Ok(Some(event))
+            }
             None if matches.oldest() > sent.position => Ok(None),
             // A message can outlast its stream, and the position then belongs to another event.
             _ => Err(Declined::OtherHistory.into()),

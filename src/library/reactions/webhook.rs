@@ -25,6 +25,7 @@ use crate::library::reactions::schedule::Schedule;
 use crate::library::reactions::signatures::Signature;
 use crate::library::typed::DomainEvent;
 use crate::service::subscriptions::TIMEOUT_MS_MAX;
+use crate::types::sent_event::SentEvent;
 
 /// The largest `batch_bytes` of a subscription.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -37,7 +38,8 @@ const KEYLESS_EVENTS_MIN: usize = 10;
 #[derive(Clone, Debug)]
 pub(super) struct Parallelism {
     pub(super) concurrency: usize,
-    pub(super) key_prefix: String,
+    /// With `None`, the events of each stream keep their order.
+    pub(super) key_prefix: Option<String>,
 }
 
 pub(super) struct Webhook<'a, E> {
@@ -172,6 +174,9 @@ impl<E: DomainEvent> Webhook<'_, E> {
             concurrency,
             key_prefix,
         } = self.parallelism;
+        let Some(key_prefix) = key_prefix else {
+            return schedule_by_stream(envelope, *concurrency);
+        };
         let keys = envelope.events.iter().map(|event| event.keys(key_prefix));
         let lacks_keys = || keys.clone().flatten().all(|keys| keys.is_empty());
         if *concurrency > 1 && keys.len() >= KEYLESS_EVENTS_MIN && lacks_keys() {
@@ -185,6 +190,20 @@ impl<E: DomainEvent> Webhook<'_, E> {
         }
         Schedule::new(keys, *concurrency)
     }
+}
+
+fn schedule_by_stream(envelope: &Envelope, concurrency: usize) -> Schedule<Failure> {
+    static WARNING: Once = Once::new();
+    let keys = envelope.events.iter().map(SentEvent::stream_keys);
+    if concurrency > 1 && keys.clone().flatten().any(|keys| keys.is_empty()) {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                subscription = envelope.subscription,
+                "the events come from one stream, so `in_parallel_by_stream` runs them one at a time: use `in_parallel` with the prefix of a tag, such as `order:`"
+            );
+        });
+    }
+    Schedule::new(keys, concurrency)
 }
 
 /// Whether another reaction may begin. A sender that names no attempt repeats unfinished batches as a whole, so its

@@ -380,16 +380,20 @@ impl<'a> Subscriber<'a> {
         if Box::pin(manage.has_ended(&found)).await? {
             return Ok(None);
         }
-        self.check_is_own(found.settings.stream.as_deref())?;
+        self.check_is_own(found.settings.stream.as_deref()).await?;
         Ok(Some(found))
     }
 
     /// Fails unless the subscription follows this stream. `followed` is `None` for the feed.
-    fn check_is_own(&self, followed: Option<&str>) -> EventResult<()> {
-        let own = self.stream.target.name.as_str();
+    async fn check_is_own(&self, followed: Option<&str>) -> EventResult<()> {
+        let Stream {
+            backend, target, ..
+        } = self.stream;
+        let own = target.name.as_str();
         match followed {
             Some(stream) if stream == own => Ok(()),
             Some(other) => Err(self.differs(&format!("follows `{other}`, and not `{own}`"))),
+            None if backend.is_feed(target).await? => Ok(()),
             None => Err(self.differs(&format!("follows the feed, and not `{own}`"))),
         }
     }
@@ -508,7 +512,12 @@ fn is_same_query(one: &Query, other: &Query) -> bool {
     let unordered = |query: &Query| -> BTreeSet<_> {
         let items = query.items().iter().cloned();
         items
-            .map(|item| [item.types, item.tags].map(BTreeSet::from_iter))
+            .map(|item| {
+                (
+                    [item.types, item.tags].map(BTreeSet::from_iter),
+                    item.stream,
+                )
+            })
             .collect()
     };
     (one.is_unrestricted() && other.is_unrestricted()) || unordered(one) == unordered(other)

@@ -62,7 +62,7 @@ impl Subscriber<'_> {
         let found = RemoteSubscription::new(remote, &self.name).find().await;
         let found = found.map_err(error_of(remote))?;
         if let Some(found) = &found {
-            self.check_is_own(found.setting("stream").as_str())?;
+            self.check_is_own(found.setting("stream").as_str()).await?;
         }
         Ok(found)
     }

@@ -26,6 +26,9 @@ const ROUND_TIME: Duration = Duration::from_secs(20);
 /// The time of a store in memory, for [`Builder::test_clock`](crate::Builder::test_clock). It stands still until the
 /// test moves it. Clones share the time.
 ///
+/// A feed has the appends of a test in their order. Only appends from before its [setup](crate::typed::EventStream::set_up),
+/// or through a router, need the clock to [advance](Self::advance) between two streams.
+///
 /// ```
 /// # use std::time::Duration;
 /// # use leat::reactions::{Handler, Subscription};

@@ -4,13 +4,14 @@
 
 use std::fmt::Debug;
 
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 
 use crate::library::Leat;
 use crate::library::event_error::{CommandError, EventResult};
 use crate::library::testing::clock::TestClock;
 use crate::library::typed::{DomainEvent, EventDraft, EventStream};
-use crate::types::event::EventRead;
+use crate::service::s2::StreamRef;
+use crate::types::{event::EventRead, stream::ListRequest};
 
 /// Begins the test of a command on a new stream in memory, which has these events.
 ///
@@ -34,6 +35,7 @@ use crate::types::event::EventRead;
 pub fn given<E: DomainEvent>(events: impl IntoIterator<Item = E>) -> Scenario<E> {
     Scenario {
         events: events.into_iter().map(EventDraft::new).collect(),
+        stream: "events".to_owned(),
         clock: TestClock::new(),
     }
 }
@@ -43,6 +45,7 @@ pub fn given<E: DomainEvent>(events: impl IntoIterator<Item = E>) -> Scenario<E>
 #[must_use = "the test needs `when` and `then`"]
 pub struct Scenario<E> {
     events: Vec<EventDraft<E>>,
+    stream: String,
     clock: TestClock,
 }
 
@@ -50,6 +53,12 @@ impl<E: DomainEvent> Scenario<E> {
     /// Adds an event, which may be an [`EventDraft`] with further tags.
     pub fn and(mut self, event: impl Into<EventDraft<E>>) -> Self {
         self.events.push(event.into());
+        self
+    }
+
+    /// Names the stream of the given and the expected events, for a command that opens it with [`EventStream::for_stream`].
+    pub fn in_stream(mut self, name: impl Into<String>) -> Self {
+        self.stream = name.into();
         self
     }
 
@@ -63,7 +72,8 @@ impl<E: DomainEvent> Scenario<E> {
     ///
     /// # Panics
     ///
-    /// If the given events cannot be appended, or the new ones cannot be read.
+    /// If the given events cannot be appended, if the new ones cannot be read, or if the command appends to
+    /// [another stream](Self::in_stream).
     pub async fn when<T, X>(
         self,
         command: impl AsyncFnOnce(&EventStream<E>) -> Result<T, X>,
@@ -80,13 +90,14 @@ impl<E: DomainEvent> Scenario<E> {
         leat: &Leat,
         command: impl AsyncFnOnce(&EventStream<E>) -> Result<T, X>,
     ) -> EventResult<CommandOutcome<E, T, X>> {
-        let stream = EventStream::new(leat, "test-basin", "events")?;
+        let stream = EventStream::new(leat, "test-basin", &self.stream)?;
         stream.set_up().await?;
         let mut last_given = None;
         for event in self.events {
             last_given = Some(stream.append([event]).await?.last);
         }
         let result = command(&stream).await;
+        assert_is_only_stream(leat, &stream.untyped().target).await?;
         let mut reader = stream.read(EventRead::default().after(last_given)).await?;
         let mut events = Vec::new();
         while let Some(event) = reader.try_next().await? {
@@ -94,6 +105,21 @@ impl<E: DomainEvent> Scenario<E> {
         }
         Ok(CommandOutcome { result, events })
     }
+}
+
+/// A test that expects no events would otherwise pass, whatever the command has appended elsewhere.
+async fn assert_is_only_stream(leat: &Leat, own: &StreamRef) -> EventResult<()> {
+    let streams = leat.service().streams();
+    let listed = streams.list_streams(&own.basin, ListRequest::after(None));
+    for stream in listed.boxed().await?.items {
+        assert!(
+            stream.name == own.name,
+            "the command has appended to the stream `{}`, but the test watches `{}`: name the stream with `in_stream`, or test several streams with a `TestClock`",
+            stream.name,
+            own.name
+        );
+    }
+    Ok(())
 }
 
 /// What the command of a test has returned and appended.

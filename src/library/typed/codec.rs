@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use crate::library::command::TypedEvents;
 use crate::library::command_id::{is_same_data, take_command_id};
+use crate::library::copies::{ONLY_REFERENCE, is_reference};
 use crate::library::event_error::{ErasedEvent, EventError, EventResult, UnknownEvent};
 use crate::library::typed::declaration::Declaration;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
@@ -153,6 +154,7 @@ impl<E: DomainEvent> Codec<E> {
         if stored.is_lost {
             return Err(EventError::Lost { position });
         }
+        let stream_position = stored.stream_position();
         let command_id = take_command_id(&mut stored);
         let data = if stored.is_erased {
             stored.metadata.clear();
@@ -173,6 +175,7 @@ impl<E: DomainEvent> Codec<E> {
             data,
             position,
             stream: stored.stream,
+            stream_position,
             timestamp: stored.timestamp,
             event_type,
             tags: stored.tags,
@@ -193,7 +196,11 @@ impl<E: DomainEvent> Codec<E> {
                 None if event_type.is_empty() => Err(EventError::bad_event(
                     position,
                     "",
-                    "the record has no type, so only `DomainEvent::UNDECLARED` can receive it",
+                    if stored.stream.is_some() {
+                        "this change in the feed has no type, as when a stream is created: name the types or tags of your events in the query"
+                    } else {
+                        "the record has no type, so only `DomainEvent::UNDECLARED` can receive it"
+                    },
                 )),
                 None => Err(EventError::UndeclaredType {
                     position,
@@ -216,7 +223,9 @@ impl<E: DomainEvent> Codec<E> {
         let decoded = if declaration.stored_names.contains(&event_type) {
             let converted = declaration.convert(stored.data.clone(), version);
             let explain = |why| {
-                if version == declaration.version {
+                if is_reference(stored) {
+                    ONLY_REFERENCE.to_owned()
+                } else if version == declaration.version {
                     why
                 } else {
                     format!("after the conversion from its version {version}, {why}")

@@ -155,7 +155,9 @@ pub struct RecordedEvent<E> {
     pub position: u64,
     /// In a feed, the stream that the event comes from.
     pub stream: Option<String>,
-    /// The time of the append, in milliseconds since 1970.
+    /// In a feed, the position of the event in its own stream.
+    pub stream_position: Option<u64>,
+    /// The time of the append, in milliseconds since 1970. In a feed, it is that of the original, so the times need not ascend.
     pub timestamp: u64,
     /// The name of the variant, which is also known for an erased event.
     pub event_type: String,
@@ -167,6 +169,6 @@ pub struct RecordedEvent<E> {
     pub command_id: Option<String>,
     /// The due time of a timer in milliseconds since 1970, rounded up to a second.
     pub due_at: Option<u64>,
-    /// The application's own metadata.
+    /// The application's own metadata. A feed adds four names that begin with `leat-`, which appends leave out again.
     pub metadata: Vec<Header>,
 }

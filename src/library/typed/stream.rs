@@ -42,7 +42,8 @@ impl<E: DomainEvent> EventStream<E> {
     }
 
     /// The handle of a stream on a server or function, such as `http://127.0.0.1:4437`, with its access token. It sends no
-    /// request. Create it once and clone it, because only clones share connections and cached states. The client uses
+    /// request. Create it once, because only its clones and the handles from [`for_stream`](Self::for_stream) share
+    /// connections and cached states. The client uses
     /// HTTP/1.1, so each running request and each waiting follower holds a connection.
     ///
     /// Events, models, commands, read models and webhooks work as with [`new`](Self::new). Plain records and
@@ -89,6 +90,18 @@ impl<E: DomainEvent> EventStream<E> {
         })
     }
 
+    /// The handle of another stream in the same basin, such as that of one aggregate. It sends no request, and fails only
+    /// if the name is invalid.
+    ///
+    /// It shares the connections, cached states and settings of this handle, so make one whenever you need it.
+    pub fn for_stream(&self, name: &str) -> Result<Self, EventError> {
+        Ok(Self {
+            stream: self.stream.for_stream(name)?,
+            beginning: self.beginning,
+            codec: self.codec.clone(),
+        })
+    }
+
     /// Names the version of the code that models run, such as your git commit. See [`Stream::with_code_version`].
     #[must_use]
     pub fn with_code_version(mut self, version: impl Into<String>) -> Self {
@@ -119,6 +132,11 @@ impl<E: DomainEvent> EventStream<E> {
 
     /// Creates the basin and the stream if they are missing, so that events never expire. Call it once for each
     /// deployment. It changes nothing that exists, and logs a warning if the stream deletes events.
+    ///
+    /// On `$all`, it enables the feed of the basin instead, with history and an index, and the first append to any other
+    /// stream creates that stream. It warns about each existing setting that differs. If `$all` is an ordinary stream, or
+    /// the feed has another name, it warns and creates nothing. In a large basin, the call can fail as
+    /// [unavailable](EventError::is_unavailable) before it is done, and the next one continues.
     pub async fn set_up(&self) -> Result<(), EventError> {
         self.stream.create_for_events().boxed().await
     }
@@ -263,7 +281,7 @@ impl<E: DomainEvent> EventStream<E> {
     ) -> EventResult<Appended> {
         let events = events.into_iter().map(with_clear_last_tag).collect();
         let appended = self.stream.append_as_given(events, condition).await;
-        self.stream.backend.announce_appends().await;
+        self.stream.announce_appends().await;
         appended
     }
 
@@ -343,7 +361,8 @@ impl<E: DomainEvent> EventStream<E> {
     /// Creates a subscription, which sends events to a [`Handler`](crate::reactions::Handler). Call it at each
     /// deployment: an existing subscription keeps its position and its parked events, and gets the given settings.
     ///
-    /// All streams of a basin share the names of subscriptions. A handler cannot follow the feed.
+    /// All streams of a basin share the names of subscriptions. A subscription of the feed gets the events of all
+    /// streams, and cannot have a [delay](Subscription::delay).
     pub async fn subscribe(
         &self,
         name: &str,

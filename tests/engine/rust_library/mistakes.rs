@@ -6,7 +6,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leat::reactions::Subscription;
 use leat::typed::{
     CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
 };
@@ -212,7 +211,7 @@ async fn an_event_with_an_id_and_another_order_gets_the_advice_of_a_sorted_set()
 }
 
 #[tokio::test]
-async fn a_feed_names_the_stream_of_each_event_and_refuses_a_handler() {
+async fn a_feed_names_the_stream_of_each_event() {
     let leat = new_store().await;
     let shop = shop_in(&leat).await;
     let basin = leat.basin(BASIN).unwrap();
@@ -223,9 +222,6 @@ async fn a_feed_names_the_stream_of_each_event_and_refuses_a_handler() {
         let event = source.last(QueryItem::of_type("paid")).await.unwrap();
         assert_eq!(event.unwrap().stream.as_deref(), expected);
     }
-    let refused = feed.subscribe("mails", Subscription::to_handler()).await;
-    let error = refused.unwrap_err();
-    assert!(error.to_string().contains("each of its streams"), "{error}");
 }
 
 #[tokio::test]

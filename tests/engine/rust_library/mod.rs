@@ -7,6 +7,7 @@ mod declarations;
 mod delivery_queue;
 mod deployments;
 mod event_scenarios;
+mod feeds;
 mod handlers;
 mod library;
 mod mistakes;

@@ -111,6 +111,9 @@ async fn a_read_between_two_times_fails_if_it_could_miss_an_event(side: Side) {
     operator.append([trim]).await.unwrap();
     tokio::time::sleep(Duration::from_secs(11)).await;
     assert_eq!(positions(from(times[2])).await.unwrap(), [2, 3]);
+    let advice = positions(period.clone()).await.unwrap_err().to_string();
+    assert!(advice.contains("`from_time` needs `after(0)`"), "{advice}");
+    assert_eq!(positions(period.clone().after(0)).await.unwrap(), [1, 2]);
     assert!(matches!(
         positions(period).await,
         Err(EventError::Declined(Declined::EventsGone { oldest: 1 }))

@@ -14,6 +14,7 @@ use futures::FutureExt;
 use crate::library::Stream;
 use crate::library::backend::{Backend, PageReader};
 use crate::library::command_id::warn_of_copied_tags;
+use crate::library::copies::warn_of_reference;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::Beginning;
 use crate::library::typed::codec::Codec;
@@ -139,6 +140,7 @@ impl<E: DomainEvent> Source<E> {
         // An event that cannot be decoded fails only the batch that has nothing before it.
         let mut events = Vec::with_capacity(page.events.len());
         for stored in page.events {
+            warn_of_reference(&self.stream.target.basin, &stored);
             match (self.codec.decode(stored), events.last()) {
                 (Ok(event), _) => events.push(event),
                 (Err(error), None) if steps.is_empty() => return Err(error),
@@ -268,7 +270,7 @@ fn progress_after(page: &EventPage) -> EventResult<Option<Progress>> {
         (None, _) => Ok(None),
         (Some(position), Some(mark)) => Ok(Some(Progress::new(position, mark))),
         (Some(_), None) => {
-            let why = "a read model needs an index of its stream to learn of erasures: start one with `Stream::build_index`";
+            let why = "a read model needs an index of its stream to learn of erasures: start one with `Stream::build_index`, or on `$all` with `set_up`";
             Err(Error::invalid(why.to_owned()).into())
         }
     }

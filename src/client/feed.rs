@@ -1,0 +1,141 @@
+//! The requests that recognise and set up the feed of a basin.
+
+use async_trait::async_trait;
+use http::Method;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::client::connection::Response;
+use crate::client::failure::Failure;
+use crate::client::feed_setup::{FEED_NAME, FeedSteps, FoundBasin, FoundFeed, set_up_feed};
+use crate::client::request::Request;
+use crate::client::stream::{RemoteStream, is_denied};
+use crate::client::wire::{Page, Retention};
+use crate::types::feed::FeedState;
+
+#[derive(Deserialize)]
+struct FeedJson {
+    name: String,
+    state: String,
+    history: bool,
+    bodies: bool,
+    retention_policy: Option<Retention>,
+}
+
+impl From<FeedJson> for FoundFeed {
+    fn from(json: FeedJson) -> Self {
+        Self {
+            name: json.name,
+            state: match json.state.as_str() {
+                "enabling" => FeedState::Enabling,
+                "removing" => FeedState::Removing,
+                _ => FeedState::Active,
+            },
+            has_history: json.history,
+            has_bodies: json.bodies,
+            retention_secs: json.retention_policy.and_then(|policy| policy.age),
+        }
+    }
+}
+
+impl RemoteStream {
+    /// Runs [`set_up_feed`]. A token without those permissions is enough if it can see the stream.
+    pub(crate) async fn set_up_feed(&self) -> Result<(), Failure> {
+        let denial = match set_up_feed(self, &self.basin).await {
+            Err(failure) if is_denied(&failure) => failure,
+            outcome => return outcome,
+        };
+        if self.page_if_readable().await?.is_some() || self.has_stream().await? {
+            return Ok(());
+        }
+        Err(denial)
+    }
+
+    /// Asks whether this stream is a feed, with a filter that only a feed accepts. If the token may not read the stream,
+    /// its name decides.
+    pub(crate) async fn is_feed(&self) -> Result<bool, Failure> {
+        match self.empty_page("&types=record").await {
+            Ok(page) => Ok(page.body.0.history.is_some() && !page.is_for_tenant()),
+            Err(failure) if is_denied(&failure) => Ok(self.name.as_str() == FEED_NAME),
+            Err(failure) if is_missing(&failure) || failure.code() == "invalid" => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn empty_page(&self, filter: &str) -> Result<Response<Page>, Failure> {
+        let path = format!("{}&before=0&limit=1{filter}", self.path("events"));
+        self.fetch_response(Request::new(path, None)).await
+    }
+
+    fn feed_path(&self) -> String {
+        format!("basins/{}/feed", self.basin)
+    }
+}
+
+#[async_trait]
+impl FeedSteps for RemoteStream {
+    type Error = Failure;
+
+    async fn find_feed_or_create_basin(&self) -> Result<Option<FoundFeed>, Failure> {
+        let request = Request::new(self.feed_path(), None);
+        match self.fetch::<FeedJson>(request).await {
+            Ok(feed) => Ok(Some(feed.into())),
+            Err(failure) if failure.code() == "feed_not_found" => Ok(None),
+            Err(failure) if is_missing(&failure) => self.create_basin().await.map(|()| None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn has_stream(&self) -> Result<bool, Failure> {
+        match self.retention_secs().await {
+            Ok(_) => Ok(true),
+            Err(failure) if is_missing(&failure) || is_denied(&failure) => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn enable_feed(&self, begun: Option<FoundFeed>) -> Result<FoundFeed, Failure> {
+        let settings = match begun {
+            // Omitted settings keep their values.
+            Some(_) => json!({}),
+            None => json!({"history": true, "retention_policy": {"infinite": {}}}),
+        };
+        let request =
+            Request::new(self.feed_path(), Some(settings.to_string())).with_method(Method::PUT);
+        Ok(self.send::<FeedJson>(request).await?.body.into())
+    }
+
+    async fn load_basin(&self) -> Result<FoundBasin, Failure> {
+        #[derive(Deserialize)]
+        struct Config {
+            create_stream_on_append: bool,
+            default_stream_config: Option<Defaults>,
+        }
+
+        #[derive(Deserialize)]
+        struct Defaults {
+            retention_policy: Option<Retention>,
+        }
+
+        let request = Request::new(format!("basins/{}", self.basin), None);
+        let config: Config = self.fetch(request).await?;
+        let defaults = config.default_stream_config;
+        Ok(FoundBasin {
+            creates_on_append: config.create_stream_on_append,
+            retention_secs: defaults.and_then(|defaults| defaults.retention_policy?.age),
+        })
+    }
+
+    async fn ensure_index(&self) -> Result<(), Failure> {
+        match self.empty_page("").await {
+            // Only an indexed stream has an edition. With a tenant's token, the name means another stream.
+            Ok(page) if page.body.0.edition.is_some() || page.is_for_tenant() => Ok(()),
+            Err(failure) if !is_denied(&failure) => Err(failure),
+            Ok(_) | Err(_) => self.build_index().await.map(drop),
+        }
+    }
+}
+
+fn is_missing(failure: &Failure) -> bool {
+    matches!(failure.code(), "basin_not_found" | "stream_not_found")
+}

@@ -1,0 +1,98 @@
+//! Creates a basin with an indexed feed, as far as they are missing, and warns about settings that differ.
+//!
+//! Each step reads first. So the setup changes nothing that an operator has chosen, a complete one costs no write, and
+//! the next call finishes an interrupted one. The library runs the same steps on a store of its own.
+
+use async_trait::async_trait;
+
+use crate::types::config::RETENTION_AGE_SECS_DEFAULT;
+use crate::types::feed::FeedState;
+use crate::types::name::BasinName;
+
+/// The default name of a feed. An ordinary stream can have it too, and a feed can have another.
+pub(crate) const FEED_NAME: &str = "$all";
+
+/// The settings and the state of a basin's feed.
+pub(crate) struct FoundFeed {
+    pub(crate) name: String,
+    pub(crate) state: FeedState,
+    pub(crate) has_history: bool,
+    pub(crate) has_bodies: bool,
+    pub(crate) retention_secs: Option<u64>,
+}
+
+/// How a basin treats new streams.
+pub(crate) struct FoundBasin {
+    pub(crate) creates_on_append: bool,
+    pub(crate) retention_secs: Option<u64>,
+}
+
+/// The steps of [`set_up_feed`], on the stream [`FEED_NAME`] of one basin.
+#[async_trait]
+pub(crate) trait FeedSteps: Sync {
+    type Error: Send;
+
+    /// Loads the feed. If the basin is missing, creates one for events.
+    async fn find_feed_or_create_basin(&self) -> Result<Option<FoundFeed>, Self::Error>;
+    async fn has_stream(&self) -> Result<bool, Self::Error>;
+    /// Finishes a feed that has `begun`, or else enables one with history and infinite retention.
+    async fn enable_feed(&self, begun: Option<FoundFeed>) -> Result<FoundFeed, Self::Error>;
+    async fn load_basin(&self) -> Result<FoundBasin, Self::Error>;
+    /// Starts an event index, unless the feed has one.
+    async fn ensure_index(&self) -> Result<(), Self::Error>;
+}
+
+/// Creates nothing if an ordinary stream or a feed with another name is in the way.
+pub(crate) async fn set_up_feed<S: FeedSteps>(
+    steps: &S,
+    basin: &BasinName,
+) -> Result<(), S::Error> {
+    let mut found = steps.find_feed_or_create_basin().await?;
+    if found.is_none() && steps.has_stream().await? {
+        // Another process may just have enabled the feed.
+        found = steps.find_feed_or_create_basin().await?;
+        if found.is_none() {
+            tracing::warn!(%basin, "`$all` is an ordinary stream, so `set_up` has not enabled the feed: to get the events of all streams, delete that stream, and call `set_up` again");
+            return Ok(());
+        }
+    }
+    let feed = match found.filter(|feed| feed.state != FeedState::Removing) {
+        Some(FoundFeed { name, .. }) if name != FEED_NAME => {
+            tracing::warn!(%basin, "the feed is named `{name}`, so `set_up` has not created `$all`: open that name instead");
+            return Ok(());
+        }
+        Some(feed) if feed.state == FeedState::Active => feed,
+        begun => steps.enable_feed(begun).await?,
+    };
+    feed.warn_of_differences(basin);
+    steps.load_basin().await?.warn_of_differences(basin);
+    steps.ensure_index().await
+}
+
+impl FoundFeed {
+    fn warn_of_differences(&self, basin: &BasinName) {
+        if let Some(seconds) = self.retention_secs {
+            tracing::warn!(%basin, "the feed deletes events after {seconds} seconds: give it an infinite `retention_policy`");
+        }
+        if !self.has_history {
+            tracing::warn!(%basin, "the feed was enabled without history, so it lacks the events from before that: to get them, remove the feed, and call `set_up` again");
+        }
+        if !self.has_bodies {
+            tracing::warn!(%basin, "the feed was enabled without bodies, so its events have no data: to get it, remove the feed, and call `set_up` again");
+        }
+    }
+}
+
+impl FoundBasin {
+    fn warn_of_differences(&self, basin: &BasinName) {
+        if !self.creates_on_append {
+            tracing::warn!(%basin, "the basin does not create streams on append: set its `create_stream_on_append`, or call `set_up` for each stream");
+        }
+        // The first event of a stream makes the built-in retention infinite.
+        if let Some(seconds) = self.retention_secs
+            && seconds != RETENTION_AGE_SECS_DEFAULT
+        {
+            tracing::warn!(%basin, "new streams of the basin delete events after {seconds} seconds: give its `default_stream_config` an infinite `retention_policy`");
+        }
+    }
+}
