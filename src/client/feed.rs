@@ -7,7 +7,9 @@ use serde_json::json;
 
 use crate::client::connection::Response;
 use crate::client::failure::Failure;
-use crate::client::feed_setup::{FEED_NAME, FeedSteps, FoundBasin, FoundFeed, set_up_feed};
+use crate::client::feed_setup::{
+    FEED_NAME, FeedSteps, FoundBasin, FoundFeed, set_up_feed, warn_of_ordinary_stream,
+};
 use crate::client::request::Request;
 use crate::client::stream::{RemoteStream, is_denied};
 use crate::client::wire::{Page, Retention};
@@ -39,25 +41,39 @@ impl From<FeedJson> for FoundFeed {
 }
 
 impl RemoteStream {
-    /// Runs [`set_up_feed`]. A token without those permissions is enough if it can see the stream.
+    /// Runs [`set_up_feed`]. A token without those permissions only gets a warning, because an operator may set up the feed.
     pub(crate) async fn set_up_feed(&self) -> Result<(), Failure> {
-        let denial = match set_up_feed(self, &self.basin).await {
-            Err(failure) if is_denied(&failure) => failure,
-            outcome => return outcome,
-        };
-        if self.page_if_readable().await?.is_some() || self.has_stream().await? {
+        let Err(failure) = set_up_feed(self, &self.basin).await else {
             return Ok(());
+        };
+        match failure.code() {
+            // A token that may not see the settings of streams learns only now that the name is taken.
+            "resource_already_exists" => warn_of_ordinary_stream(&self.basin),
+            "permission_denied" if failure.reason().contains("`--read-only`") => {
+                self.page_if_readable().await?.ok_or(failure)?;
+            }
+            "permission_denied" => {
+                if self.probe_feed().await? != Some(true) {
+                    tracing::warn!(basin = %self.basin, cause = failure.reason(), "this token may not check or enable the feed: call `set_up` once with a token that may");
+                }
+            }
+            _ => return Err(failure),
         }
-        Err(denial)
+        Ok(())
     }
 
-    /// Asks whether this stream is a feed, with a filter that only a feed accepts. If the token may not read the stream,
-    /// its name decides.
+    /// Whether this stream is a feed. If the token may not read the stream, its name decides.
     pub(crate) async fn is_feed(&self) -> Result<bool, Failure> {
+        let has_feed_name = self.name.as_str() == FEED_NAME;
+        Ok(self.probe_feed().await?.unwrap_or(has_feed_name))
+    }
+
+    /// Asks whether this stream is a feed, with a filter that only a feed accepts; `None` if the token may not read it.
+    async fn probe_feed(&self) -> Result<Option<bool>, Failure> {
         match self.empty_page("&types=record").await {
-            Ok(page) => Ok(page.body.0.history.is_some() && !page.is_for_tenant()),
-            Err(failure) if is_denied(&failure) => Ok(self.name.as_str() == FEED_NAME),
-            Err(failure) if is_missing(&failure) || failure.code() == "invalid" => Ok(false),
+            Ok(page) => Ok(Some(page.body.0.history.is_some() && !page.is_for_tenant())),
+            Err(failure) if is_denied(&failure) => Ok(None),
+            Err(failure) if is_missing(&failure) || failure.code() == "invalid" => Ok(Some(false)),
             Err(failure) => Err(failure),
         }
     }
@@ -130,6 +146,7 @@ impl FeedSteps for RemoteStream {
         match self.empty_page("").await {
             // Only an indexed stream has an edition. With a tenant's token, the name means another stream.
             Ok(page) if page.body.0.edition.is_some() || page.is_for_tenant() => Ok(()),
+            Err(failure) if failure.code() == "stream_not_found" => Ok(()),
             Err(failure) if !is_denied(&failure) => Err(failure),
             Ok(_) | Err(_) => self.build_index().await.map(drop),
         }

@@ -52,7 +52,7 @@ pub(crate) async fn set_up_feed<S: FeedSteps>(
         // Another process may just have enabled the feed.
         found = steps.find_feed_or_create_basin().await?;
         if found.is_none() {
-            tracing::warn!(%basin, "`$all` is an ordinary stream, so `set_up` has not enabled the feed: to get the events of all streams, delete that stream, and call `set_up` again");
+            warn_of_ordinary_stream(basin);
             return Ok(());
         }
     }
@@ -67,6 +67,10 @@ pub(crate) async fn set_up_feed<S: FeedSteps>(
     feed.warn_of_differences(basin);
     steps.load_basin().await?.warn_of_differences(basin);
     steps.ensure_index().await
+}
+
+pub(super) fn warn_of_ordinary_stream(basin: &BasinName) {
+    tracing::warn!(%basin, "`$all` is an ordinary stream, so `set_up` has not enabled the feed: to get the events of all streams, delete that stream, and call `set_up` again");
 }
 
 impl FoundFeed {

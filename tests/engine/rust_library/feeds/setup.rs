@@ -180,33 +180,65 @@ async fn the_handles_of_many_streams_share_one_connection() {
     assert_eq!(connections.load(Ordering::Relaxed), 1);
 }
 
-#[tokio::test]
-async fn a_restricted_token_can_set_up_but_a_tenant_cannot_read_the_feed() {
-    let leat = Leat::open("memory:").await.unwrap();
-    let router = leat.router(ROOT_TOKEN).unwrap();
+/// Connects to `$all` with a new token. With a `prefix`, that is the token of a tenant.
+async fn connect(leat: &Leat, prefix: &str, ops: &[&str]) -> Shop {
+    let router = leat.router(ROOT_TOKEN).expect("valid");
     let (url, _) = serve(router.clone()).await;
-    let connect = async |id: &str, prefix: &str| {
-        let scope = json!({"basins": {"exact": BASIN}, "streams": {"prefix": prefix}, "ops": ["read", "append"]});
-        let body = json!({"id": id, "scope": scope, "auto_prefix_streams": !prefix.is_empty()});
-        let request = Request::post("/v1/access-tokens")
-            .header("authorization", format!("Bearer {ROOT_TOKEN}"))
-            .header("content-type", "application/json")
-            .body(body.to_string());
-        let response = router.clone().oneshot(request.unwrap()).await.unwrap();
-        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
-        let issued: Value = serde_json::from_slice(&body).unwrap();
-        Shop::connect(&url, issued["access_token"].as_str(), BASIN, "$all").unwrap()
-    };
-    let reader = connect("reader", "").await;
-    reader.set_up().await.unwrap_err();
-    Shop::new(&leat, BASIN, "$all")
-        .unwrap()
-        .set_up()
+    let id = ops.concat();
+    let scope = json!({"basins": {"exact": BASIN}, "streams": {"prefix": prefix}, "ops": ops});
+    let body = json!({"id": id, "scope": scope, "auto_prefix_streams": !prefix.is_empty()});
+    let request = Request::post("/v1/access-tokens")
+        .header("authorization", format!("Bearer {ROOT_TOKEN}"))
+        .header("content-type", "application/json")
+        .body(body.to_string());
+    let response = router
+        .oneshot(request.expect("valid"))
         .await
-        .unwrap();
-    reader.set_up().await.unwrap();
+        .expect("valid");
+    let body = to_bytes(response.into_body(), usize::MAX)
+        .await
+        .expect("valid");
+    let issued: Value = serde_json::from_slice(&body).expect("valid");
+    Shop::connect(&url, issued["access_token"].as_str(), BASIN, "$all").expect("valid")
+}
 
-    let tenant = connect("tenant", "tenant-1/").await;
+async fn warnings_with_token(feed: &Shop) -> String {
+    let log = Log::capture();
+    feed.set_up().await.expect("no failure");
+    log.text()
+}
+
+#[tokio::test]
+async fn a_restricted_token_gets_a_warning_unless_it_finds_the_feed() {
+    let leat = Leat::open("memory:").await.unwrap();
+    let all = shop_in(&leat).await.for_stream("$all").unwrap();
+    let reader = connect(&leat, "", &["read", "create-stream"]).await;
+    let log = warnings_with_token(&reader).await;
+    assert!(log.contains("get-basin-config"), "{log}");
+    reader.read(Query::all()).await.unwrap_err();
+
+    all.append([paid(1)]).await.unwrap();
+    let operator = connect(&leat, "", &["get-basin-config", "reconfigure-basin"]).await;
+    let log = warnings_with_token(&operator).await;
+    assert!(log.contains("ordinary stream"), "{log}");
+
+    all.untyped().delete().await.unwrap();
+    all.set_up().await.unwrap();
+    assert_eq!(warnings_with_token(&reader).await, "");
+    let writer = connect(&leat, "", &["append", "create-stream"]).await;
+    assert!(warnings_with_token(&writer).await.contains("may not check"));
+
+    let basin = leat.basin(BASIN).unwrap();
+    basin.ensure(BasinConfig::default()).await.unwrap();
+    let tenant = connect(&leat, "tenant-1/", &["read", "get-basin-config"]).await;
+    assert!(warnings_with_token(&tenant).await.contains("on append"));
+}
+
+#[tokio::test]
+async fn a_tenant_cannot_read_the_feed() {
+    let leat = Leat::open("memory:").await.unwrap();
+    assert_eq!(warnings_of_set_up(Side::Embedded, &leat).await, "");
+    let tenant = connect(&leat, "tenant-1/", &["read", "append"]).await;
     tenant.set_up().await.unwrap();
     let order = tenant.for_stream("order-1").unwrap();
     assert_eq!(events_of(&order, Query::all()).await, []);
