@@ -154,6 +154,36 @@ impl StreamEvents<'_> {
         Ok(page)
     }
 
+    /// Like a brief [`StreamEvents::read`], but also finds the trimmed and expired records that no sweep has removed yet.
+    /// The page's `oldest` is the first of those. Matches below it may be missing.
+    pub(crate) async fn read_held(
+        self,
+        version: &Arc<ManifestVersion>,
+        pattern: Pattern<'_>,
+        range: Range<u64>,
+        limit: Limit,
+    ) -> Result<MatchPage> {
+        let search = Search {
+            shared: &self.0.versions.shared,
+            version,
+            pattern,
+            direction: Direction::Forwards,
+            missing: None,
+        };
+        let mut oldest = version.doc.first_held();
+        let held = range.start.max(oldest).min(range.end)..range.end;
+        let found = search.run_with(held, limit, Effort::Brief).await?;
+        if found.has_used_index {
+            // A segment that was built from a newer version lacks the records that were removed meanwhile (I-42).
+            oldest = oldest.max(self.0.refresh_live().await?.doc.first_held());
+        }
+        Ok(MatchPage {
+            records: found.records,
+            rest: found.rest,
+            oldest,
+        })
+    }
+
     /// Loads into the cache what a read of a query from the start of a version needs first.
     pub(crate) async fn load_ahead(self, version: &Arc<ManifestVersion>, query: &Query) {
         let search = Search {

@@ -10,20 +10,19 @@
 
 use std::ops::Range;
 
-use crate::engine::HeldRange;
+use crate::engine::{Limit, StreamEvents};
 use crate::runtime::telemetry::SUBSCRIPTION_EXPIRED;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
-use crate::storage::format::amount::Amount;
 use crate::storage::format::subscription::{Entry, Settings, Subscription};
 use crate::types::feed::FeedEvent;
-use crate::types::limits::BATCH_METERED_BYTES_MAX;
-use crate::types::query::{self, Query};
-use crate::types::record::{Header, SequencedRecord};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::query::Pattern;
+use crate::types::record::SequencedRecord;
 
-/// Largest number of reads for the test of one gap. A longer gap counts as a loss.
-const READS_MAX: usize = 32;
+/// Largest number of searches for the test of one gap. A gap that needs more counts as a loss.
+const SEARCHES_MAX: usize = 32;
 
 /// Number of the events in the gap at a subscription's position, or 0 if that gap is harmless.
 pub(super) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u64> {
@@ -43,61 +42,49 @@ pub(super) async fn may_select(
     settings: &Settings,
     gap: Range<u64>,
 ) -> Result<bool> {
-    if source.feed.is_none() {
-        let query = settings.to_query();
-        return may_contain(source, gap, |record| is_match(&query, &record)).await;
-    }
+    let query = settings.to_query();
     let selects = settings.selector();
     // The placeholder of a repair does not parse, and may stand for any event.
     let is_selected = |record: SequencedRecord| {
-        FeedEvent::parse(&record).is_none_or(|event| selects(&(event, record)))
+        source.feed.is_none()
+            || FeedEvent::parse(&record).is_none_or(|event| selects(&(event, record)))
     };
-    may_contain(source, gap, is_selected).await
+    may_contain(source, gap, Pattern::Query(&query), is_selected).await
 }
 
-/// Whether a record of a followed stream is an event that matches the query.
-pub(super) fn is_match(query: &Query, record: &SequencedRecord) -> bool {
-    Header::terms(&record.headers, query::Source::Stream).is_some_and(|terms| query.matches(&terms))
-}
-
-/// Whether a range of trimmed or expired records has a needed one, or can no longer be tested.
+/// Whether a range of trimmed or expired records has a needed match of the pattern, or can no longer be tested.
 pub(super) async fn may_contain(
     source: &Source,
     mut gone: Range<u64>,
+    pattern: Pattern<'_>,
     is_needed: impl Fn(SequencedRecord) -> bool,
 ) -> Result<bool> {
     if gone.is_empty() {
         return Ok(false);
     }
     let version = source.version()?;
+    let events = StreamEvents(&source.stream);
+    let limit = Limit {
+        count: BATCH_RECORDS_MAX,
+        bytes: BATCH_METERED_BYTES_MAX,
+    };
     if gone.start < version.doc.first_held() {
         return Ok(true);
     }
-    let engine = &source.subscriptions.context.engine;
-    let memory = engine.hold_batch(BATCH_METERED_BYTES_MAX).await;
-    let _memory = memory.map_err(|error| source.failed(error))?;
-    for _ in 0..READS_MAX {
-        let wanted = HeldRange {
-            from: gone.start,
-            until_ms: u64::MAX,
-            amount: Amount::BATCH,
-        };
-        let read = Box::pin(source.stream.read_held(&version.doc, wanted, None)).await;
-        let records = match read.map_err(|error| source.failed(error)) {
-            Ok(records) => records,
+    for _ in 0..SEARCHES_MAX {
+        let read = Box::pin(events.read_held(&version, pattern, gone.clone(), limit)).await;
+        let page = match read.map_err(|error| source.failed(error)) {
+            Ok(page) => page,
             Err(error) if error.is_transient() => return Err(error),
             // The chunk may have been removed. Data that nobody can read any more must not stop the deliveries.
             Err(_) => return Ok(true),
         };
-        for held in records {
-            let record = held.record.unpack();
-            if record.seq_num != gone.start || is_needed(record) {
-                return Ok(true);
-            }
-            gone.start += 1;
-            if gone.is_empty() {
-                return Ok(false);
-            }
+        if gone.start < page.oldest || page.records.into_iter().any(&is_needed) {
+            return Ok(true);
+        }
+        gone = page.rest;
+        if gone.is_empty() {
+            return Ok(false);
         }
     }
     Ok(true)

@@ -1,5 +1,6 @@
 //! What the operator learns when events are trimmed or expire before their delivery.
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use leat::store::Operation;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::{Value, json};
@@ -27,10 +28,15 @@ async fn append(leat: &Setup, event_type: &str, count: usize) {
 }
 
 /// Trims the stream `a`, and waits until that takes effect.
-async fn trim(leat: &Setup, first_kept: u8) {
-    let body = format!("\0\0\0\0\0\0\0{}", char::from(first_kept));
-    let command = json!({"records": [{"headers": [["", "trim"]], "body": body}]});
-    leat.client.append("a", command).await.is(200);
+async fn trim(leat: &Setup, first_kept: u64) {
+    let [name, body] =
+        [&b"trim"[..], &first_kept.to_be_bytes()].map(|part| BASE64_STANDARD.encode(part));
+    let command = json!({"records": [{"headers": [["", name]], "body": body}]});
+    let request = leat
+        .client
+        .post("/streams/a/records")
+        .header("s2-format", "base64");
+    request.json(&command).send().await.is(200);
     wait(TRIM_DELAY_MS / 1_000 + 1).await;
 }
 
@@ -205,4 +211,33 @@ async fn each_sweep_reports_waiting_timers_that_were_trimmed_during_a_pause() {
     leat.change(json!({"paused": false})).await;
     assert_eq!(timers.until(HOUR, "ok").await, json!([[2]]));
     assert!(swept_losses(leat).await.is_empty());
+}
+
+#[apply(simulated_test!)]
+async fn a_large_trim_is_a_loss_only_if_it_may_have_removed_a_waiting_event() {
+    let timers = Timers::new().await;
+    let leat = &timers.leat;
+    leat.of_basin("PUT", "s", of_payments("ok")).await.is(201);
+    leat.change(json!({"paused": true})).await;
+    for _ in 0..34 {
+        append(leat, "viewed", 1_000).await;
+    }
+    timers.append("trimmed", &[HOUR]).await;
+    let more_than_an_agenda: Vec<_> = (HOUR..HOUR + 300).collect();
+    timers.append("many", &more_than_an_agenda).await;
+    for (name, types) in [
+        ("harmless", json!(["many"])),
+        ("lost", json!(["trimmed"])),
+        ("too-long", json!(["many", "viewed"])),
+    ] {
+        timers
+            .subscribe(name, json!({"url": "ok", "query": [{"types": types}]}))
+            .await;
+    }
+    trim(leat, 34_001).await;
+    for (name, lost) in [("harmless", 0), ("lost", 34_001), ("too-long", 34_001)] {
+        assert_eq!(leat.show(name).await["expired_events"], lost, "{name}");
+    }
+    leat.change(json!({"paused": false})).await;
+    assert!(leat.calls("ok").await.is_empty());
 }

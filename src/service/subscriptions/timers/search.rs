@@ -16,7 +16,9 @@ use crate::service::subscriptions::losses;
 use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
-use crate::storage::format::subscription::{Cursor, Failure, Progress, Settings};
+use crate::storage::feed_role::is_parked;
+use crate::storage::format::subscription::{Agenda, Cursor, Failure, Progress, Settings, Timers};
+use crate::types::feed::{FeedEvent, is_shown_again};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::query::{self, Pattern, Query};
 use crate::types::record::{Header, SequencedRecord};
@@ -28,7 +30,7 @@ const LOADS_AT_ONCE: usize = 16;
 /// The metered size of each timer that a search has found, in the order of delivery.
 pub(super) type TimerSizes = BTreeMap<Cursor, u64>;
 
-/// Searches the cached version of a stream for one subscription, and records missing events in that subscription's
+/// Searches the cached version of a stream or feed for one subscription, and records missing events in that subscription's
 /// progress.
 pub(super) struct Search<'a> {
     pub(super) source: &'a Source,
@@ -66,23 +68,43 @@ impl Search<'_> {
         let limit = Limit { count, bytes };
         let events = StreamEvents(&self.source.stream);
         let read = Box::pin(events.read(&version, pattern, Direction::Forwards, positions, limit));
-        let page = read.await.map_err(|error| self.source.failed(error))?;
+        let mut page = read.await.map_err(|error| self.source.failed(error))?;
+        page.records.retain(|record| !self.is_duplicate(record));
         let position = progress.position;
         // The test below can fail, and the removed events must then be tested again.
         let mut timers = progress.timers_mut().clone();
         let removed = timers.note_oldest(page.oldest, position);
-        let clock = timers.clock;
-        let has_waited = |record: SequencedRecord| {
-            let is_waiting = Cursor::of(&record).is_some_and(|timer| timer >= clock);
-            is_placeholder(&record) || (is_waiting && losses::is_match(&self.query, &record))
-        };
         let end = page.oldest.min(position);
         let gone = end - removed..end;
-        if Box::pin(losses::may_contain(self.source, gone, has_waited)).await? {
+        if removed > 0 && Box::pin(self.may_have_waited(&timers, gone)).await? {
             self.report_loss(progress, removed);
         }
         *progress.timers_mut() = timers;
         Ok(page)
+    }
+
+    /// Whether a range of trimmed or expired events below the position may have had a waiting timer.
+    async fn may_have_waited(&self, timers: &Timers, gone: Range<u64>) -> Result<bool> {
+        let query = &self.query;
+        let tags = &tags_of(timers.agenda.seconds());
+        // A complete agenda has the second of each waiting timer, so the test need not read the timers that were sent.
+        let pattern = match timers.agenda.end() {
+            Agenda::NEVER => Pattern::Timers { query, tags },
+            _ => Pattern::Query(query),
+        };
+        let has_waited = |record: SequencedRecord| {
+            let is_waiting = Cursor::of(&record).is_some_and(|timer| timer >= timers.clock);
+            (is_waiting || is_placeholder(&record)) && !self.is_duplicate(&record)
+        };
+        losses::may_contain(self.source, gone, pattern, has_waited).await
+    }
+
+    /// Whether a record of a feed only repeats an event, because its stream was restored or the event was parked.
+    pub(super) fn is_duplicate(&self, record: &SequencedRecord) -> bool {
+        let is_parked_copy =
+            |event: FeedEvent| is_parked(&self.source.topic.container, &event.stream);
+        self.source.feed.is_some()
+            && (is_shown_again(record) || FeedEvent::parse(record).is_some_and(is_parked_copy))
     }
 
     /// The first `count` timers that wait below the position in these ascending seconds.
@@ -194,7 +216,7 @@ impl DueTimers {
     ) -> Result<(Vec<Event>, Cursor)> {
         let all = &Settings::default();
         let reads = futures::stream::iter(self.ranges(bytes_max));
-        let reads = reads.map(|range| SourceReader(source).read_range(all, range, bytes_max));
+        let reads = reads.map(|range| SourceReader(source).search(all, range, bytes_max));
         let mut pages = reads.buffered(LOADS_AT_ONCE);
         let mut expected = self.found.keys().copied().peekable();
         let mut events = Vec::new();

@@ -19,7 +19,7 @@ use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::search::{DueTimers, Search, is_placeholder};
 use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Agenda, Cursor, Progress, Step, Subscription};
-use crate::types::time::Deadline;
+use crate::types::{query::Pattern, time::Deadline};
 
 /// Reads or searches of each step in one scan, and the time after which it begins no further one.
 const READS_MAX: usize = 32;
@@ -113,8 +113,15 @@ impl<'a> Steps<'a> {
             let page = self.read_arrivals(tail).await?;
             let gap = self.progress.position..page.oldest.min(tail);
             let Search { source, query } = &self.search;
-            let is_needed = |record| losses::is_match(query, &record);
-            if Box::pin(losses::may_contain(source, gap, is_needed)).await? {
+            let is_needed = |record| !self.search.is_duplicate(&record);
+            if Box::pin(losses::may_contain(
+                source,
+                gap,
+                Pattern::Query(query),
+                is_needed,
+            ))
+            .await?
+            {
                 return Ok(Work::Due { since_ms: 0 });
             }
             let timers = self.progress.timers_mut();
