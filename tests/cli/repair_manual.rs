@@ -40,7 +40,7 @@ fn large(word: &str) -> String {
 
 /// The bodies of a stream, without the padding of [`large`].
 async fn words(client: &Client, stream: &str) -> Vec<String> {
-    let bodies = client.read_all(stream).await;
+    let bodies = client.read(stream, "seq_num=0").await.is(200).bodies();
     bodies.iter().map(|body| body.replace('.', "")).collect()
 }
 
@@ -102,6 +102,8 @@ async fn expired_site() -> Site {
             .await
             .is(200);
     }
+    // The feed may have written this manifest again, depending on how fast the test runs.
+    site.lose_manifest("idle");
     for (content, path) in old {
         let is_object = !path.starts_with(site.store.path().join(".leat"));
         if is_object && std::fs::read(&path).is_ok_and(|now| now == content) {
