@@ -1645,6 +1645,24 @@
       old: 'known_ms.min(arrival_ms.ok().flatten().unwrap_or(0))'
       new: '{ drop(arrival_ms); known_ms }'
 
+- name: feed-batch-passes-new-timers
+  invariant: I-48
+  description: A batch of a feed passes timers that were collected after its search, so the agenda lacks them.
+  test: &feed_timers simulation::seeds_pass_with::feed_timers
+  edits:
+    - file: src/service/subscriptions/reader.rs
+      old: 'record.seq_num < range.end'
+      new: 'record.seq_num < u64::MAX'
+
+- name: restored-timer-fires-twice
+  invariant: none
+  description: A timer that a feed shows again after a restore counts as another timer.
+  test: *feed_timers
+  edits:
+    - file: src/service/subscriptions/timers/search.rs
+      old: 'is_shown_again(record)'
+      new: 'false'
+
 - name: parked-answer-outlives-erasure
   invariant: I-51
   description: An erasure leaves the answers of receivers in the copies of other parked events.

@@ -374,6 +374,19 @@ pub(super) fn subscriptions() -> Plan {
     with_subscriptions(plan)
 }
 
+/// The timers of two streams reach their subscription through the feed.
+pub(super) fn feed_timers() -> Plan {
+    use SubscriptionJob::*;
+    let mut plan = subscriptions();
+    plan.has_feed_timers = true;
+    plan.actions = [AppendTimers, AppendTimers, OperateTimers]
+        .map(Subscriptions)
+        .to_vec();
+    plan.gap_ms_max = pick(&[150, 400, 1_500]);
+    plan.weak_keys = pick(&["subscriptions/", "feed-markers/", "manifest/"]);
+    plan
+}
+
 /// Sessions fill their write windows, so that commits with several chunks meet other writers, erasures and faults.
 pub(super) fn pipelining() -> Plan {
     let mut plan = Plan::mixed();

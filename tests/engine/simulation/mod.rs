@@ -163,6 +163,7 @@ subsets! {
     marks,
     states,
     subscriptions,
+    feed_timers,
     pipelining,
     hints,
 }

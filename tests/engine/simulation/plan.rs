@@ -178,6 +178,8 @@ pub(super) struct Plan {
     pub(super) has_pipelining: bool,
     /// Whether servers have addresses, and followers ask them for hints.
     pub(super) has_hints: bool,
+    /// Whether the timers lie in two streams, and their subscription follows the feed.
+    pub(super) has_feed_timers: bool,
     pub(super) has_caches: bool,
     /// Whether the seed checks how long chunks stay. Its sweeps then search for orphans as seldom as in production.
     pub(super) checks_remains: bool,
@@ -399,6 +401,7 @@ impl Plan {
             has_many_refs: false,
             has_pipelining: false,
             has_hints: false,
+            has_feed_timers: false,
             has_caches: !one_in(8),
             checks_remains: false,
             conflicts_before_inbox: pick(&[0, 1, 2, 2, 2, 2]),

@@ -119,6 +119,17 @@ impl Node {
         } else {
             BASIN
         };
+        self.send_in(basin, method, path, token, body).await
+    }
+
+    pub(super) async fn send_in(
+        &self,
+        basin: &str,
+        method: &str,
+        path: &str,
+        token: &str,
+        body: Value,
+    ) -> (u16, Value) {
         let request = http::Request::builder()
             .method(method)
             .uri(format!("/v1/{path}"))

@@ -1,4 +1,6 @@
 //! A subscription of timers in a basin of its own: every timer comes, none early, and all in the order of their times.
+//!
+//! It follows one stream, or the feed of two. In a feed, only the timers that were collected in time must keep their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use crate::simulation::{HOUR, MINUTE, SECOND, bucket, one_in, pick};
 
 pub(super) const BASIN: &str = "timer-basin";
 pub(super) const STREAM: &str = "streams/timers";
+const SECOND_STREAM: &str = "streams/timers-2";
 const PATH: &str = "basins/timer-basin/subscriptions/timers";
 const PACK_HEADER_BYTES: usize = 12;
 /// The first two are always selected, `added` once the query has changed, and `other` never. The receiver refuses `bad`.
@@ -30,6 +33,14 @@ struct Timer {
     event_type: String,
     /// 0 if it has no time.
     due_ms: u64,
+}
+
+/// The first event of an acknowledged append.
+struct FirstEvent {
+    stream: &'static str,
+    /// Its position in that stream.
+    position: u64,
+    id: String,
 }
 
 /// What the receiver must get, and what it has got. Events are named by their ids.
@@ -47,8 +58,10 @@ struct Account {
 pub(super) struct Timers {
     account: Account,
     calls: u64,
-    /// Positions whose erasure was confirmed during a pause, before any call could read them.
-    erased: BTreeSet<u64>,
+    /// Ids of the events whose erasure was confirmed during a pause, before any call could read them.
+    erased: BTreeSet<String>,
+    /// The position at which each id was first sent.
+    positions: BTreeMap<String, u64>,
     /// The timers that must keep their order and were not sent yet, each as its second and its position. They are selected by
     /// every query, and their appends were acknowledged before their times.
     unsent: BTreeSet<(u64, u64)>,
@@ -128,7 +141,12 @@ async fn change(node: &Node, change: Value) -> Option<Value> {
 }
 
 pub(super) async fn set_up(node: &Node) {
-    for path in [&format!("basins/{BASIN}"), STREAM] {
+    let has_feed = node.client.plan.has_feed_timers;
+    let basin = format!("basins/{BASIN}");
+    for path in [&basin, STREAM]
+        .into_iter()
+        .chain(has_feed.then_some(SECOND_STREAM))
+    {
         let (status, answer) = node.send("PUT", path, "", json!({})).await;
         assert_eq!(status, 201, "{answer}");
     }
@@ -141,8 +159,16 @@ pub(super) async fn set_up(node: &Node) {
         )
         .await;
     }
+    let followed = if has_feed { "$all" } else { "timers" };
+    if has_feed {
+        let config = json!({"history": true, "retention_policy": {"infinite": {}}});
+        let (status, answer) = node
+            .send("PUT", &format!("basins/{BASIN}/feed"), "", config)
+            .await;
+        assert_eq!(status, 200, "{answer}");
+    }
     let settings = json!({
-        "url": "timers", "stream": "timers", "when": "due", "query": [{"types": TYPES[..2]}], "timeout_ms": 2_000,
+        "url": "timers", "stream": followed, "when": "due", "query": [{"types": TYPES[..2]}], "timeout_ms": 2_000,
         "park_after": pick(&[None, Some(1), Some(1)]), "batch_events": pick(&[2, 1_000, 1_000]),
     });
     let (status, answer) = node.send("PUT", PATH, "", settings).await;
@@ -158,6 +184,12 @@ pub(super) async fn set_up(node: &Node) {
 
 /// Appends timers that are overdue, near or far, and events without a time.
 pub(super) async fn append(node: &Node) {
+    // Each minute of waiting costs a collection of the feed, which takes long to simulate.
+    let far_ms = if node.client.plan.has_feed_timers {
+        HOUR
+    } else {
+        3 * HOUR
+    };
     let time = |_| {
         let span_ms = pick(&[
             4 * SECOND,
@@ -166,15 +198,20 @@ pub(super) async fn append(node: &Node) {
             8 * SECOND,
             30 * SECOND,
             10 * MINUTE,
-            3 * HOUR,
+            far_ms,
         ]);
         (!one_in(10)).then(|| now_ms(node) - 2 * SECOND + fastrand::u64(..span_ms))
     };
     append_at(node, (0..pick(&[1, 3, 8])).map(time).collect()).await;
 }
 
-/// Yields the position of the first event.
-async fn append_at(node: &Node, times: Vec<Option<u64>>) -> Option<u64> {
+async fn append_at(node: &Node, times: Vec<Option<u64>>) -> Option<FirstEvent> {
+    let has_feed = node.client.plan.has_feed_timers;
+    let stream = if has_feed && one_in(2) {
+        SECOND_STREAM
+    } else {
+        STREAM
+    };
     let mut events = Vec::new();
     let mut timers = Vec::new();
     for due_ms in times {
@@ -187,23 +224,51 @@ async fn append_at(node: &Node, times: Vec<Option<u64>>) -> Option<u64> {
     let (_, answer) = node
         .send(
             "POST",
-            &format!("{STREAM}/events"),
+            &format!("{stream}/events"),
             "",
             json!({"events": events}),
         )
         .await;
     let first = answer["first"].as_u64()?;
+    node.seen().timers.account.appended.extend(timers.clone());
+    let positions = if !has_feed {
+        timers
+            .iter()
+            .map(|(id, _)| id.clone())
+            .zip(first..)
+            .collect()
+    } else if one_in(2) {
+        collected_positions(node).await
+    } else {
+        BTreeMap::new()
+    };
     // The clocks of both the writer and the sender may be wrong.
     let in_time_ms = now_ms(node) + 2 * error_ms(node);
     let seen = &mut node.seen().timers;
-    for (position, (_, timer)) in (first..).zip(&timers) {
+    for (id, timer) in &timers {
+        let Some(&position) = positions.get(id) else {
+            continue;
+        };
         let is_always_selected = TYPES[..2].contains(&timer.event_type.as_str());
         if is_always_selected && timer.due_ms > in_time_ms && !seen.passed.contains(&position) {
             seen.unsent.insert((timer.due_ms.div_ceil(1_000), position));
         }
     }
-    seen.account.appended.extend(timers);
-    Some(first)
+    Some(FirstEvent {
+        stream,
+        position: first,
+        id: timers[0].0.clone(),
+    })
+}
+
+/// Collects the feed by reading it. Yields the position of each id on its first page.
+async fn collected_positions(node: &Node) -> BTreeMap<String, u64> {
+    let (_, page) = node
+        .send_in(BASIN, "GET", "streams/$all/events", "", Value::Null)
+        .await;
+    let entry =
+        |event: &Value| Some((event["id"].as_str()?.to_owned(), number(&event["position"])));
+    items(&page["events"]).iter().filter_map(entry).collect()
 }
 
 /// Does one thing that an operator does.
@@ -254,13 +319,17 @@ async fn erase_during_pause(node: &Node) -> Option<()> {
         return None;
     }
     if change(node, json!({"paused": true})).await.is_some()
-        && let Some(position) = append_at(node, vec![Some(now_ms(node) + 2 * SECOND)]).await
+        && let Some(FirstEvent {
+            stream,
+            position,
+            id,
+        }) = append_at(node, vec![Some(now_ms(node) + 2 * SECOND)]).await
     {
         let quotes = node.seen().timers.quotes;
         let (status, _) = node
             .send(
                 "POST",
-                &format!("{STREAM}/erase"),
+                &format!("{stream}/erase"),
                 "",
                 json!({"positions": [position]}),
             )
@@ -268,7 +337,7 @@ async fn erase_during_pause(node: &Node) -> Option<()> {
         node.seen()
             .timers
             .erased
-            .extend((status == 200).then_some(position));
+            .extend((status == 200).then_some(id));
         if status == 200 {
             node.seen().timers.erased_quotes = quotes;
         }
@@ -335,14 +404,14 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
     let answer = |status| Answer::new(status, quote.clone());
     let events = items(&batch["events"]);
     for event in events {
-        let is_erased = node
-            .seen()
-            .timers
-            .erased
-            .contains(&number(&event["position"]));
+        let id = event["id"].as_str().unwrap_or_default().to_owned();
+        let position = number(&event["position"]);
+        let is_erased = node.seen().timers.erased.contains(&id);
+        let first_position = *node.seen().timers.positions.entry(id).or_insert(position);
         let rules = [
             (batch["resent"] != true && is_early(node, event), "is early"),
             (event["type"] == "other", "does not match"),
+            (position != first_position, "is a second copy"),
             (is_erased && event["erased"] != true, "was erased"),
             (batch["when"] != "due", "came without `when`"),
         ];
@@ -400,7 +469,13 @@ pub(super) fn check(site: &mut Site) {
     }
     assert!(is_served(&shown), "nobody delivers: {shown}");
     site.complete(0, async |client| check_quotes(&Node::new(client)).await);
-    check_all_come(site);
+    if site.plan.has_feed_timers {
+        site.complete(0, async |client| {
+            save_waiting_timers(&Node::new(client)).await
+        });
+    } else {
+        check_all_come(site);
+    }
     check_restore(site);
     // Servers would look for timers in each minute of the following months.
     site.complete(0, async |client| {
@@ -408,6 +483,15 @@ pub(super) fn check(site: &mut Site) {
             .send("DELETE", PATH, "", Value::Null)
             .await
     });
+}
+
+/// Makes a backup with timers that still wait after its restore.
+async fn save_waiting_timers(node: &Node) {
+    for _ in 0..4 {
+        let times = vec![Some(now_ms(node) + 10 * MINUTE); 2];
+        append_at(node, times).await.expect("no faults");
+    }
+    save(node).await.expect("no faults");
 }
 
 fn check_restore(site: &mut Site) {
@@ -428,7 +512,11 @@ fn check_restore(site: &mut Site) {
         let node = Node::new(client);
         assert_eq!(node.send("DELETE", STREAM, "", Value::Null).await.0, 202);
         sleep(millis(MINUTE)).await;
-        node.seen().timers.account = account;
+        // A subscription of the feed outlives the stream, whose timers the feed then shows again.
+        let has_ended = !node.client.plan.has_feed_timers;
+        if has_ended {
+            node.seen().timers.account = account;
+        }
         let backup = Backup::new(store);
         let basin = Selection::Container(BASIN.try_into().expect("valid"));
         let restore = backup
@@ -439,7 +527,7 @@ fn check_restore(site: &mut Site) {
             .run(Expired::Remove, Mode::Apply)
             .await
             .expect("no faults");
-        assert_eq!(restored.subscriptions, 1, "{restored}");
+        assert_eq!(restored.subscriptions, u64::from(has_ended), "{restored}");
     });
     check_all_come(site);
 }
