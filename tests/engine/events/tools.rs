@@ -8,6 +8,7 @@ use leat::{Condition, Declined, NewEvent, Query};
 
 use crate::helpers::backups::{keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin, name, target};
+use crate::helpers::objects::manifest;
 use crate::helpers::repair::repair;
 
 /// A body that needs a chunk of its own.
@@ -292,16 +293,22 @@ async fn the_placeholder_of_a_lost_chunk_matches_every_query_despite_earlier_seg
 
 #[apply(simulated_test!)]
 async fn a_lost_index_page_is_rebuilt_beside_segments() {
-    let (cluster, _) = with_events(10).await;
-    let pages = keys(&cluster, "index/").await;
-    let page = pages
-        .iter()
-        .find(|key| !key.contains("events"))
-        .expect("a page");
-    cluster.store.delete(page).await.expect("deleted");
-    let shown = repair(&cluster).await;
-    assert!(!shown.is_empty() && !shown.contains("LOST"), "{shown}");
-    assert_eq!(find(&cluster.process(), "t1").await, [1]);
+    let mut exact_repairs = 0;
+    for number in 0.. {
+        let (cluster, _) = with_events(10).await;
+        let stream = manifest(&cluster).await;
+        let Some(page) = stream.levels.iter().skip(1).flatten().nth(number) else {
+            break;
+        };
+        let page = page.key(&stream.hash, stream.header.incarnation);
+        cluster.store.delete(&page).await.expect("deleted");
+        let shown = repair(&cluster).await;
+        assert!(shown.contains("keep 10 of 10 records"), "{shown}");
+        assert_eq!(find(&cluster.process(), "t1").await, [1]);
+        exact_repairs += usize::from(!shown.contains("LOST"));
+    }
+    // Positions count as a guess unless an unused page has them, too.
+    assert!(exact_repairs > 0);
 }
 
 #[apply(simulated_test!)]

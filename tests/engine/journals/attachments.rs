@@ -11,7 +11,7 @@ use tokio::time::{interval, sleep};
 use crate::helpers::cluster::{Cluster, Process};
 use crate::helpers::fake_store::latencies::{OF_COSTS, STANDARD};
 use crate::helpers::journals::{append_to_all, cluster, eager, function, streams, with_journal};
-use crate::helpers::objects::{count, keys, manifest};
+use crate::helpers::objects::{count, keys, manifest, manifests};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, simulate};
 use crate::helpers::sweeps::{SECOND, create, kept_for, sweep};
 
@@ -53,10 +53,11 @@ fn keep_appending(server: &Arc<Process>, streams: Vec<String>, bytes: usize, eve
     });
 }
 
-/// Another process appends six times to a stream that a busy server fills with large batches. Returns the milliseconds of all
-/// these appends, and their writes to the journal.
+/// Another process appends at random moments to a stream that a busy server fills with large batches. Returns the mean
+/// milliseconds of these appends, and their writes to the journal.
 fn beside_large_batches(journal: Option<JournalOptions>) -> (u64, usize) {
-    simulate(OF_COSTS.without_jitter(), async |cluster| {
+    const SAMPLES: u64 = 60;
+    simulate(OF_COSTS, async |cluster| {
         let has_journal = journal.is_some();
         let cluster = using(journal, cluster);
         let server = Arc::new(cluster.process_with_basin().await);
@@ -67,11 +68,15 @@ fn beside_large_batches(journal: Option<JournalOptions>) -> (u64, usize) {
         keep_appending(&server, vec!["s".to_owned()], 50_000, SECOND / 40);
         let other = function(&cluster);
         let mut total_ms = 0;
-        for _ in 0..6 {
-            sleep(SECOND).await;
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..SAMPLES {
+            sleep(Duration::from_millis(random.u64(500..1_500))).await;
             total_ms += duration_ms(other.append("s", &["small"])).await;
         }
-        (total_ms, other.faults.count(Operation::Create, "journal/"))
+        (
+            total_ms / SAMPLES,
+            other.faults.count(Operation::Create, "journal/"),
+        )
     })
 }
 
@@ -83,9 +88,65 @@ fn another_process_appends_beside_large_batches_without_a_release() {
     }));
     let (without_ms, _) = beside_large_batches(None);
     assert!(
-        releases == 0 && with_ms <= without_ms * 2,
+        releases == 0 && with_ms <= without_ms * 5 / 4,
         "{releases} releases, {with_ms} ms instead of {without_ms} ms"
     );
+}
+
+#[test]
+fn a_server_with_only_large_appends_is_found_by_others_and_attaches_no_stream() {
+    simulate(STANDARD, async |cluster| {
+        let journal = JournalOptions {
+            address: Some("http://server".to_owned()),
+            ..JournalOptions::default()
+        };
+        let cluster = using(Some(journal), cluster);
+        let server = Arc::new(cluster.process_with_basin().await);
+        keep_appending(&server, streams(8), 50_000, SECOND / 16);
+        sleep(4 * SECOND).await;
+        let other = Engine::new(
+            cluster.store.clone(),
+            cluster.clock.clone(),
+            Options::default(),
+        );
+        let found = other.find_servers().await;
+        assert_eq!(found.expect("listed"), ["http://server"]);
+        assert!(
+            manifests(&cluster)
+                .await
+                .iter()
+                .all(|stream| stream.journal.is_none())
+        );
+    });
+}
+
+#[apply(simulated_test!)]
+async fn entries_wait_for_their_interval_only_while_the_load_is_high() {
+    let cluster = Cluster::new();
+    let streams = streams(20);
+    let server = busy_server(&cluster, &streams).await;
+    let ten_appends_ms = async || {
+        let entries = server.faults.count(Operation::Create, "journal/");
+        let mut total_ms = 0;
+        for _ in 0..10 {
+            total_ms += duration_ms(server.append("s0", &["lone"])).await;
+        }
+        assert_eq!(
+            server.faults.count(Operation::Create, "journal/"),
+            entries + 10
+        );
+        total_ms
+    };
+    for _ in 0..2 {
+        for _ in 0..20 {
+            append_to_all(&server, &streams, "burst").await;
+            sleep(SECOND / 10).await;
+        }
+        assert!(ten_appends_ms().await >= 9 * 55);
+        sleep(12 * SECOND).await;
+        let quiet_ms = ten_appends_ms().await;
+        assert!(quiet_ms < 55, "{quiet_ms} ms");
+    }
 }
 
 /// The entries and the manifests that a server writes for appends of 200 bytes to a stream, four a second.
