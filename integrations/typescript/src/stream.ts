@@ -109,7 +109,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * delete events. For a token that may not create them, it is enough that the stream can be read.
    *
    * For `$all`, it creates a basin that creates streams on append, and an indexed feed with history and infinite
-   * retention. It changes no existing setting, and warns about each that differs.
+   * retention. It changes no existing setting, and warns about each that differs. A token that may not do this gets a
+   * warning instead of an error, or none if it can read the feed.
    *
    * @throws {LeatError} `permission_denied` if the token can neither create nor read the stream.
    */

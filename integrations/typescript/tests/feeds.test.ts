@@ -29,6 +29,7 @@ const EXPECTATIONS = ["copies", "is", "outcome", "erased", "metadata", "error"];
 const PAID = [{ types: ["paid"] }];
 const HOOK = "https://receiver.invalid/";
 const FOREVER = { retention_policy: { infinite: {} } };
+const BASINS = [{}, { create_stream_on_append: true }, { create_stream_on_read: true }];
 const paid = (...amounts: number[]) => amounts.map((data) => ({ type: "paid", data }));
 const sum: Model<number, Paid, "deliver"> = {
   name: "sum",
@@ -63,7 +64,7 @@ class Bank {
     const init = { method, headers: { ...headers, "s2-basin": this.basin }, body: JSON.stringify(body) };
     const response = await fetch(`${url}/v1/${path}`, init);
     assert.ok(response.ok, await response.clone().text());
-    return response.json();
+    return JSON.parse((await response.text()) || "{}");
   }
 
   async withToken(ops: string[], prefix = ""): Promise<EventStream<Paid, "deliver">> {
@@ -272,14 +273,43 @@ testOfLeat("beside a feed of another name, setUp creates nothing, and an erasure
   bank.expectWarnings('is named "changes"', "forStream(name).erase");
 });
 
-testOfLeat("a restricted token needs an existing feed, and a tenant cannot read it", async (context) => {
-  const bank = new Bank(context);
-  await bank.call("POST", "basins", { basin: bank.basin, config: { create_stream_on_append: true } });
-  const clients = [await bank.withToken(["read"]), await bank.withToken(["create-stream", "get-stream-config"])];
-  for (const client of clients) await assert.rejects(client.setUp(), { code: "permission_denied" });
-  await bank.all.setUp();
-  for (const client of clients) await client.setUp();
+for (const config of BASINS) {
+  testOfLeat(
+    `setUp warns if it may not enable the feed, and reads fail: ${JSON.stringify(config)}`,
+    async (context) => {
+      const bank = new Bank(context);
+      await bank.call("POST", "basins", { basin: bank.basin, config });
+      for (const prefix of ["", "ann/"]) {
+        for (const [right, missing] of [
+          ["get-stream-config", "get-basin-config"],
+          ["get-basin-config", "reconfigure-basin"],
+        ]) {
+          const client = await bank.withToken(["read", "create-stream", right!], prefix);
+          await client.setUp();
+          bank.expectWarnings(`does not permit \`${missing}\``);
+          await assert.rejects(client.state(sum), { code: "stream_not_found" });
+        }
+      }
+      assert.deepEqual((await bank.call("GET", "streams")).streams, []);
+    },
+  );
+}
 
+testOfLeat("beside a feed, setUp warns only if a restricted token cannot read it", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
+  await (await bank.withToken(["read"])).setUp();
+  bank.expectWarnings();
+  await (await bank.withToken(["create-stream", "append"])).setUp();
+  bank.expectWarnings("get-basin-config");
+  await (await bank.withToken(["create-stream", "read"], "ann/")).setUp();
+  bank.expectWarnings("get-basin-config");
+  await assert.rejects(bank.open({ accessToken: "unknown" }).setUp(), { status: 401 });
+});
+
+testOfLeat("a tenant cannot read the feed", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
   const tenant = await bank.withToken(["read", "append", "create-stream", "get-basin-config"], "ann/");
   await tenant.setUp();
   await tenant.forStream("a").decide(sum, () => paid(1));
@@ -307,6 +337,61 @@ test("a link of the feed reads only its query, and its state is not that of a st
   bank.requests.length = 0;
   assert.equal(await page.forStream("a").state(sum), 1);
   assert.equal(bank.requests.length, 1);
+});
+
+for (const config of BASINS) {
+  testOfLeat(`a link covers other streams once its stream is a feed: ${JSON.stringify(config)}`, async (context) => {
+    const bank = new Bank(context);
+    await bank.call("POST", "basins", { basin: bank.basin, config });
+    const [account, changes] = [bank.all.forStream("a"), bank.all.forStream("changes")];
+    await account.setUp();
+    await account.append([...paid(1), { type: "noted", data: 4 }]);
+    // Leat answers for a stream that an append would create as for an ordinary one, which a client remembers.
+    const asker = config.create_stream_on_append ? bank.all.forStream("changes") : changes;
+    const early = new EventStream(await asker.link(PAID));
+    await assert.rejects(early.forStream("a").read(), { code: "permission_denied" });
+
+    await bank.call("PUT", bank.feedPath, { name: "changes", history: true });
+    const page = new EventStream(await changes.link(PAID));
+    for (const reader of [page, page.forStream("a")]) {
+      assert.deepEqual(
+        (await reader.read()).events.map(({ data }) => data),
+        [1],
+      );
+      await assert.rejects(reader.read([{ types: ["noted"] }]), { code: "permission_denied" });
+    }
+
+    await bank.call("DELETE", bank.feedPath);
+    const late = new EventStream(await changes.link(PAID));
+    await assert.rejects(late.forStream("a").read(), { code: "permission_denied" });
+  });
+}
+
+test("only the first link of an ordinary stream asks whether it is a feed", async (context) => {
+  const { all, requests } = new Bank(context);
+  const account = all.forStream("a");
+  await account.setUp();
+  requests.length = 0;
+  await account.link(PAID);
+  const page = new EventStream(await account.link(PAID));
+  assert.deepEqual(
+    requests.map((request) => request.split(" ")[0]),
+    ["GET", "POST", "POST"],
+  );
+  await assert.rejects(page.forStream("b").read(), { code: "permission_denied" });
+});
+
+test("if its read is refused, a link covers only its own stream", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
+  for (const refusal of [
+    refuse(403, "permission_denied"),
+    refuse(403, "gateway"),
+    refuse(409, "stream_deletion_pending"),
+  ]) {
+    const client = bank.open({ fetch: (target, init) => (init.method === "GET" ? refusal() : fetch(target, init)) });
+    await assert.rejects(new EventStream(await client.link(PAID)).forStream("a").read(), { code: "permission_denied" });
+  }
 });
 
 testOfLeat("a copy has the time of its original, whatever headers the writer has used", async (context) => {

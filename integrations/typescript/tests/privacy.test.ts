@@ -106,7 +106,7 @@ test("a link that would read everything is never returned", async () => {
     Response.json({ code: "bad_json", message: "body: unknown field `query`" }, { status: 400 });
   const wholeStream = async () => Response.json({ link: `e30.${btoa('{"basin":"b","stream":"s"}')}.e30` });
   for (const old of [unknownField, wholeStream]) {
-    await assert.rejects(faulty([old]).link(MINE), { code: "not_supported" });
+    await assert.rejects(faulty([(forward) => forward(), old]).link(MINE), { code: "not_supported" });
   }
   await assert.rejects(stream.link(MINE, { expiresIn: 0 }), { code: "invalid" });
   await assert.rejects(stream.link(MINE, { expiresIn: NaN }), /expiresIn must be/);

@@ -3,7 +3,7 @@
 // Each step reads first. So it changes nothing that an operator has chosen, a complete setup costs no write, and the
 // next call finishes an interrupted one.
 
-import { hasCode } from "../errors.js";
+import { hasCode, LeatError } from "../errors.js";
 import { namespaceOf } from "../http/connection.js";
 import type { Request } from "../http/connection.js";
 import type { Client } from "./client.js";
@@ -36,9 +36,17 @@ export class FeedSetup {
     } catch (error) {
       // A token that may not see the settings of streams learns only now that the name is taken.
       if (hasCode(error, "resource_already_exists")) return this.#warnAboutStream();
-      if (!hasCode(error, "permission_denied")) throw error;
-      if (!(await isReadable(this.#client)) && !(await this.#streamExists())) throw error;
+      if (!(error instanceof LeatError) || error.code !== "permission_denied") throw error;
+      if (!error.message.includes("`--read-only`")) return this.#warnUnlessFeedExists(error);
+      if (!(await isReadable(this.#client))) throw error;
     }
+  }
+
+  /** The token may be meant only for other streams, and a read of a missing feed fails by itself. */
+  async #warnUnlessFeedExists(refusal: LeatError): Promise<void> {
+    if (await this.#client.reader.isFeed({})) return;
+    const fact = `This token may not check or enable the feed "${FEED_NAME}".`;
+    this.#warn(`${fact} If it is missing, call setUp with a token that may. ${refusal.message}`);
   }
 
   /** Returns nothing if another feed or an ordinary stream is in the way. */

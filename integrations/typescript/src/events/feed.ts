@@ -39,8 +39,14 @@ export function warnAboutReference(warnings: Warnings, { stream, metadata, erase
   warnings.once("reference", `${fact}, ${cause} Read it at its streamPosition with forStream(event.stream).`);
 }
 
-/** A basin that creates streams on append shows a missing stream as empty, so a tenant would not notice. */
-export function noFeedForTenant(): LeatError {
+/** A basin that creates streams on append shows a missing stream as empty, which would hide a missing feed. */
+export function missingFeed(namespace: string | undefined): LeatError {
+  if (namespace) return noFeedForTenant();
+  const remedy = "Call setUp with a token that may enable it.";
+  return new LeatError("stream_not_found", `The basin has no feed named "${FEED_NAME}". ${remedy}`);
+}
+
+function noFeedForTenant(): LeatError {
   const cause = "This token puts a prefix before the names of streams (auto_prefix_streams)";
   const fact = `"${FEED_NAME}" is not the feed, but a stream that does not exist.`;
   const remedy = "Keep the events of a tenant in one stream, or read the feed with a token for all streams.";

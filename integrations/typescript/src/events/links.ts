@@ -3,7 +3,6 @@
 import type { Link, LinkOptions, Query } from "../common/types.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, LeatError } from "../errors.js";
 import type { Client } from "./client.js";
-import { FEED_NAME } from "./feed.js";
 import { matchesEverything, queryOfLink } from "./queries.js";
 
 export async function createLink(client: Client, query: Query, options: LinkOptions): Promise<Link> {
@@ -16,8 +15,8 @@ export async function createLink(client: Client, query: Query, options: LinkOpti
     throw new TypeError("Each item in the query of a link needs a type or a tag, or the link would read all events.");
   }
   const { url, basin, stream } = client.options;
-  // A reader of a feed needs access to all streams. The name alone must not grant that to an ordinary stream's link.
-  const isFeed = stream === FEED_NAME && (await client.reader.isFeed({ signal: options.signal }));
+  // A reader of a feed needs access to all streams. The query still limits the events.
+  const isFeed = await client.reader.isFeed({ signal: options.signal });
   const streams = isFeed ? { prefix: "" } : { stream };
   const body = JSON.stringify({ basin, ...streams, query: declarations.expand(query), expires_in: options.expiresIn });
   const answer = await connection

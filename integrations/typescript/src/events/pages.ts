@@ -10,13 +10,13 @@
 
 import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { checkWholeNumber, hasCode, isUnknownField, LeatError } from "../errors.js";
+import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
 import type { Pause } from "../http/refreshes.js";
 import { withWholeCharacters } from "./data.js";
-import { FEED_NAME, noFeedForTenant } from "./feed.js";
+import { FEED_NAME, missingFeed } from "./feed.js";
 import type { Found } from "./found.js";
 import { queryOfLink } from "./queries.js";
 import type { Declarations } from "./stored-form.js";
@@ -103,6 +103,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   readonly #options: Options<"deliver">;
   readonly #path: string;
   readonly #name: string;
+  #isOrdinary = false;
 
   constructor(
     connection: Connection,
@@ -194,18 +195,20 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   /**
    * Asks Leat whether the stream is a feed, with an empty read whose filter only a feed accepts. Returns nothing if the
-   * token may not read it.
+   * read is refused. It remembers only a no: an outdated yes would let the link of an ordinary stream read all streams.
    */
   async isFeed(limits: Pick<Request, "signal" | "isSingleAttempt">): Promise<boolean | undefined> {
+    if (this.#isOrdinary) return false;
     const parameters = { basin: this.#options.basin, types: "record", before: 0, limit: 1 };
     const request = { ...limits, path: `${this.#path}/events`, parameters, expects: "events" };
     try {
       const { body, headers } = await this.#connection.call<Page>(request);
       return body.history !== null && namespaceOf(headers) === undefined;
     } catch (error) {
-      if (hasCode(error, "permission_denied")) return undefined;
-      if (["invalid", "stream_not_found", "basin_not_found"].some((code) => hasCode(error, code))) return false;
-      throw error;
+      if (!(error instanceof LeatError) || isTemporary(error) || isAbort(error, limits.signal)) throw error;
+      // A stream with the feed's name is likely to make way for the feed.
+      this.#isOrdinary = error.code === "invalid" && this.#options.stream !== FEED_NAME;
+      return ["invalid", "stream_not_found", "basin_not_found"].includes(error.code) ? false : undefined;
     }
   }
 
@@ -313,7 +316,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
       this.#warnings.once("uncollected changes", `Leat warns about ${this.#name}: ${page.warning}`);
     }
     page.namespace = namespaceOf(answer.headers);
-    if (page.namespace && page.history === null && this.#options.stream === FEED_NAME) throw noFeedForTenant();
+    if (page.history === null && this.#options.stream === FEED_NAME) throw missingFeed(page.namespace);
     page.bytes = answer.text.length;
     return page;
   }

@@ -33,6 +33,7 @@ test(
     await assert.rejects(reader.setUp(), REFUSED);
     await writer.setUp();
     await reader.setUp();
+    await assert.rejects(open(readerUrl, "$all").setUp(), REFUSED);
     const headers = { authorization: `Bearer ${accessToken}` };
     assert.ok((await fetch(`${writerUrl}/v1/basins/${basin}/feed`, { method: "PUT", headers })).ok);
 
