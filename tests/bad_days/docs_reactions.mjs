@@ -13,15 +13,16 @@ test("each mail is sent once, and only a refused one is parked", async () => {
   const sent = [];
   page.sendMail = async ({ key }) => {
     if (key === "mailed:11") return 422;
+    if (key === "mailed:14") return 413;
     sent.push(key);
     return 200;
   };
-  const { first } = await shop.append([paid(10), paid(11), paid(12)]);
+  const { first } = await shop.append([paid(10), paid(11), paid(14), paid(12)]);
   const deliveries = new Deliveries(store, handler);
   await deliveries.run();
   await deliveries.replay();
   assert.deepEqual(sent, ["mailed:10", "mailed:12"]);
-  assert.deepEqual(store.parked("mails"), [first + 1]);
+  assert.deepEqual(store.parked("mails"), [first + 1, first + 2]);
 });
 
 test("no failure of the mail service counts against the event", async (context) => {

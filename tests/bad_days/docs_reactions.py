@@ -25,16 +25,18 @@ class Mails(unittest.TestCase):
         def send_mail(key, timeout):
             if key == "mailed:11":
                 return 422
+            if key == "mailed:14":
+                return 413
             sent.append((key, timeout <= 10))
             return 200
 
         page.send_mail = send_mail
-        first = shop.append([paid(10), paid(11), paid(12)]).first
+        first = shop.append([paid(10), paid(11), paid(14), paid(12)]).first
         deliveries = Deliveries(store, ["mails"], handler)
         deliveries.run()
         deliveries.replay()
         self.assertEqual(sent, [("mailed:10", True), ("mailed:12", True)])
-        self.assertEqual(store.parked("mails"), [first + 1])
+        self.assertEqual(store.parked("mails"), [first + 1, first + 2])
 
     def test_no_failure_of_the_mail_service_counts_against_the_event(self):
         shop.append([paid(13)])
