@@ -2,7 +2,7 @@
 
 import hmac
 
-from leat_events import AsyncEventStream, Event
+from leat_events import AsyncEventStream, Event, StoredEvent
 
 from events import REGISTERED, SCHEDULED, SHOP, Cancelled, Ordered, Paid, Price, Registered, Scheduled, Ticket
 from models import Buyer, Order, Seats, buyer_of, exists, order_of, seats_of
@@ -31,12 +31,16 @@ async def register(shop: AsyncEventStream, customer: str, email: str, hash_key: 
 
 
 async def schedule(shop: AsyncEventStream, show: str, seats: int, price: Price) -> None:
-    def decision(is_scheduled: bool) -> list[Event]:
-        if is_scheduled:
-            raise RefusalError(f"{show} is scheduled already")
-        return [SHOP.event(Scheduled(show, seats, price))]
+    data = Scheduled(show, seats, price)
 
-    await shop.decide(exists([SCHEDULED.item(f"show:{show}")]), decision)
+    def decision(events: list[StoredEvent[Scheduled]]) -> list[Event]:
+        if any(event.data == data for event in events):
+            return []
+        if events:
+            raise RefusalError(f"{show} is scheduled already")
+        return [SHOP.event(data)]
+
+    await shop.decide(SCHEDULED.query(f"show:{show}"), decision)
 
 
 async def order(shop: AsyncEventStream, ticket: Ticket) -> None:

@@ -1,6 +1,7 @@
 // The commands of the shop, and the rules that they keep.
 
 import { createHmac } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
 import type { Price, Sale, Shop, Ticket } from "./events.ts";
 import { buyerOf, seatsOf } from "./models.ts";
 
@@ -22,9 +23,11 @@ export async function register(shop: Shop, customer: string, email: string, hash
 }
 
 export async function schedule(shop: Shop, show: string, seats: number, price: Price): Promise<void> {
+  const data = { show, seats, price };
   await shop.decide([{ types: ["scheduled"], tags: [`show:${show}`] }], (events) => {
+    if (events.some((event) => isDeepStrictEqual(event.data, data))) return [];
     if (events.length > 0) throw new Refusal(`${show} is scheduled already`);
-    return [{ type: "scheduled", data: { show, seats, price } }];
+    return [{ type: "scheduled", data }];
   });
 }
 

@@ -28,6 +28,15 @@ async function openShop(seats: number) {
   return { store, shop, handler, mails };
 }
 
+test("scheduling a show can be retried, but cannot change it", async () => {
+  const { shop } = await openShop(1);
+  await order(shop, TICKET);
+  await schedule(shop, "jazz", 1, PRICE);
+  await assert.rejects(schedule(shop, "jazz", 2, PRICE), /scheduled already/);
+  await assert.rejects(schedule(shop, "jazz", 1, { ...PRICE, cents: 1 }), /scheduled already/);
+  assert.equal((await shop.state(seatsOf("jazz"))).free, 0);
+});
+
 test("an unpaid order is cancelled after 15 minutes", async () => {
   const { store, shop, handler } = await openShop(1);
   await order(shop, TICKET);

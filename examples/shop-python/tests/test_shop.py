@@ -48,6 +48,15 @@ class Shop(IsolatedAsyncioTestCase):
     async def free_seats(self):
         return (await self.shop.state(seats_of("jazz"))).free
 
+    async def test_scheduling_a_show_can_be_retried_but_cannot_change_it(self):
+        shop = await self.open_shop(1)
+        await order(shop, ticket())
+        await schedule(shop, "jazz", 1, Price(2_500, "EUR"))
+        for seats, cents in [(2, 2_500), (1, 1)]:
+            with self.assertRaisesRegex(RefusalError, "scheduled already"):
+                await schedule(shop, "jazz", seats, Price(cents, "EUR"))
+        self.assertEqual(await self.free_seats(), 0)
+
     async def test_an_unpaid_order_is_cancelled_after_15_minutes(self):
         shop = await self.open_shop(1)
         await order(shop, ticket())
