@@ -21,34 +21,34 @@ pub(crate) struct ServeArgs {
     #[arg(help_heading = "Network", default_value = "127.0.0.1:4437")]
     pub(crate) listen: String,
 
-    /// File with the certificate chain in PEM; needs --tls-key. Without both, the server speaks plain HTTP
+    /// Path to a PEM file with the certificate chain; requires --tls-key. Without both, the server speaks plain HTTP
     #[arg(long, env = "LEAT_TLS_CERT", value_name = "FILE")]
     #[arg(help_heading = "Network")]
     pub(crate) tls_cert: Option<String>,
 
-    /// File with the private key in PEM
+    /// Path to a PEM file with the private key
     #[arg(long, env = "LEAT_TLS_KEY", value_name = "FILE")]
     #[arg(help_heading = "Network")]
     pub(crate) tls_key: Option<String>,
 
-    /// Names, separated by commas, under which clients may reach a server without a root token on a loopback address,
-    /// besides localhost and loopback addresses
+    /// Comma-separated host names that a server accepts when it listens on a loopback address without a root token, in
+    /// addition to localhost and loopback addresses
     #[arg(long, env = "LEAT_HOST", value_name = "NAMES", help_heading = "Access")]
     pub(crate) host: Option<String>,
 
-    /// Origins, separated by commas, whose web pages may send requests to a server without a root token, besides those
-    /// on localhost and loopback addresses; * allows all
+    /// Comma-separated origins whose web pages may send requests to a server without a root token, in addition to those on
+    /// localhost and loopback addresses; * allows all
     #[arg(long, env = "LEAT_CORS_ORIGIN", value_name = "ORIGINS")]
     #[arg(help_heading = "Access")]
     pub(crate) cors_origin: Option<String>,
 
-    /// Address at which other servers of the same store reach this one, to forward appends, such as http://10.0.0.7:4437
+    /// Address at which other servers that share the store reach this one to forward appends, such as http://10.0.0.7:4437
     /// [default: the address of --listen, or that of the network interface if it is 0.0.0.0; none with a certificate]
     #[arg(long, env = "LEAT_ADVERTISE", value_name = "URL")]
     #[arg(help_heading = "Network")]
     pub(crate) advertise: Option<String>,
 
-    /// Whether a busy server commits small appends to many streams together, with fewer writes: auto or off
+    /// Whether a busy server commits small appends to many streams together, to save writes: auto or off
     #[arg(long, env = "LEAT_JOURNAL", value_name = "MODE")]
     #[arg(help_heading = "Store", default_value = "auto")]
     pub(crate) journal: String,
@@ -56,12 +56,12 @@ pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) service: ServiceArgs,
 
-    /// Average time in milliseconds between two sweeps: 1000 to 86400000, or 0 to never sweep
+    /// Average time in milliseconds between sweeps: 1000 to 86400000, or 0 to disable sweeping
     #[arg(long, env = "LEAT_SWEEP_INTERVAL_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "600000")]
     pub(crate) sweep_interval_ms: String,
 
-    /// Time in milliseconds that running requests and deliveries have to finish after SIGTERM or Ctrl-C: 0 to 600000
+    /// Time in milliseconds that in-flight requests and deliveries are given to finish after SIGTERM or Ctrl-C: 0 to 600000
     #[arg(long, env = "LEAT_DRAIN_TIMEOUT_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "10000")]
     pub(crate) drain_timeout_ms: String,
@@ -97,11 +97,11 @@ pub(crate) struct HealthArgs {
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct RecoverArgs {
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub(crate) yes: bool,
 
@@ -112,20 +112,20 @@ pub(crate) struct RecoverArgs {
 /// Flags of all commands.
 #[derive(Debug, Args)]
 pub(crate) struct CommonArgs {
-    /// Where the data is: ./folder, file:///folder, s3://bucket/prefix, or memory:, which loses everything when the process
-    /// ends [default: the folder leat-data in the working directory]
+    /// Where data is stored: ./folder, file:///folder, s3://bucket/prefix, or memory:, which loses everything when the
+    /// process ends [default: the folder leat-data in the working directory]
     #[arg(long, env = "LEAT_STORE", value_name = "URL")]
     #[arg(help_heading = "Store", display_order = 0)]
     pub(crate) store: Option<String>,
 
-    /// Faster store that takes the appends to streams of class express, before they move to the main store. Name a directory
-    /// bucket of S3 Express One Zone, such as s3://NAME--x-s3/prefix. The value none refuses streams of this class
+    /// Faster store that receives appends to streams of class express, before they move to the main store. Use an S3
+    /// Express One Zone directory bucket, such as s3://NAME--x-s3/prefix. The value none refuses streams of this class
     /// [default: the main store, where express streams differ only by their shorter flush interval]
     #[arg(long, env = "LEAT_EXPRESS_STORE", value_name = "URL")]
     #[arg(help_heading = "Store", display_order = 1)]
     pub(crate) express_store: Option<String>,
 
-    /// Format of the log on stderr: text or json
+    /// Log format on stderr: text or json
     #[arg(long, env = "LEAT_LOG_FORMAT", value_name = "FORMAT")]
     #[arg(help_heading = "Log", default_value = "text")]
     pub(crate) log_format: String,
@@ -140,7 +140,7 @@ pub(crate) struct CommonArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct ReportArgs {
-    /// Format of the report on stdout: text or json
+    /// Report format on stdout: text or json
     #[arg(long, env = "LEAT_FORMAT", value_name = "FORMAT")]
     #[arg(default_value = "text")]
     pub(crate) format: String,
@@ -149,8 +149,8 @@ pub(crate) struct ReportArgs {
 /// Flags of the commands that answer requests.
 #[derive(Debug, Args)]
 pub(crate) struct ServiceArgs {
-    /// Who may send requests: token, clients with the root token; none, everyone who can reach the process
-    /// [default: token; none if no token is set and the address is a loopback address]
+    /// Who may send requests: token for clients with the root token, or none for anyone who can reach the process [default:
+    /// token; none if no token is set and the address is a loopback address]
     #[arg(long, env = "LEAT_AUTH", value_name = "MODE", help_heading = "Access")]
     pub(crate) auth: Option<String>,
 
@@ -159,17 +159,17 @@ pub(crate) struct ServiceArgs {
     #[arg(help_heading = "Access")]
     pub(crate) root_token_file: Option<String>,
 
-    /// Name or ARN of the secret in AWS Secrets Manager that contains the root token
+    /// Name or ARN of the AWS Secrets Manager secret that contains the root token
     #[arg(long, env = "LEAT_ROOT_TOKEN_SECRET", value_name = "SECRET")]
     #[arg(help_heading = "Access")]
     pub(crate) root_token_secret: Option<String>,
 
-    /// Hosts, separated by commas and with optional ports, that subscriptions may call at private addresses and without TLS
+    /// Comma-separated hosts, with optional ports, that subscriptions may call at private addresses and without TLS
     #[arg(long, env = "LEAT_WEBHOOK_HOSTS", value_name = "HOSTS")]
     #[arg(help_heading = "Access")]
     pub(crate) webhook_hosts: Option<String>,
 
-    /// The URLs or ARNs of queues in Amazon SQS, separated by commas, to which subscriptions may send
+    /// Comma-separated URLs or ARNs of the Amazon SQS queues to which subscriptions may send
     #[arg(long, env = "LEAT_SUBSCRIPTION_QUEUES", value_name = "QUEUES")]
     #[arg(help_heading = "Access")]
     pub(crate) subscription_queues: Option<String>,
@@ -179,7 +179,7 @@ pub(crate) struct ServiceArgs {
     #[arg(help_heading = "Store", default_value = "standard")]
     pub(crate) default_storage_class: String,
 
-    /// Location name reported to clients of the S2 API: 1 to 64 letters, digits, :, . or -
+    /// Location name reported to S2 API clients: 1 to 64 letters, digits, :, . or -
     #[arg(long, env = "LEAT_LOCATION", value_name = "NAME")]
     #[arg(help_heading = "Store", default_value = "local")]
     pub(crate) location: String,
@@ -190,29 +190,29 @@ pub(crate) struct ServiceArgs {
     #[arg(help_heading = "Limits")]
     pub(crate) memory_mib: Option<String>,
 
-    /// Longest time in milliseconds that a commit of a standard stream waits for more appends: 0 to 1000. A single
-    /// append does not wait
+    /// Maximum time in milliseconds that a commit to a standard stream waits for more appends: 0 to 1000. A single append
+    /// does not wait
     #[arg(long, env = "LEAT_FLUSH_STANDARD_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "20")]
     pub(crate) flush_standard_ms: String,
 
-    /// Longest time in milliseconds that a commit of an express stream waits for more appends: 0 to 1000
+    /// Maximum time in milliseconds that a commit to an express stream waits for more appends: 0 to 1000
     #[arg(long, env = "LEAT_FLUSH_EXPRESS_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "2")]
     pub(crate) flush_express_ms: String,
 
-    /// Time in milliseconds after which the outcome of an append is reported as unknown: 100 to 600000. The SDKs of
-    /// S2 stop waiting after 5000. An append that creates its stream can take longer
+    /// Time in milliseconds after which the outcome of an append is reported as unknown: 100 to 600000. The S2 SDKs time
+    /// out after 5000. An append that creates its stream can take longer
     #[arg(long, env = "LEAT_APPEND_TIMEOUT_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "4500")]
     pub(crate) append_timeout_ms: String,
 
-    /// Time in milliseconds that a long-poll of Durable Streams waits for a message: 100 to 20000
+    /// Time in milliseconds that a Durable Streams long-poll waits for a message: 100 to 20000
     #[arg(long, env = "LEAT_LONG_POLL_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "20000")]
     pub(crate) long_poll_ms: String,
 
-    /// Time in milliseconds between two writes of what a process has counted for metrics: 1000 to 3600000
+    /// Interval in milliseconds at which a process saves its usage metrics: 1000 to 3600000
     #[arg(long, env = "LEAT_USAGE_INTERVAL_MS", value_name = "MS")]
     #[arg(help_heading = "Timing", default_value = "60000")]
     pub(crate) usage_interval_ms: String,
@@ -226,7 +226,7 @@ pub(crate) struct ServiceArgs {
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct SetupArgs {
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 
@@ -240,7 +240,7 @@ pub(crate) struct SetupArgs {
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct SweepArgs {
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 
@@ -248,7 +248,7 @@ pub(crate) struct SweepArgs {
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) orphans: bool,
 
-    /// Largest number of streams to process: 1 to 1000000. The next sweep continues
+    /// Maximum streams to process: 1 to 1000000. The next sweep handles the rest
     #[arg(long, env = "LEAT_SWEEP_VISITS_MAX", value_name = "COUNT")]
     #[arg(default_value = "1000000")]
     pub(crate) visits_max: String,
@@ -263,14 +263,14 @@ pub(crate) struct SweepArgs {
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct InspectArgs {
-    /// Show this basin, or with --bucket this bucket, and its streams
+    /// Show this basin (or bucket, with --bucket) and its streams
     #[arg(value_name = "BASIN")]
     pub(crate) container: Option<String>,
 
     /// Show this stream
     pub(crate) stream: Option<String>,
 
-    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    /// Treat the first argument as a Durable Streams bucket instead of a basin
     #[arg(long)]
     pub(crate) bucket: bool,
 

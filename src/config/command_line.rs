@@ -39,9 +39,9 @@ const SETUP_EXAMPLES: &str = "\
 Examples:
   Show what would be done:
     leat setup --store s3://my-bucket/leat --dry-run
-  Create or check the bucket. You can repeat this command:
+  Create or check the bucket. This is safe to run again:
     leat setup --store s3://my-bucket/leat
-  Prepare a bucket of an S3-compatible store:
+  Prepare a bucket in an S3-compatible store:
     AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat setup --store s3://my-bucket
 
 Exit codes: 0 success, 1 a step failed or the bucket needs a change first, 2 wrong usage.";
@@ -50,7 +50,7 @@ const RECOVER_EXAMPLES: &str = "\
 Stop all servers and functions first. Examples:
   Show which streams would lose records:
     leat recover --store s3://my-bucket/leat --express-store s3://new--x-s3/leat --dry-run
-  Restore them, after a question:
+  Restore them, after confirmation:
     leat recover --store s3://my-bucket/leat --express-store s3://new--x-s3/leat
 
 Exit codes: 0 success, 1 the command failed or was not confirmed, 2 wrong usage.";
@@ -61,7 +61,7 @@ Examples:
   leat inspect demo-basin                 a basin and its streams
   leat inspect demo-basin --largest 10    its ten largest streams
   leat inspect demo-basin my-stream       a stream
-  leat inspect --bucket chats room/42     a stream in a bucket of Durable Streams
+  leat inspect --bucket chats room/42     a stream in a Durable Streams bucket
   leat inspect --verify                   read all data and report errors
 
 Exit codes: 0 success, 1 the command failed or found errors, 2 wrong usage.";
@@ -113,7 +113,7 @@ pub(crate) enum RoleArgs {
     Setup(SetupArgs),
     /// Check whether the server on this machine is healthy
     Health(HealthArgs),
-    /// Delete expired and deleted data, once
+    /// Clean up expired and deleted data, then exit
     Sweep(SweepArgs),
     #[command(skip)]
     SweepFunction(SweepArgs),
@@ -128,10 +128,10 @@ pub(crate) enum RoleArgs {
     /// After the loss of the express store: continue its streams from the main store
     #[command(after_help = RECOVER_EXAMPLES)]
     Recover(RecoverArgs),
-    /// Print a script that completes commands and flags in a shell
+    /// Print a shell completion script
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
-        /// Shell that runs the script
+        /// Shell to print the script for
         shell: clap_complete::Shell,
     },
 }

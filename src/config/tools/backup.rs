@@ -38,7 +38,7 @@ Examples:
   leat restore --from ./leat-backup demo-basin                      what a basin has lost
   leat restore --from ./leat-backup --at 2026-11-30 demo-basin a    a stream from an earlier day
 
-Streams that exist are never changed, so you can repeat the command.
+Streams that exist are never changed, so the command is safe to run again.
 Exit codes: 0 success, 1 something was not restored or not confirmed, 2 wrong usage.";
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
@@ -48,7 +48,7 @@ const INTERVAL_HOURS: RangeInclusive<u64> = 1..=720;
 /// Flags of all three commands.
 #[derive(Debug, Args)]
 struct SharedArgs {
-    /// Name of the AWS profile with the credentials, region and endpoint of the backup [default: the same as for the store]
+    /// The AWS profile with the credentials, region and endpoint for the backup [default: the same as for the store]
     #[arg(long, env = "LEAT_BACKUP_PROFILE", value_name = "NAME")]
     backup_profile: Option<String>,
 
@@ -62,19 +62,19 @@ struct SharedArgs {
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct BackupArgs {
-    /// Save only this basin, or with --bucket this bucket
+    /// Save only this basin (or bucket, with --bucket)
     #[arg(value_name = "BASIN")]
     container: Option<String>,
 
-    /// Where the backup is written, in the form of --store
+    /// Where the backup is written; same syntax as --store
     #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
     to: String,
 
-    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    /// Treat the first argument as a Durable Streams bucket instead of a basin
     #[arg(long)]
     bucket: bool,
 
-    /// Copy everything, and use nothing of earlier generations
+    /// Copy everything instead of reusing earlier generations
     #[arg(long)]
     full: bool,
 
@@ -82,11 +82,12 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     accept_losses: bool,
 
-    /// Continue the backup from a new URL of the store, even if the former one may still have it
+    /// Continue the backup from the store's new URL, even if it may still exist at the old one
     #[arg(long)]
     moved: bool,
 
-    /// Remove generations that are older than this: 0 to 36500. The newest one stays, and so do those that a restore may need after damage or a loss
+    /// Remove generations older than this: 0 to 36500. The newest is kept, as are any that a restore may need after damage
+    /// or data loss
     #[arg(long, value_name = "DAYS")]
     keep_days: Option<String>,
 
@@ -114,7 +115,7 @@ pub(crate) struct FunctionArgs {
 #[command(next_line_help = true)]
 #[command(mut_arg("store", |arg| arg.hide(true)), mut_arg("express_store", |arg| arg.hide(true)))]
 pub(crate) struct GenerationsArgs {
-    /// Where the backup is, in the form of --store
+    /// Backup location; same syntax as --store
     #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
     from: String,
 
@@ -122,11 +123,12 @@ pub(crate) struct GenerationsArgs {
     #[arg(long, conflicts_with = "keep_days")]
     verify: bool,
 
-    /// Remove generations that are older than this: 0 to 36500. The newest one stays, and so do those that a restore may need after damage or a loss
+    /// Remove generations older than this: 0 to 36500. The newest is kept, as are any that a restore may need after damage
+    /// or data loss
     #[arg(long, value_name = "DAYS")]
     keep_days: Option<String>,
 
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long, requires = "keep_days")]
     dry_run: bool,
 
@@ -137,22 +139,23 @@ pub(crate) struct GenerationsArgs {
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct RestoreArgs {
-    /// Restore only this basin, or with --bucket this bucket
+    /// Restore only this basin (or bucket, with --bucket)
     #[arg(value_name = "BASIN")]
     container: Option<String>,
 
     /// Restore only this stream
     stream: Option<String>,
 
-    /// Where the backup is, in the form of --store
+    /// Backup location; same syntax as --store
     #[arg(long, env = "LEAT_BACKUP", value_name = "URL")]
     from: String,
 
-    /// Use the generation with this name, or the last that was complete at this time, such as 2026-11-30T12:00:00Z, or on this day in UTC
+    /// Use the generation with this name, or the latest one completed by this time, such as 2026-11-30T12:00:00Z, or on
+    /// this day in UTC
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
 
-    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    /// Treat the first argument as a Durable Streams bucket instead of a basin
     #[arg(long)]
     bucket: bool,
 
@@ -164,11 +167,11 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     undo_erasures: bool,
 
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     dry_run: bool,
 
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 

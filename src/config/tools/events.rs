@@ -25,7 +25,7 @@ pub(crate) const EXAMPLES: &str = r#"Examples:
   leat events drop-states demo-basin bank
   leat events timers demo-basin renewals --limit 10
 
-Put the token into the variable LEAT_TOKEN. A pipe or file gets JSON Lines, and a terminal a short form."#;
+Set LEAT_TOKEN to your token. Output is JSON Lines, or a compact format in a terminal."#;
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
@@ -40,7 +40,7 @@ pub(crate) struct EventsArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
-    /// Print the events that match
+    /// Print matching events
     Read {
         #[command(flatten)]
         args: ReadArgs,
@@ -52,15 +52,15 @@ pub(crate) enum Action {
         #[arg(long)]
         backwards: bool,
     },
-    /// Print the events that match, then new ones as they arrive, until Ctrl-C or SIGTERM
+    /// Print matching events, then new ones as they arrive, until Ctrl-C or SIGTERM
     Follow(ReadArgs),
-    /// Append one event from flags, or all events of stdin, as JSON Lines or an array, in one atomic append
+    /// Append one event from flags, or all events from stdin (JSON Lines or an array), atomically
     Append(AppendArgs),
-    /// Show which events match, ask, and erase their data and metadata for good
+    /// Show matching events and, once confirmed, permanently erase their data and metadata
     Erase(EraseArgs),
-    /// Drop all saved states, also those that running clients keep, so that they fold the events again
+    /// Drop all saved states, including those in running clients, so that clients replay the events
     DropStates(StreamArgs),
-    /// Print the timers that a subscription has yet to deliver, the earliest first
+    /// Print the timers that a subscription has yet to deliver, earliest first
     Timers(TimersArgs),
 }
 
@@ -83,15 +83,15 @@ pub(crate) struct StreamArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct QueryArgs {
-    /// Only events with this tag; repeat it to demand several tags
+    /// Only events with this tag; repeat to require several tags
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
 
-    /// Only events of this type; repeat it to allow several types
+    /// Only events of this type; repeat to allow several types
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
 
-    /// Only events that match this query, in place of --tag and --type
+    /// Only events that match this query, instead of --tag and --type
     #[arg(long, value_name = "JSON", value_parser = parse_query, conflicts_with_all = ["tags", "types"])]
     query: Option<Query>,
 }
@@ -104,11 +104,12 @@ pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) selection: QueryArgs,
 
-    /// Only events after this position; with a colon and its history, fail if the stream was restored or created again. With -1, fail if the stream has lost its start
+    /// Only events after this position; with POSITION:HISTORY, fail if the stream was restored or recreated. With -1, fail
+    /// if its earliest events are gone
     #[arg(long, value_name = "POSITION[:HISTORY]", value_parser = parse_after, allow_negative_numbers = true)]
     pub(crate) after: Option<After>,
 
-    /// End after this many events
+    /// Stop after this many events
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
 }
@@ -123,7 +124,8 @@ pub(crate) enum After {
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct TimeArgs {
-    /// Only events at or after this time, such as 2030-01-01 (its start in UTC) or 2030-01-01T12:00:00Z, or in milliseconds since 1970
+    /// Only events at or after this time, such as 2030-01-01 (midnight UTC) or 2030-01-01T12:00:00Z, or in milliseconds
+    /// since 1970
     #[arg(long, value_name = "TIME", value_parser = parse_time_bound_ms)]
     pub(crate) from_time: Option<u64>,
 
@@ -137,15 +139,15 @@ pub(crate) struct AppendArgs {
     #[command(flatten)]
     stream: StreamArgs,
 
-    /// Type of the event. Without it, the events are read from stdin
+    /// Event type. If omitted, events are read from stdin
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
 
-    /// Tag of the event; repeat it for several tags
+    /// Event tag; repeat to add several tags
     #[arg(long = "tag", value_name = "TAG", requires = "event_type")]
     pub(crate) tags: Vec<String>,
 
-    /// Data of the event, in JSON; a hyphen reads it from stdin
+    /// Event data as JSON; - reads it from stdin
     #[arg(long, value_name = "JSON", value_parser = parse_data, requires = "event_type", allow_negative_numbers = true)]
     pub(crate) data: Option<Data>,
 
@@ -153,19 +155,20 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "TIME", value_parser = DueTime::parse, requires = "event_type")]
     pub(crate) due_at: Option<DueTime>,
 
-    /// Version of the data, by which clients upcast it. If it is missing although the type has versions, the command fails in a terminal, and warns elsewhere [default: 1]
+    /// Version of the data, which clients use for upcasting. Omitting it for a versioned type is an error in a terminal,
+    /// and a warning elsewhere [default: 1]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     pub(crate) event_version: Option<u32>,
 
-    /// Id of the first event, by which a repeat is recognized [default: that of the first line, or a random one]
+    /// Id of the first event, used to deduplicate retries [default: the id on the first line, or a random one]
     #[arg(long)]
     pub(crate) id: Option<String>,
 
-    /// Condition of the append, an object with fail_if_events_match and after
+    /// Append condition: a JSON object with fail_if_events_match and after
     #[arg(long, value_name = "JSON", value_parser = parse_condition)]
     pub(crate) condition: Option<Box<RawValue>>,
 
-    /// Leave out the events whose id the stream already has, and store the others. Each event needs an id
+    /// Skip events whose id is already in the stream, and store the rest. Each event needs an id
     #[arg(long, conflicts_with = "condition")]
     pub(crate) skip_stored: bool,
 }
@@ -185,11 +188,11 @@ pub(crate) struct EraseArgs {
     #[command(flatten)]
     pub(crate) selection: QueryArgs,
 
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub(crate) yes: bool,
 }
@@ -204,7 +207,7 @@ pub(crate) struct TimersArgs {
     #[arg(value_parser = |text: &str| SubscriptionName::try_from(text))]
     subscription: SubscriptionName,
 
-    /// End after this many timers
+    /// Stop after this many timers
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
 }

@@ -21,7 +21,7 @@ pub(crate) enum ToolArgs {
     /// Append records or events from JSON Lines, without duplicates
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
     Import(transfer::ImportArgs),
-    /// Change the retention of all streams of a basin, of its feed and of its new streams
+    /// Change the retention of a basin's feed and all its streams, including future ones
     #[command(after_help = retention::EXAMPLES)]
     Retention(retention::RetentionArgs),
     /// Save the store as a new generation of a backup

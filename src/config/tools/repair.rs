@@ -15,50 +15,51 @@ Examples:
   Show what is damaged, what can be saved and what is lost:
     leat repair --store s3://my-bucket/leat --dry-run
 
-  Put back what the store has lost, and keep everything newer:
+  Restore what the store has lost, and keep everything newer:
     leat repair --store s3://my-bucket/leat --from s3://my-backup/leat
 
   Repair one stream:
     leat repair --store s3://my-bucket/leat my-basin orders/42
 
-  After an earlier copy of the store was put back:
+  After an earlier copy of the store was restored:
     leat repair --store s3://my-bucket/leat --new-history";
 
 #[derive(Debug, Args)]
 #[command(next_line_help = true)]
 pub(crate) struct RepairArgs {
-    /// Repair only this basin, or with --bucket this bucket
+    /// Repair only this basin (or bucket, with --bucket)
     #[arg(value_name = "BASIN")]
     container: Option<String>,
 
     /// Repair only this stream
     stream: Option<String>,
 
-    /// Where the backup is, in the form of --store
+    /// Backup location; same syntax as --store
     #[arg(long, value_name = "URL")]
     from: Option<String>,
 
-    /// Name of the AWS profile with the credentials, region and endpoint of the backup [default: the same as for the store]
+    /// The AWS profile with the credentials, region and endpoint for the backup [default: the same as for the store]
     #[arg(long, env = "LEAT_BACKUP_PROFILE", value_name = "NAME")]
     backup_profile: Option<String>,
 
-    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    /// Treat the first argument as a Durable Streams bucket instead of a basin
     #[arg(long, requires = "container")]
     bucket: bool,
 
-    /// Afterwards give the streams another history, so that all readers learn that an earlier copy was put back
+    /// Also give the streams a new history, so that all readers detect that an earlier copy was restored
     #[arg(long)]
     new_history: bool,
 
-    /// Repair nothing, but let models and views use the basin's feed, although a restore or repair may have left events out of it
+    /// Repair nothing, but let models and views use the basin's feed, even though it may lack events after a restore or
+    /// repair
     #[arg(long, requires = "container", conflicts_with_all = ["stream", "bucket", "new_history", "dry_run"])]
     accept_feed: bool,
 
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     dry_run: bool,
 
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
 

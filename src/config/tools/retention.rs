@@ -10,7 +10,7 @@ use crate::types::{config::RetentionPolicy, error::Invalid, name::BasinName};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  Keep all records, as an event store needs:
+  Keep all records, as an event store should:
     leat retention demo-basin infinite
 
   Show how many streams would change, and how many would delete records sooner:
@@ -35,11 +35,11 @@ pub(crate) struct RetentionConfig {
     #[arg(value_parser = parse)]
     pub(crate) retention: RetentionPolicy,
 
-    /// Print what would be done and change nothing
+    /// Show what would be done, but change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub(crate) yes: bool,
 }

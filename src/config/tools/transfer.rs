@@ -47,18 +47,18 @@ Examples:
 
 #[derive(Debug, Args)]
 struct ScopeArgs {
-    /// The basin, or with --bucket the bucket
+    /// The basin (or bucket, with --bucket)
     #[arg(value_name = "BASIN")]
     container: String,
 
-    /// The only stream to read or write
+    /// Read or write only this stream
     stream: Option<String>,
 
-    /// Read the first argument as the name of a Durable Streams bucket instead of a basin
+    /// Treat the first argument as a Durable Streams bucket instead of a basin
     #[arg(long)]
     bucket: bool,
 
-    /// File with the key of encrypted streams, in base64
+    /// File with the base64 key for encrypted streams
     #[arg(long, value_name = "FILE", conflicts_with = "bucket")]
     key_file: Option<PathBuf>,
 }
@@ -69,11 +69,11 @@ pub(crate) struct ExportArgs {
     #[command(flatten)]
     scope: ScopeArgs,
 
-    /// Write events in the form of the route /events, instead of records
+    /// Write events in the format of the /events route instead of records
     #[arg(long)]
     events: bool,
 
-    /// Begin after this position of one stream or feed; with a colon and its history, fail if the stream was restored or created again
+    /// Start after this position in one stream or feed; with POSITION:HISTORY, fail if the stream was restored or recreated
     #[arg(long, value_name = "POSITION[:HISTORY]", requires = "stream", value_parser = parse_cursor)]
     after: Option<Cursor>,
 
@@ -81,19 +81,19 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "TEXT", conflicts_with = "stream")]
     prefix: Option<String>,
 
-    /// Only events with this tag; repeat it to demand several tags
+    /// Only events with this tag; repeat to require several tags
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
 
-    /// Only events of this type; repeat it to allow several types
+    /// Only events of this type; repeat to allow several types
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
 
-    /// Write the records of all streams in the order in which they arrived, as a feed has them
+    /// Write the records of all streams in arrival order, as in a feed
     #[arg(long, conflicts_with = "stream")]
     ordered: bool,
 
-    /// Keep writing new records of one stream or feed, until Ctrl-C or SIGTERM
+    /// Keep writing new records from one stream or feed until Ctrl-C or SIGTERM
     #[arg(long)]
     follow: bool,
 
@@ -115,23 +115,23 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "FILE", default_value = "-")]
     input: PathBuf,
 
-    /// Ignore the sequence numbers of the lines, and number the records of each stream from this one on
+    /// Ignore the input's sequence numbers, and number each stream's records starting from this one
     #[arg(long, value_name = "SEQ_NUM")]
     start_at: Option<u64>,
 
-    /// Put all lines into the stream that the command names, and tag each with this prefix and the name of its former stream
+    /// Put all lines into the given stream, and tag each with this prefix plus the name of its original stream
     #[arg(long, value_name = "PREFIX", requires = "stream", conflicts_with_all = ["bucket", "key_file"])]
     stream_tag: Option<String>,
 
-    /// Unit of timestamps that are numbers: s, ms, us or ns [default: ms]
+    /// Unit of numeric timestamps: s, ms, us or ns [default: ms]
     #[arg(long, value_name = "UNIT", hide_possible_values = true)]
     time_unit: Option<TimeUnit>,
 
-    /// Change timestamps that are out of order or in the future, and keep the given ones in the header original-timestamp
+    /// Change timestamps that are out of order or in the future, and keep the originals in the original-timestamp header
     #[arg(long)]
     adjust_times: bool,
 
-    /// Write many streams at once; a feed then does not have the order of the lines
+    /// Write streams in parallel; a feed will not preserve the input order
     #[arg(long)]
     unordered: bool,
 
