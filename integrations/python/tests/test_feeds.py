@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from threading import Barrier, Thread
 from typing import Any
+from unittest.mock import patch
 from urllib.error import HTTPError
 from urllib.request import urlopen
 from uuid import uuid4
@@ -30,6 +31,7 @@ from test_subscriptions import Receivers
 
 from leat_events import Event, EventStream, MemoryStore, Model, StoredEvent
 from leat_events.http.api import FOREVER
+from leat_events.memory.basin import MemoryBasin
 from leat_events.reactions.schedule import predecessors_of
 from leat_events.sqlite import view
 
@@ -188,6 +190,20 @@ class SetUp(ServerCase):
         with self.assertNoLogs("leat_events", "WARNING"):
             self.assertEqual(self.feed.erase(PAID).events, 1)
 
+    def test_it_also_warns_about_an_ordinary_stream_that_the_token_cannot_see(self) -> None:
+        self.create_basin()
+        self.feed.append(paid(1))
+        self.feed = self.with_token("", "get-basin-config", "reconfigure-basin", "read")
+        self.assertEqual(self.writes_of_set_up("is an ordinary stream"), ["feed"])
+
+    def test_it_continues_an_enabling_without_new_settings(self) -> None:
+        feed = self.new_stream(MemoryStore(), "$all")
+        feed.set_up()
+        begun = {"name": "$all", "state": "enabling", "history": True, "bodies": True}
+        with patch.object(MemoryBasin, "describe_feed", return_value=begun), recorded_requests() as requests:
+            feed.set_up()
+        self.assertEqual([(sent.method, sent.body) for sent in requests if sent.method != "GET"], [("PUT", {})])
+
     def test_a_feed_that_another_process_has_just_enabled_is_no_ordinary_stream(self) -> None:
         def enable_meanwhile(sent: Sent) -> None:
             if "/%24all?" in sent.target:
@@ -196,11 +212,16 @@ class SetUp(ServerCase):
         with recorded_requests(enable_meanwhile):
             self.assertEqual(self.writes_of_set_up(), ["basins", "index"])
 
-    def test_a_token_that_may_only_read_needs_an_existing_feed(self) -> None:
-        reader = self.with_token("", "read")
-        self.assert_fails("permission_denied", reader.set_up)
-        self.feed.set_up()
-        reader.set_up()
+    def test_a_restricted_token_gets_a_warning_unless_it_can_read_the_feed(self) -> None:
+        self.create_basin()
+        with recorded_warnings() as warnings:
+            self.with_token("", "read", "create-stream").set_up()
+            self.with_token("tenant/", "read", "create-stream").set_up()
+            self.assertEqual(call("GET", f"streams?basin={self.basin}")["streams"], [])
+            self.feed.set_up()
+            self.with_token("", "append", "create-stream").set_up()
+            self.with_token("", "read").set_up()
+        self.assert_warnings(warnings, *["get-basin-config"] * 3)
 
 
 @on_both_clients
@@ -250,6 +271,18 @@ class Reads(ServerCase):
             for url in [link.events_url, without_query]:
                 with urlopen(url) as response:
                     self.assertEqual([event["data"] for event in json.load(response)["events"]], [1])
+
+    def test_a_link_works_for_a_feed_of_any_name_and_a_stream_is_asked_once(self) -> None:
+        self.create_basin()
+        self.enable(name="changes")
+        ann = self.feed.for_stream("ann")
+        ann.append(paid(1))
+        with recorded_requests() as requests:
+            ann.link(PAID)
+            ann.link(PAID)
+        self.assertEqual(methods(requests), ["GET", "POST", "POST"])
+        with urlopen(ann.for_stream("changes").link(PAID).events_url) as response:
+            self.assertEqual([event["data"] for event in json.load(response)["events"]], [1])
 
     def test_a_model_warns_once_about_references(self) -> None:
         self.create_basin()

@@ -223,7 +223,7 @@ class Models(ClientCase):
             self.stream.append(add(*[1] * 600))
         with self.erasing_before_later_pages(range(10)) as requests:
             self.assertEqual(self.stream.state(self.total), 1_200)
-        # Each erasure asks whether its stream is a feed.
+        # An erasure asks whether its stream is a feed.
         others = methods(sent for sent in requests if "types=record" not in sent.target)
         self.assertEqual((others.count("GET"), others.count("PUT")), (8, 0))
 

@@ -94,6 +94,7 @@ class Routes:
         self.basin = basin
         self.declarations = declarations
         self.extra_reads = extra_reads
+        self._is_ordinary = False
         self._warnings = warnings
         self._warned: set[str] = set()
 
@@ -106,28 +107,34 @@ class Routes:
         routes = copy(self)
         routes.api = self.api.branch()
         routes.name = name
+        routes._is_ordinary = False
         return routes
 
     def bind(self, query: Query | TypedQuery[D]) -> BoundQuery[D]:
         return BoundQuery(query, self.declarations)
 
     async def is_feed(self, *, is_single_attempt: bool = False) -> bool | None:
-        """Whether the stream is the feed of its basin, or `None` if the token may not read it.
+        """Whether the stream is the feed of its basin, or `None` if Leat refuses the read.
 
         It asks with the filter `types`, which only a feed takes, because the settings of a feed need other rights.
+        It remembers only a no. An outdated yes would let the link of an ordinary stream read all streams.
         """
+        if self._is_ordinary:
+            return False
         try:
             page = await self.page([], START, types="record", before=0, limit=1, is_single_attempt=is_single_attempt)
         except LeatError as error:
-            if error.code == "permission_denied":
-                return None
+            # A stream with the feed's name is likely to make way for the feed.
+            self._is_ordinary = error.code == "invalid" and self.name != FEED_NAME
             if error.code in ("invalid", "stream_not_found", "basin_not_found"):
                 return False
-            raise
+            if error.status is None or error.is_temporary():
+                raise
+            return None
         return page["history"] is not None and not self.api.namespace
 
     async def counts_as_feed(self, *, is_single_attempt: bool = False) -> bool:
-        """Like `is_feed`, but the name decides if the token may not ask."""
+        """Like `is_feed`, but the name decides if the read is refused."""
         is_feed = await self.is_feed(is_single_attempt=is_single_attempt)
         return self.name == FEED_NAME if is_feed is None else is_feed
 
@@ -412,8 +419,7 @@ class Routes:
 
     async def link(self, query: Query, expires_in: int) -> Link:
         # Reading a feed takes the right to read all its streams. The query still limits the events.
-        is_feed = self.name == FEED_NAME and await self.is_feed()
-        streams = {"prefix": ""} if is_feed else {"stream": self.name}
+        streams = {"prefix": ""} if await self.is_feed() else {"stream": self.name}
         body = {"basin": self.basin, **streams, "query": query, "expires_in": expires_in}
         with needing_field("query", "limit a link to a query"):
             answer = await self.api.call(Request("POST", "links", body=body, expects="link"))

@@ -31,8 +31,16 @@ class SetUp:
         except LeatError as error:
             if error.code != "permission_denied":
                 raise
-            if not await self._read(limit=1) and not (is_feed and await self._has_stream()):
+            if is_feed and "--read-only" not in str(error):
+                await self._warn_unless_feed_exists(error)
+            elif not await self._read(limit=1):
                 raise
+
+    async def _warn_unless_feed_exists(self, refusal: LeatError) -> None:
+        """The token may be meant only for other streams, and a read of a missing feed fails by itself."""
+        if not await self._routes.is_feed():
+            fact = f"This token may not check or enable the feed {FEED_NAME!r}"
+            self._warn(f"{fact}. If it is missing, call set_up with a token that may. {refusal}")
 
     async def _ensure_stream(self) -> None:
         # The token may be for the streams of a basin that exists.
@@ -53,30 +61,32 @@ class SetUp:
         page = await self._read(before=0, limit=1)
         # With a prefix in the token, the name means another stream.
         if "edition" not in (page or {}) and not self._api.namespace:
-            await self._api.call(Request("PUT", f"{self._routes.path}/index", self._in_basin))
+            await self._call_unless(Request("PUT", f"{self._routes.path}/index", self._in_basin), "stream_not_found")
 
     async def _enabled_feed(self) -> Json | None:
         """Returns the settings of the feed, or warns that it cannot have its name."""
         basin = self._routes.basin
         feed = await self._find_feed()
-        if feed is None and await self._has_stream():
-            # Another process may have enabled the feed between the two requests.
-            feed = await self._find_feed()
-            if feed is None:
-                self._warn(
-                    f"{FEED_NAME!r} is an ordinary stream in the basin {basin!r}, so set_up has not enabled the feed. "
-                    "To get the events of all streams, delete that stream, and call set_up again"
-                )
-                return None
-        if feed and feed["name"] != FEED_NAME:
+        if feed is None and not await self._has_stream():
+            # The token may be unable to see a stream that has the name.
+            feed = await self._call_unless(self._enabling({"history": True, **FOREVER}), "resource_already_exists")
+        # If the name is taken, another process may just have enabled the feed.
+        feed = feed or await self._find_feed()
+        if feed is None:
+            self._warn(
+                f"{FEED_NAME!r} is an ordinary stream in the basin {basin!r}, so set_up has not enabled the feed. "
+                "To get the events of all streams, delete that stream, and call set_up again"
+            )
+            return None
+        if feed["name"] != FEED_NAME:
             fact = f"The feed of the basin {basin!r} is named {feed['name']!r}"
             self._warn(f"{fact}, so set_up has not created {FEED_NAME!r}. Open that name instead")
             return None
-        if feed and feed["state"] == "active":
-            return feed
         # Without settings, the request continues an enabling with those that it has.
-        settings = {} if feed else {"history": True, **FOREVER}
-        return await self._api.call(Request("PUT", f"{self._basin_path}/feed", body=settings, expects="state"))
+        return feed if feed["state"] == "active" else await self._api.call(self._enabling({}))
+
+    def _enabling(self, settings: Json) -> Request:
+        return Request("PUT", f"{self._basin_path}/feed", body=settings, expects="state")
 
     async def _find_feed(self) -> Json | None:
         """Returns the settings of the basin's feed, if it has one. It creates a missing basin."""
