@@ -10,7 +10,7 @@ use ring::hmac;
 use serde_json::json;
 
 use crate::events::{Sale, Shop, ShopEvent, Show};
-use crate::models::{Order, buyer_of, exists, order_of, registration_of, seats_of};
+use crate::models::{Order, buyer_of, exists, order_of, registration_of, seats_of, show_of};
 
 const TICKETS_MAX: u32 = 2;
 
@@ -48,7 +48,12 @@ pub async fn register(
     let email_tag = format!("email:{}", HEXLOWER.encode(hash.as_ref()));
     let same_email = QueryItem::of_type("registered").with_tag(&email_tag);
     let query = Query::from(registration_of(customer)).or(same_email);
-    shop.decide(&exists(query), |&is_taken| {
+    let same_registration = registration_of(customer).with_tag(&email_tag);
+    let model = exists(same_registration).and(exists(query));
+    shop.decide(&model, |&(is_retry, is_taken)| {
+        if is_retry {
+            return Ok(vec![]);
+        }
         if is_taken {
             return Err(Refusal::AlreadyRegistered);
         }
@@ -63,12 +68,11 @@ pub async fn register(
 }
 
 pub async fn schedule(shop: &Shop, show: &Show) -> CommandResult {
-    let query = QueryItem::of_type("scheduled").with_tag(format!("show:{}", show.show));
-    shop.decide(&exists(query), |&is_scheduled| {
-        if is_scheduled {
-            return Err(Refusal::AlreadyScheduled);
-        }
-        Ok(vec![ShopEvent::Scheduled(show.clone())])
+    shop.decide(&show_of(&show.show), |scheduled| match scheduled {
+        None => Ok(vec![ShopEvent::Scheduled(show.clone())]),
+        // A retry finds its own show.
+        Some(scheduled) if scheduled == show => Ok(vec![]),
+        Some(_) => Err(Refusal::AlreadyScheduled),
     })
     .await?;
     Ok(())

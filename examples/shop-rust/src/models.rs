@@ -4,7 +4,19 @@ use leat::typed::EventModel;
 use leat::{Query, QueryItem};
 use serde::{Deserialize, Serialize};
 
-use crate::events::{Price, Sale, ShopEvent};
+use crate::events::{Price, Sale, ShopEvent, Show};
+
+/// The show as it was scheduled.
+pub fn show_of(show: &str) -> EventModel<Option<Show>, ShopEvent> {
+    let query = QueryItem::of_type("scheduled").with_tag(format!("show:{show}"));
+    EventModel::fold("show-1", query, None, |scheduled, event| {
+        if let Ok(ShopEvent::Scheduled(show)) = event.data {
+            *scheduled = Some(show);
+        }
+        Ok(())
+    })
+    .without_saved_state()
+}
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Seats {

@@ -162,6 +162,13 @@ async fn an_erased_order_blocks_no_reaction() {
 }
 
 #[tokio::test]
+async fn a_registration_can_be_retried_but_not_changed() {
+    let app = App::with_order().await;
+    assert_eq!(app.register("ann", "ann@example.com").await, 204);
+    assert_eq!(app.register("ann", "ann@example.org").await, 409);
+}
+
+#[tokio::test]
 async fn an_order_can_be_retried_but_its_id_cannot_be_reused() {
     let app = App::with_order().await;
     assert_eq!(app.order("o1", "ann").await, 204);

@@ -86,6 +86,14 @@ async fn a_stranger_cannot_order() {
 }
 
 #[tokio::test]
+async fn scheduling_a_show_can_be_retried() {
+    given([Scheduled(hamlet(1))])
+        .when(async |shop| commands::schedule(shop, &hamlet(1)).await)
+        .await
+        .then([]);
+}
+
+#[tokio::test]
 async fn a_show_is_scheduled_once() {
     given([Scheduled(hamlet(1))])
         .when(async |shop| commands::schedule(shop, &hamlet(2)).await)
