@@ -178,6 +178,7 @@ class SetUp(ServerCase):
         self.create_basin()
         self.enable(name="changes")
         self.assertEqual(self.writes_of_set_up("is named 'changes'"), [])
+        self.assert_fails("stream_not_found", self.feed.read)
 
     def test_an_ordinary_stream_with_the_name_stays_one_and_its_link_reads_no_other(self) -> None:
         self.create_basin()
@@ -218,6 +219,7 @@ class SetUp(ServerCase):
             self.with_token("", "read", "create-stream").set_up()
             self.with_token("tenant/", "read", "create-stream").set_up()
             self.assertEqual(call("GET", f"streams?basin={self.basin}")["streams"], [])
+            self.assert_fails("stream_not_found", self.with_token("", "read").read)
             self.feed.set_up()
             self.with_token("", "append", "create-stream").set_up()
             self.with_token("", "read").set_up()
