@@ -197,8 +197,8 @@ class Routes:
                 raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
             explain_denial(error, types_in(query))
             raise
-        if self.name == FEED_NAME and page["history"] is None:
-            raise missing_feed(self.api.namespace)
+        if self.name == FEED_NAME and page["history"] is None and self.api.namespace:
+            raise feed_of_tenant()
         if "`--read-only`" in (warning := page.get("warning") or ""):
             self.warn_once("uncollected changes", f"Leat warns about {self.name!r} of {self.basin}: {warning}")
         # Earlier releases of Leat accept any position.
@@ -468,11 +468,7 @@ class Erasing:
         return progress
 
 
-def missing_feed(namespace: str | None) -> LeatError:
-    """A basin that creates streams on append can show a missing stream as empty, which would hide a missing feed."""
-    if not namespace:
-        message = f"The basin has no feed named {FEED_NAME!r}. Call set_up with a token that may enable it"
-        return LeatError(message, code="stream_not_found")
+def feed_of_tenant() -> LeatError:
     message = (
         f"This token puts a prefix before the names of streams (auto_prefix_streams), so {FEED_NAME!r} is not the "
         "feed, but a stream that does not exist. Keep the events of a tenant in one stream, or read the feed with a "
