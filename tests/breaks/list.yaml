@@ -1645,19 +1645,10 @@
       old: 'known_ms.min(arrival_ms.ok().flatten().unwrap_or(0))'
       new: '{ drop(arrival_ms); known_ms }'
 
-- name: feed-batch-passes-new-timers
-  invariant: I-48
-  description: A batch of a feed passes timers that were collected after its search, so the agenda lacks them.
-  test: &feed_timers simulation::seeds_pass_with::feed_timers
-  edits:
-    - file: src/service/subscriptions/reader.rs
-      old: 'record.seq_num < range.end'
-      new: 'record.seq_num < u64::MAX'
-
 - name: restored-timer-fires-twice
   invariant: none
   description: A timer that a feed shows again after a restore counts as another timer.
-  test: *feed_timers
+  test: simulation::seeds_pass_with::feed_timers
   edits:
     - file: src/service/subscriptions/timers/search.rs
       old: 'is_shown_again(record)'

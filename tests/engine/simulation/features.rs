@@ -379,6 +379,8 @@ pub(super) fn feed_timers() -> Plan {
     use SubscriptionJob::*;
     let mut plan = subscriptions();
     plan.has_feed_timers = true;
+    // Without caches, the searches for so many timers take minutes to simulate.
+    plan.has_caches = true;
     plan.actions = [AppendTimers, AppendTimers, OperateTimers]
         .map(Subscriptions)
         .to_vec();
