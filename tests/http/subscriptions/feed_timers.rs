@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use leat::store::Operation;
 use serde_json::{Value, json};
 
 use super::restores::{restore, save};
 use super::timers::{HOUR, Timers};
 use super::{assert_has, column, wait};
+use crate::fake_store::Fault;
 
 const FEED: &str = "/v1/basins/test-basin/feed";
 
@@ -107,4 +109,24 @@ async fn timers_need_a_feed_with_infinite_retention() {
     subscribe()
         .await
         .refused(422, "invalid", "a feed with infinite retention");
+}
+
+#[apply(simulated_test!)]
+async fn a_batch_does_not_pass_a_timer_that_is_collected_while_its_lease_is_committed() {
+    let timers = subscribed("ok", json!({"types": ["t"]})).await;
+    let leat = &timers.leat;
+    wait(5).await;
+    let slow = Fault::Delay(Duration::from_secs(3));
+    leat.faults.inject(
+        Operation::Replace,
+        "subscriptions/documents/",
+        usize::MAX,
+        slow,
+    );
+    timers.append("t", &[-10]).await;
+    assert!(leat.calls("ok").await.is_empty());
+    append_to_b(&timers, 60).await;
+    assert_eq!(leat.show("s").await["tail"], 2);
+    leat.faults.heal();
+    assert_eq!(timers.until(60, "ok").await, json!([[0], [1]]));
 }
