@@ -471,7 +471,7 @@ pub(super) fn check(site: &mut Site) {
     site.complete(0, async |client| check_quotes(&Node::new(client)).await);
     if site.plan.has_feed_timers {
         site.complete(0, async |client| {
-            save_waiting_timers(&Node::new(client)).await
+            save_waiting_timers(&Node::new(client)).await;
         });
     } else {
         check_all_come(site);
