@@ -8,6 +8,7 @@
 pub(crate) mod exporter;
 pub(crate) mod frequent;
 mod line_queue;
+mod moved_modules;
 pub(crate) mod output;
 pub(crate) mod repeats;
 mod sensitive;
@@ -21,6 +22,9 @@ use tracing_subscriber::{
     Layer as _, fmt, layer::SubscriberExt as _, registry, util::SubscriberInitExt as _,
 };
 
+use crate::runtime::telemetry::moved_modules::{
+    EARLIER_FAILURE_MODULES, FAILURE_MODULE, MOVED_MODULES,
+};
 use crate::runtime::telemetry::traces::Traces;
 use crate::types::{access::Mode, time::wall_ms};
 
@@ -104,63 +108,6 @@ pub struct Error {
 const QUIET_LIBRARIES: [(&str, LevelFilter); 2] = [
     ("aws_config", LevelFilter::ERROR),
     ("object_store", LevelFilter::WARN),
-];
-
-/// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
-const MOVED_MODULES: &[(&str, &str)] = &[
-    ("leat::cpu", "leat::runtime::cpu"),
-    ("leat::engine::append::combine", "leat::engine::contention"),
-    ("leat::engine::append::inbox", "leat::engine::contention"),
-    (
-        "leat::engine::append::roll",
-        "leat::engine::append::uploads::roll",
-    ),
-    (
-        "leat::engine::journal::log",
-        "leat::engine::journal::entry_store",
-    ),
-    (
-        "leat::engine::query::segments",
-        "leat::engine::query::segment_object",
-    ),
-    (
-        "leat::engine::versions::hint",
-        "leat::engine::versions::yield_request",
-    ),
-    ("leat::engine::versions::journal", "leat::engine::journal"),
-    (
-        "leat::engine::versions::journal::log",
-        "leat::engine::journal::entry_store",
-    ),
-    ("leat::engine::versions::places", "leat::engine::places"),
-    ("leat::freeze", "leat::runtime::freeze"),
-    ("leat::inspect", "leat::tools::inspect"),
-    ("leat::memory", "leat::runtime::memory"),
-    ("leat::recover", "leat::tools::recover"),
-    ("leat::repair", "leat::tools::repair"),
-    ("leat::root_token", "leat::config::root_token"),
-    (
-        "leat::service::feed::hints",
-        "leat::service::feed::evidence",
-    ),
-    ("leat::setup", "leat::tools::setup"),
-    ("leat::stores", "leat::config::stores"),
-    ("leat::telemetry", "leat::runtime::telemetry"),
-    ("leat::timeout", "leat::runtime::timeout"),
-    ("leat::tools::backup", "leat::backup"),
-    ("leat::transfer", "leat::tools::transfer"),
-];
-
-/// The module that logs the failures of all requests.
-const FAILURE_MODULE: &str = "leat::api::http::failure";
-/// The modules that each logged some of those failures in earlier releases.
-const EARLIER_FAILURE_MODULES: [&str; 6] = [
-    "leat::api::durable::error",
-    "leat::api::http::auth",
-    "leat::api::http::error",
-    "leat::api::http::response_compression",
-    "leat::api::s2::error",
-    "leat::api::v1::error",
 ];
 
 /// Whether `filter` is a valid value of `--log`.

@@ -1,0 +1,58 @@
+//! The paths that modules had in earlier releases, which log filters can still name.
+
+/// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
+pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
+    ("leat::cpu", "leat::runtime::cpu"),
+    ("leat::engine::append::combine", "leat::engine::contention"),
+    ("leat::engine::append::inbox", "leat::engine::contention"),
+    (
+        "leat::engine::append::roll",
+        "leat::engine::append::uploads::roll",
+    ),
+    (
+        "leat::engine::journal::log",
+        "leat::engine::journal::entry_store",
+    ),
+    (
+        "leat::engine::query::segments",
+        "leat::engine::query::segment_object",
+    ),
+    (
+        "leat::engine::versions::hint",
+        "leat::engine::versions::yield_request",
+    ),
+    ("leat::engine::versions::journal", "leat::engine::journal"),
+    (
+        "leat::engine::versions::journal::log",
+        "leat::engine::journal::entry_store",
+    ),
+    ("leat::engine::versions::places", "leat::engine::places"),
+    ("leat::freeze", "leat::runtime::freeze"),
+    ("leat::inspect", "leat::tools::inspect"),
+    ("leat::memory", "leat::runtime::memory"),
+    ("leat::recover", "leat::tools::recover"),
+    ("leat::repair", "leat::tools::repair"),
+    ("leat::root_token", "leat::config::root_token"),
+    (
+        "leat::service::feed::hints",
+        "leat::service::feed::evidence",
+    ),
+    ("leat::setup", "leat::tools::setup"),
+    ("leat::stores", "leat::config::stores"),
+    ("leat::telemetry", "leat::runtime::telemetry"),
+    ("leat::timeout", "leat::runtime::timeout"),
+    ("leat::tools::backup", "leat::backup"),
+    ("leat::transfer", "leat::tools::transfer"),
+];
+
+/// The module that logs the failures of all requests.
+pub(super) const FAILURE_MODULE: &str = "leat::api::http::failure";
+/// The modules that each logged some of those failures in earlier releases.
+pub(super) const EARLIER_FAILURE_MODULES: [&str; 6] = [
+    "leat::api::durable::error",
+    "leat::api::http::auth",
+    "leat::api::http::error",
+    "leat::api::http::response_compression",
+    "leat::api::s2::error",
+    "leat::api::v1::error",
+];
