@@ -8,6 +8,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
+//! | `events/` | what events add to a stream: conditions, ids, saved states and erasures |
 //! | `stream/` | the handle of a stream, its readers and followers, and the handles in memory |
 //! | `append/` | group commit: queue, writer, admission of batches, the next manifest |
 //! | `contention/` | one commit for many processes: the inbox, and when to use it |
@@ -26,6 +27,7 @@ pub mod append;
 mod contention;
 mod deadline;
 mod error;
+mod events;
 mod freshness;
 mod journal;
 mod objects;
@@ -48,6 +50,12 @@ use tokio_util::task::TaskTracker;
 pub(crate) use append::FirstBatch;
 pub use append::{Session, Submitted};
 pub use error::{Error, Result};
+pub(crate) use events::erase::{Eraser, Task};
+pub(crate) use events::index::StreamIndex;
+pub(crate) use events::rewrite::{EarlierMarks, Rewrite};
+pub(crate) use events::selection::Selection;
+pub(crate) use events::states::States;
+pub(crate) use events::stream_events::{EventAppend, EventOutcome, MatchPage, StreamEvents};
 pub(crate) use journal::JournalChanges;
 pub use journal::{JournalOptions, JournalSummary};
 pub(crate) use objects::hedge::hedged;
@@ -58,17 +66,11 @@ pub use read::records::Batch;
 pub(crate) use read::retry::ReadRetries;
 pub(crate) use read::waiting::wait_with_records;
 pub use stream::Stream;
-pub(crate) use stream::erase::{Eraser, Task};
-pub(crate) use stream::events::{EventAppend, EventOutcome, MatchPage, StreamEvents};
 pub(crate) use stream::follow::Follow;
-pub(crate) use stream::index::StreamIndex;
 pub(crate) use stream::owner_hints::HintRequest;
 pub use stream::reader::Reader;
 pub(crate) use stream::registry::InUse;
-pub(crate) use stream::rewrite::{EarlierMarks, Rewrite};
-pub(crate) use stream::selection::Selection;
 pub use stream::settle::Settled;
-pub(crate) use stream::states::States;
 pub use usage::meter::Meter;
 pub use versions::{Attempt, ManifestVersion, Updated};
 

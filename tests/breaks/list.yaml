@@ -789,13 +789,13 @@
   description: An event with a stored id counts as a repeat, whatever its type, tags and data are.
   test: *events
   edits:
-    - file: src/engine/stream/repeat.rs
+    - file: src/engine/events/repeat.rs
       old: 'sent.event_type == stored.event_type'
       new: 'sent.id.is_some() || sent.event_type == stored.event_type'
-    - file: src/engine/stream/repeat.rs
+    - file: src/engine/events/repeat.rs
       old: 'BTreeSet::from_iter(&sent.tags) == BTreeSet::from_iter(&stored.tags)'
       new: 'true'
-    - file: src/engine/stream/repeat.rs
+    - file: src/engine/events/repeat.rs
       old: 'is_same_data(&sent.data, &stored.data)'
       new: 'true'
 
@@ -881,7 +881,7 @@
   description: A condition is refused by a version that may be outdated.
   test: *events
   edits:
-    - file: src/engine/stream/events.rs
+    - file: src/engine/events/stream_events.rs
       old: 'versions.is_known_since(arrived)'
       new: 'versions.known_live().is_ok() || versions.is_known_since(arrived)'
 
@@ -890,7 +890,7 @@
   description: A condition passes although its range has trimmed or expired events.
   test: *events
   edits:
-    - file: src/engine/stream/events.rs
+    - file: src/engine/events/stream_events.rs
       old: 'from >= oldest'
       new: 'true'
 
@@ -899,7 +899,7 @@
   description: A condition passes although the stream does not have its position.
   test: *events
   edits:
-    - file: src/engine/stream/events.rs
+    - file: src/engine/events/stream_events.rs
       old: 'from > tail'
       new: 'false'
 
@@ -908,7 +908,7 @@
   description: A condition passes in another history.
   test: *events
   edits:
-    - file: src/engine/stream/events.rs
+    - file: src/engine/events/stream_events.rs
       old: 'history != manifest.header.history()'
       new: 'false'
 
@@ -973,7 +973,7 @@
   description: An erasure replaces chunks without telling the owner of the stream.
   test: *erasure
   edits:
-    - file: src/engine/stream/rewrite.rs
+    - file: src/engine/events/rewrite.rs
       old: 'Box::pin(self.stream.update_known(change)).await?'
       new: 'Box::pin(self.stream.update_stored(change)).await?'
 
@@ -1075,7 +1075,7 @@
   description: A process that lags behind returns a state with events that its version lacks.
   test: *events
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: 'stored.state.position >= version.doc.log.next_seq_num'
       new: 'false'
 
@@ -1114,7 +1114,7 @@
   description: A save does not check the edition.
   test: *events
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: 'keys.edition == state.edition'
       new: 'true'
 
@@ -1123,7 +1123,7 @@
   description: A save checks the edition of the version that its process happens to know.
   test: *events
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       function: save
       old: 'self.0.refresh_live().await?'
       new: 'match self.0.known_live() { Ok(known) => known, Err(_) => self.0.refresh_live().await? }'
@@ -1155,7 +1155,7 @@
     - file: src/storage/format/state.rs
       old: 'format!("{}{edition}-", Self::folder(version))'
       new: 'Self::folder(version)'
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: 'stored.state.edition == keys.edition'
       new: 'true'
     - *unchecked-edition
@@ -1165,7 +1165,7 @@
   description: Dropping the states of a stream removes them, but begins no other edition.
   test: *events
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: 'rewrite.begin_edition(earlier_marks).await?.is_none()'
       new: 'false'
 
@@ -1183,7 +1183,7 @@
   description: A commit lists only the first position that it erases in each chunk.
   test: &marks simulation::seeds_pass_with::marks
   edits:
-    - file: src/engine/stream/rewrite.rs
+    - file: src/engine/events/rewrite.rs
       old: 'chunk.erased.as_slice()'
       new: 'chunk.erased.get(..1).unwrap_or_default()'
 
@@ -1311,7 +1311,7 @@
   description: A state of an earlier edition is served without a search of the erased ranges.
   test: *states
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: '!Box::pin(is_untouched(self.0, version, basis, events)).await?'
       new: 'false'
 
@@ -1320,7 +1320,7 @@
   description: The test of a state searches only the first erased range.
   test: *states
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: 'erased.iter().map(within_rest)'
       new: 'erased.get(..1).unwrap_or_default().iter().map(within_rest)'
 
@@ -1329,7 +1329,7 @@
   description: The test of a state ends before its position.
   test: erasure::beside_states::a_state_outlives_an_erasure_unless_it_has_an_erased_event
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       function: try_load
       old: 'stored.state.position.saturating_add(1)'
       new: 'stored.state.position'
@@ -1339,7 +1339,7 @@
   description: A state whose mark is unknown counts as untouched.
   test: &earlier-copy erasure::beside_states::an_erasure_in_an_earlier_copy_of_a_manifest_does_not_hide_below_the_mark_of_a_state
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       function: is_untouched
       old: 'version.doc.erased_since(basis.mark)'
       new: 'Some(version.doc.erased_since(basis.mark).unwrap_or_default())'
@@ -1349,7 +1349,7 @@
   description: An erasure takes the next epoch, which a lost version may have had.
   test: *earlier-copy
   edits:
-    - file: src/engine/stream/rewrite.rs
+    - file: src/engine/events/rewrite.rs
       old: 'now.collection_epoch.max(shared.clock.now_ms())'
       new: 'now.collection_epoch'
 
@@ -1358,7 +1358,7 @@
   description: Dropping the states counts as an erasure of nothing.
   test: &dropping erasure::beside_states::dropping_and_a_change_of_the_retention_end_the_states_that_have_outlived_erasures
   edits:
-    - file: src/engine/stream/rewrite.rs
+    - file: src/engine/events/rewrite.rs
       function: begin_edition
       old: 'Cause::Other'
       new: 'Cause::Erasure(ErasedRanges::default())'
@@ -1377,7 +1377,7 @@
   description: A read stores a state with a newer mark, although another one has replaced it.
   test: erasure::beside_states::a_newer_mark_does_not_undo_a_later_save
   edits:
-    - file: src/engine/stream/states.rs
+    - file: src/engine/events/states.rs
       old: 'store.replace(key, stored.encode(key), etag)'
       new: 'store.put(key, stored.encode(key))'
 
@@ -1431,7 +1431,7 @@
   description: A guard tolerates again what its search has counted.
   test: *events
   edits:
-    - file: src/engine/stream/events.rs
+    - file: src/engine/events/stream_events.rs
       old: 'left.as_mut()'
       new: 'judged.cloned().map(|copy| Box::leak(Box::new(copy)))'
 
@@ -1476,7 +1476,7 @@
   description: A failed condition names the first match of its search, and not the first that is one too many.
   test: *events
   edits:
-    - file: src/engine/stream/events.rs
+    - file: src/engine/events/stream_events.rs
       old: 'Some(record.seq_num)'
       new: 'Some(found.records[0].seq_num)'
 

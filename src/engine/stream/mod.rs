@@ -6,20 +6,12 @@
 //! Other processes can change or delete the stream at any time. So the *known* version, which is the cached one, may be
 //! outdated. A response that must reflect all acknowledged appends needs the *current* version from [`Stream::refresh`] (I-7).
 
-pub(super) mod erase;
-pub(super) mod events;
 pub(super) mod follow;
-mod id_search;
-pub(super) mod index;
 pub(super) mod owner_hints;
 pub(super) mod pollers;
 pub(crate) mod reader;
 pub(crate) mod registry;
-mod repeat;
-pub(super) mod rewrite;
-pub(super) mod selection;
 pub(super) mod settle;
-pub(super) mod states;
 #[cfg(test)]
 mod tests;
 
@@ -70,7 +62,7 @@ pub struct Stream {
     pub identity: Identity,
     /// The stream's share of the memory budget, for its appends and for the data that its followers share.
     pub memory: Share,
-    versions: Arc<Versions>,
+    pub(super) versions: Arc<Versions>,
     reorder_buffer: ReorderBuffer,
     queue: Queue,
     poller: SharedPoller,
@@ -102,7 +94,7 @@ impl Stream {
         }
     }
 
-    fn shared(&self) -> &Shared {
+    pub(super) fn shared(&self) -> &Shared {
         &self.versions.shared
     }
 
@@ -335,7 +327,7 @@ impl Stream {
     }
 
     /// Queues a batch, makes sure that the stream has a writer, and waits for its answer.
-    async fn queue_and_wait(
+    pub(super) async fn queue_and_wait(
         self: &Arc<Self>,
         deadline: Deadline,
         input: Arc<AppendInput>,

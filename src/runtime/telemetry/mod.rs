@@ -302,6 +302,11 @@ mod tests {
             assert!(logs(filter, "leat::backup::run"), "{filter}");
             assert!(!logs(filter, "leat::tools::repair"), "{filter}");
         }
+        for parent in ["leat::engine::stream", "leat::engine::stream::states"] {
+            let moved = "leat::engine::events::states";
+            assert!(logs(&format!("{parent}=info"), moved), "{parent}");
+            assert!(!logs(&format!("info,{parent}=off"), moved), "{parent}");
+        }
         assert!(logs("leat::store=info", "leat::config::stores"));
         assert!(!logs(
             "leat::stores=off,leat::store=info",

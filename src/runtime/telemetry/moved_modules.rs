@@ -17,6 +17,15 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::engine::query::segments",
         "leat::engine::query::segment_object",
     ),
+    ("leat::engine::stream::index", "leat::engine::events::index"),
+    (
+        "leat::engine::stream::rewrite",
+        "leat::engine::events::rewrite",
+    ),
+    (
+        "leat::engine::stream::states",
+        "leat::engine::events::states",
+    ),
     (
         "leat::engine::versions::hint",
         "leat::engine::versions::yield_request",

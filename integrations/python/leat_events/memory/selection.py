@@ -1,4 +1,4 @@
-"""Selects the events that an append with `skip_stored` stores, as `src/engine/stream/selection.rs` does."""
+"""Selects the events that an append with `skip_stored` stores, as `src/engine/events/selection.rs` does."""
 
 from collections.abc import Sequence
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::engine::stream::repeat::{compare_events, id_of};
+use crate::engine::events::repeat::{compare_events, id_of};
 use crate::types::due::DueComparison;
 use crate::types::event::{Appended, AppendedBatch, Declined, History};
 use crate::types::record::{Record, SequencedRecord};

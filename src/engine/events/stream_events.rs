@@ -26,15 +26,15 @@ use bytes::Bytes;
 
 use crate::engine::deadline::in_time;
 use crate::engine::error::{AppendFailure, Error, Result};
+use crate::engine::events::id_search::IdSearch;
+use crate::engine::events::repeat::{compare_events, id_of};
+use crate::engine::events::selection::Selection;
 use crate::engine::freshness::Ticket;
 use crate::engine::query::{Effort, Limit, Search};
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::read::waiting::wait_with_records;
 use crate::engine::stream::Stream;
-use crate::engine::stream::id_search::IdSearch;
-use crate::engine::stream::repeat::{compare_events, id_of};
-use crate::engine::stream::selection::Selection;
 use crate::engine::versions::ManifestVersion;
 use crate::storage::format::trims::TRIM_DELAY_MS;
 use crate::types::due::DueComparison;

@@ -17,12 +17,12 @@ use metrics::counter;
 
 use crate::engine::deadline::{in_time, unless_late};
 use crate::engine::error::{Error, Result};
+use crate::engine::events::rewrite::{EarlierMarks, Rewrite};
+use crate::engine::events::stream_events::newer_version_lacking;
 use crate::engine::query::{Limit, Search, SegmentFault};
 use crate::engine::read::records::Records;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
-use crate::engine::stream::events::newer_version_lacking;
-use crate::engine::stream::rewrite::{EarlierMarks, Rewrite};
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::reserve::Loan;
 use crate::runtime::telemetry::STATES;

@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
+use crate::engine::events::states::States;
 use crate::engine::query::{Builder, SegmentFault, Segments, verify};
 use crate::engine::read::{records::Records, runs::RunLoader};
 use crate::engine::stream::Stream;
-use crate::engine::stream::states::States;
 use crate::engine::versions::{ManifestVersion, Updated};
 use crate::runtime::freeze::Stopwatch;
 use crate::storage::event_index::EventIndex;

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 
 use crate::engine::error::{Error, Result};
+use crate::engine::events::rewrite::{Replacement, Rewrite};
 use crate::engine::query::{Limit, Search};
 use crate::engine::read::{chunk::ChunkReader, records::Records, runs::RunLoader};
 use crate::engine::stream::Stream;
-use crate::engine::stream::rewrite::{Replacement, Rewrite};
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::cpu;
 use crate::runtime::freeze::Stopwatch;

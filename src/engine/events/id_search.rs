@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::engine::stream::selection::Selection;
+use crate::engine::events::selection::Selection;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::state::edition;
 use crate::types::state::Edition;
