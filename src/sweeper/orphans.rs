@@ -13,8 +13,9 @@
 //! This module has steps 1 and 3, and its callers make the commit. If there are too many candidates, they repeat all three
 //! steps, because a commit says nothing about objects that are listed after it.
 
+use crate::storage::format::events::segment_set::SegmentKeys;
+use crate::storage::format::events::state::StateKeys;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::{segment_set::SegmentKeys, state::StateKeys};
 use crate::storage::index_page::IndexWalk;
 use crate::storage::key;
 use crate::store::{Listed, Store};

@@ -14,9 +14,9 @@ use futures::future::join_all;
 
 use crate::engine::{self, ManifestVersion, States, Stream};
 use crate::storage::format::erasure::{CLEANUP_AFTER_MS, Erasure};
+use crate::storage::format::events::state::StateKeys;
+use crate::storage::format::events::state_passes::{Pass, Passes, Start};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::state::StateKeys;
-use crate::storage::format::state_passes::{Pass, Passes, Start};
 use crate::store::{Listed, Pages, Store};
 use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
 use crate::sweeper::{Error, Result, report::Report};

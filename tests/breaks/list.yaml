@@ -1057,7 +1057,7 @@
   description: The key of a state does not depend on its name.
   test: *events
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'fold.name.as_str()'
       new: '""'
 
@@ -1066,7 +1066,7 @@
   description: The key of a state does not depend on its query.
   test: *events
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'key::long_hash(&text)'
       new: 'key::long_hash(fold.name.as_str().as_bytes())'
 
@@ -1084,7 +1084,7 @@
   description: The edition does not depend on the collection epoch.
   test: *events
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'mark.epoch.to_le_bytes()'
       new: '0u64.to_le_bytes()'
 
@@ -1093,7 +1093,7 @@
   description: The edition does not depend on the oldest event.
   test: *events
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'oldest.to_le_bytes()'
       new: '0u64.to_le_bytes()'
 
@@ -1102,10 +1102,10 @@
   description: The edition depends neither on the index nor on the collection epoch.
   test: *events
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'index.id.as_bytes()'
       new: '&[0; 16]'
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'mark.epoch.to_le_bytes()'
       new: '0u64.to_le_bytes()'
 
@@ -1152,7 +1152,7 @@
   description: A read uses a state of any edition.
   test: *events
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'format!("{}{edition}-", Self::folder(version))'
       new: 'Self::folder(version)'
     - file: src/engine/events/states.rs
@@ -1174,7 +1174,7 @@
   description: Each append begins another edition.
   test: events::states::sweeps_keep_a_state_and_its_edition_until_nobody_has_saved_it_for_months
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'version.header.history().0'
       new: 'version.header.history().0 ^ version.log.next_seq_num'
 
@@ -1264,7 +1264,7 @@
   description: States lie where the purge of a deleted stream does not look.
   test: events::states::a_state_goes_with_its_expired_events_and_with_its_stream
   edits:
-    - file: src/storage/format/state.rs
+    - file: src/storage/format/events/state.rs
       old: 'key::pages(&stream.hash, stream.header.incarnation)'
       new: 'format!("index/states/{}/", stream.header.incarnation)'
 

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use crate::engine::events::selection::Selection;
+use crate::storage::format::events::state::edition;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::state::edition;
 use crate::types::state::Edition;
 
 pub(super) struct IdSearch<'a> {

@@ -15,9 +15,9 @@ use quick_cache::{OptionsBuilder, Weighter};
 use crate::engine::error::Error;
 use crate::runtime::telemetry::count_cache;
 use crate::storage::format::chunk::{Encoded, Footer, open_block};
+use crate::storage::format::events::segment::Segment;
+use crate::storage::format::events::segment_blocks::{Outline, StoredSegment};
 use crate::storage::format::index::Page;
-use crate::storage::format::segment::Segment;
-use crate::storage::format::segment_blocks::{Outline, StoredSegment};
 use crate::store::SharedWork;
 use crate::types::id::{Incarnation, ObjectId};
 

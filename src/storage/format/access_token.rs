@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::format::query::{self, QueryItemProto};
+use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::storage::frame::{self, Damaged, Kind};
 use crate::types::access::{
     AccessToken, Groups, IssuedToken, Names, Operations, Scope, StoredToken,

@@ -5,13 +5,21 @@ use bytes::Bytes;
 use crate::service::walk::Container;
 use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Generation, Pack};
+use crate::storage::format::chunk::read_records;
+use crate::storage::format::due_marker::DueMarker;
+use crate::storage::format::erasure::Erasure;
+use crate::storage::format::events::segment_blocks::StoredSegment;
+use crate::storage::format::events::segment_set::SegmentKeys;
+use crate::storage::format::events::state::StoredState;
+use crate::storage::format::events::state_passes::Passes;
+use crate::storage::format::feed_checkpoint::Checkpoint;
+use crate::storage::format::feed_marker::FeedMarker;
+use crate::storage::format::index::Page;
 use crate::storage::format::journal::{Entry, EntryId, Index};
-use crate::storage::format::{
-    chunk::read_records, due_marker::DueMarker, erasure::Erasure, feed_checkpoint::Checkpoint,
-    feed_marker::FeedMarker, index::Page, manifest::Manifest, salvage,
-    segment_blocks::StoredSegment, segment_set::SegmentKeys, state::StoredState,
-    state_passes::Passes, store_record::StoreRecord, submission, subscription::Subscription,
-};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::store_record::StoreRecord;
+use crate::storage::format::subscription::Subscription;
+use crate::storage::format::{salvage, submission};
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, DataClass};
 use crate::storage::placement::Pointer;

@@ -14,22 +14,19 @@ use prost::Message;
 use crate::storage::cas::header::{Document, DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::format::backup::{self, Pack, Row};
+use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::bucket::BucketRecord;
+use crate::storage::format::due_marker::DueMarker;
+use crate::storage::format::events::state::StoredState;
+use crate::storage::format::identity::{INTERNAL, Identity};
 use crate::storage::format::index::{Page, Ref};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::record::{RunWriter, take_field};
 use crate::storage::format::submission::{self, SubmittedBatch};
+use crate::storage::format::subscription::Subscription;
 use crate::storage::format::tail::{InlineCommit, Tail};
 use crate::storage::format::usage::{UsageRecord, UsageStream};
-use crate::storage::format::{
-    basin::BasinRecord,
-    bucket::BucketRecord,
-    due_marker::DueMarker,
-    identity::{INTERNAL, Identity},
-    manifest::Manifest,
-    placeholder,
-    record::{RunWriter, take_field},
-    salvage,
-    state::StoredState,
-    subscription::Subscription,
-};
+use crate::storage::format::{placeholder, salvage};
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::storage::placement::Pointer;

@@ -32,7 +32,7 @@ use crate::runtime::progress::Progress;
 use crate::service::walk::{self, CatalogItem, Container, Names};
 use crate::storage;
 use crate::storage::cas::header::State;
-use crate::storage::format::state::StateKeys;
+use crate::storage::format::events::state::StateKeys;
 use crate::storage::format::{identity::Identity, manifest::Manifest, store_record::StoreRecord};
 use crate::store::Store;
 use crate::store::list_all;

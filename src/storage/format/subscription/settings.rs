@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
-use crate::storage::format::query::{self, QueryItemProto};
+use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::types::query::{Query, Source};
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{feed::FeedEvent, feed::is_shown_again, subscription::matches_pattern};

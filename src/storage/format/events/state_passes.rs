@@ -85,8 +85,9 @@ mod tests {
                 done_to: "a/key".to_owned(),
             }),
         };
-        let frozen =
-            Bytes::from_static(include_bytes!("../../../tests/fixtures/state-passes-1.bin"));
+        let frozen = Bytes::from_static(include_bytes!(
+            "../../../../tests/fixtures/state-passes-1.bin"
+        ));
         assert_eq!(Passes::from_stored(&frozen), Ok(example.clone()));
         assert_eq!(example.to_stored(), frozen);
     }

@@ -26,7 +26,7 @@ use crate::storage::key::short_hash;
 use crate::types::limits::EVENT_TAGS_MAX;
 use crate::types::query::Terms;
 
-pub(super) const KIND: u8 = b'e';
+pub(crate) const KIND: u8 = b'e';
 /// Most positions of a term that are stored as a list. More become a Roaring bitmap.
 const LISTED_MAX: usize = 64;
 /// Terms from one entry of the directory in memory to the next.
@@ -203,7 +203,7 @@ pub(crate) fn hashes<'a>(terms: &'a Terms<'_>) -> Option<impl Iterator<Item = u6
 }
 
 /// Start of the payload, which names the place of a segment.
-pub(super) fn head(index: EventIndex, SegmentId { span, shard }: SegmentId) -> Vec<u8> {
+pub(crate) fn head(index: EventIndex, SegmentId { span, shard }: SegmentId) -> Vec<u8> {
     let mut out = index.id.as_bytes().to_vec();
     for number in [span.start, span.level.cast_unsigned().into(), shard.into()] {
         encode_varint(number, &mut out);
@@ -212,7 +212,7 @@ pub(super) fn head(index: EventIndex, SegmentId { span, shard }: SegmentId) -> V
 }
 
 /// Writes ascending positions.
-pub(super) fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = u32>) {
+pub(crate) fn put_positions(out: &mut Vec<u8>, offsets: impl ExactSizeIterator<Item = u32>) {
     encode_varint(offsets.len() as u64, out);
     if offsets.len() <= LISTED_MAX {
         let mut last = 0;
@@ -258,7 +258,7 @@ fn take_set(rest: &mut &[u8]) -> Option<RoaringBitmap> {
 }
 
 /// Checks the frame of a stored object and that it belongs to this place. Returns `always`, and the bytes after it.
-pub(super) fn open(
+pub(crate) fn open(
     kind: u8,
     bytes: &Bytes,
     index: EventIndex,
@@ -272,7 +272,7 @@ pub(super) fn open(
     Ok((always.ok_or_else(malformed)?, payload.slice_ref(rest)))
 }
 
-pub(super) fn malformed() -> Damaged {
+pub(crate) fn malformed() -> Damaged {
     Damaged::new("segment", "its terms are malformed")
 }
 
@@ -280,7 +280,7 @@ fn is_in_span(id: SegmentId, offset: u32) -> bool {
     u64::from(offset) < id.span.end - id.span.start
 }
 
-pub(super) fn skip_positions(rest: &mut &[u8]) -> Option<()> {
+pub(crate) fn skip_positions(rest: &mut &[u8]) -> Option<()> {
     match take_varint(rest)? {
         count if count > LISTED_MAX as u64 => take_field(rest).map(drop),
         count => (0..count).try_for_each(|_| take_varint(rest).map(drop)),
@@ -293,7 +293,7 @@ pub(crate) struct Segment {
     pub(crate) id: SegmentId,
     pub(crate) always: RoaringBitmap,
     /// Stored form of the terms.
-    pub(super) terms: Bytes,
+    pub(crate) terms: Bytes,
     /// A sparse index into `terms`: for every [`TERMS_PER_MARK`] terms, the hash of the preceding term and the byte
     /// offset.
     marks: Vec<(u64, usize)>,
@@ -325,7 +325,7 @@ impl Segment {
     }
 
     /// Reads stored terms that follow the one with this hash. `always` stays empty.
-    pub(super) fn parse(id: SegmentId, mut hash: u64, mut rest: &[u8]) -> Option<(Self, Filter)> {
+    pub(crate) fn parse(id: SegmentId, mut hash: u64, mut rest: &[u8]) -> Option<(Self, Filter)> {
         // A copy, because a slice may keep a larger response in memory.
         let terms = Bytes::copy_from_slice(rest);
         let mut marks = Vec::new();

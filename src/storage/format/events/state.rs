@@ -14,8 +14,8 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::query::{self, QueryItemProto};
 use crate::storage::frame::{self, Damaged};
 use crate::storage::key;
 use crate::types::id::ObjectId;
@@ -29,7 +29,7 @@ const WHAT: &str = "saved state";
 const NOTE: &str = "tested";
 
 /// Takes the place of the id of an index in the keys of states.
-pub(super) const FOLDER_ID: ObjectId = ObjectId::from_bytes(*b"the saved states");
+pub(crate) const FOLDER_ID: ObjectId = ObjectId::from_bytes(*b"the saved states");
 
 /// The edition of a version whose events begin at `oldest`; `None` if the stream has no index (I-43).
 pub(crate) fn edition(version: &Manifest, oldest: u64) -> Option<Edition> {
@@ -227,15 +227,16 @@ mod tests {
             basis: Some(basis),
             ..example()
         };
-        let frozen =
-            Bytes::from_static(include_bytes!("../../../tests/fixtures/state-1-basis.bin"));
+        let frozen = Bytes::from_static(include_bytes!(
+            "../../../../tests/fixtures/state-1-basis.bin"
+        ));
         assert_eq!(example.encode("a/key"), frozen);
         assert_eq!(StoredState::decode(&frozen, "a/key"), Ok(example));
     }
 
     #[test]
     fn the_frozen_example_of_a_state_is_read_and_written() {
-        let frozen = Bytes::from_static(include_bytes!("../../../tests/fixtures/state-1.bin"));
+        let frozen = Bytes::from_static(include_bytes!("../../../../tests/fixtures/state-1.bin"));
         assert_eq!(StoredState::decode(&frozen, "a/key"), Ok(example()));
         assert_eq!(example().encode("a/key"), frozen);
     }

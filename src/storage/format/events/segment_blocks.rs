@@ -20,10 +20,10 @@ use prost::encoding::encode_varint;
 use roaring::RoaringBitmap;
 
 use crate::storage::event_index::{EventIndex, SegmentId};
-use crate::storage::format::record::take_varint;
-use crate::storage::format::segment::{
+use crate::storage::format::events::segment::{
     self, Filter, Segment, head, malformed, open, put_positions, skip_positions,
 };
+use crate::storage::format::record::take_varint;
 use crate::storage::frame::{self, Damaged};
 
 const KIND: u8 = b'd';
@@ -258,7 +258,7 @@ impl Block {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::format::segment::Entries;
+    use crate::storage::format::events::segment::Entries;
     use crate::types::query::Terms;
 
     /// A whole segment of eight events with nine tags each. One of them is lost.
