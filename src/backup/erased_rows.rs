@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::storage::format::backup::{Row, Subject};
-use crate::storage::format::erased::Form;
+use crate::storage::format::erasures::erased::Form;
 
 /// Tells a run which rows of its parent may have erased content (I-41).
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use crate::storage::feed_role::FeedCoverage;
 use crate::storage::format::durable_state::StreamId;
-use crate::storage::format::erased::Form;
-use crate::storage::format::erasure_rule::Rule;
+use crate::storage::format::erasures::erased::Form;
+use crate::storage::format::erasures::rule::Rule;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::types::{id::ObjectId, name::ContainerName};
 

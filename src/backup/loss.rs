@@ -22,7 +22,7 @@ use crate::backup::erasures::erased_positions;
 use crate::backup::table::manifest_in;
 use crate::backup::{Error, Result, archive::Archive};
 use crate::runtime::concurrent::each_up_to;
-use crate::storage::format::erased::{Form, is_accepted_loss};
+use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::parked_answer::without_answer;

@@ -25,7 +25,7 @@ use crate::runtime::concurrent::{each, each_by_weight};
 use crate::runtime::task::spawned;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::durable_state::{Stage, StreamId};
-use crate::storage::format::erased::Form;
+use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::identity::Identity;
 use crate::types::{
     error::describe,

@@ -21,8 +21,10 @@ use crate::engine::Engine;
 use crate::runtime::concurrent::each;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, RestoreMarker, Row, Subject};
-use crate::storage::format::erasure_rule::{ChunkEraser, Rule};
-use crate::storage::format::{erased::Form, erasure::Erasure, manifest::Manifest};
+use crate::storage::format::erasures::erased::Form;
+use crate::storage::format::erasures::erasure::Erasure;
+use crate::storage::format::erasures::rule::{ChunkEraser, Rule};
+use crate::storage::format::manifest::Manifest;
 use crate::storage::{
     damaged::SET_ASIDE, key, lost_stream::is_renamed, stream_notes::noted_history,
 };

@@ -28,7 +28,7 @@ use crate::service::{Restoration, Service};
 use crate::storage::cas::header::State;
 use crate::storage::format::chunk::has_unnamed_records;
 use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
-use crate::storage::format::erasure_rule::{ChunkEraser, RewrittenChunk};
+use crate::storage::format::erasures::rule::{ChunkEraser, RewrittenChunk};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::placeholder::{RebuiltChunk, move_tail, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};

@@ -7,10 +7,13 @@
 use std::{collections::HashMap, ops::Range};
 
 use crate::backup::{Result, archive::Archive};
+use crate::storage::format::backup;
+use crate::storage::format::erasures::rule::ChunkEraser;
+use crate::storage::format::index::Ref;
+use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::record::decode_run;
 use crate::storage::format::salvage::{Slot, bounded, fill_gaps, is_whole};
-use crate::storage::format::{backup, erasure_rule::ChunkEraser, index::Ref, manifest::Manifest};
 use crate::storage::format::{durable_state::Stage, identity::Identity};
 use crate::types::{event::History, id::ObjectId};
 

@@ -1,14 +1,14 @@
 //! Loads and saves the records of erasures, and writes their due markers.
 //!
 //! An erasure takes many commits, so its selection and progress are kept in an object of their own
-//! (`format/erasure.rs`). A due marker leads the sweeper to that object if the request crashes (I-38). A request and a
+//! (`format/erasures/erasure.rs`). A due marker leads the sweeper to that object if the request crashes (I-38). A request and a
 //! sweeper may work on the same erasure at once. Saves are therefore conditional, and the loser continues from the
 //! winner's progress. See `docs/design/erasure.md`.
 
 use futures::{StreamExt, stream};
 
 use crate::runtime::concurrent::each;
-use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::format::erasures::erasure::{Erasure, Stage};
 use crate::storage::format::salvage::SalvageOutcome;
 use crate::storage::frame::Damaged;
 use crate::storage::{Error, key};

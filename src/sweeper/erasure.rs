@@ -14,7 +14,7 @@ use crate::engine::{self, Rewrite};
 use crate::service::{Service, events::erasure::Mode};
 use crate::storage::damaged::SET_ASIDE;
 use crate::storage::erasures::{StoredErasure, drop_scheduled};
-use crate::storage::format::erasure::{Erasure, Journals, Part, Stage};
+use crate::storage::format::erasures::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::lost_stream::catalog_entries;
 use crate::storage::{cas::header::State, journal_survey, key};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::engine::{self, ManifestVersion, States, Stream};
-use crate::storage::format::erasure::{CLEANUP_AFTER_MS, Erasure};
+use crate::storage::format::erasures::erasure::{CLEANUP_AFTER_MS, Erasure};
 use crate::storage::format::events::state::StateKeys;
 use crate::storage::format::events::state_passes::{Pass, Passes, Start};
 use crate::storage::format::manifest::Manifest;

@@ -1659,7 +1659,7 @@
   description: An erasure leaves the answers of receivers in the copies of other parked events.
   test: *subscriptions
   edits:
-    - file: src/storage/format/erasure_rule.rs
+    - file: src/storage/format/erasures/rule.rs
       old: 'is_older.then_some(left)'
       new: 'is_older.then_some(left).filter(|_| false)'
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::engine::{self, Effort, Limit, MatchPage, Reader, wait_with_records};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::FeedReading;
-use crate::storage::format::erased::Form;
+use crate::storage::format::erasures::erased::Form;
 use crate::types::event::{Declined, Direction, EventRead};
 use crate::types::feed::is_shown_again;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, PAGE_HEADERS_MAX};

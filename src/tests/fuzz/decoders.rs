@@ -7,7 +7,7 @@ use crate::storage::cas::header::Document;
 use crate::storage::format::backup::{self, Generation, Pack};
 use crate::storage::format::chunk::read_records;
 use crate::storage::format::due_marker::DueMarker;
-use crate::storage::format::erasure::Erasure;
+use crate::storage::format::erasures::erasure::Erasure;
 use crate::storage::format::events::segment_blocks::StoredSegment;
 use crate::storage::format::events::segment_set::SegmentKeys;
 use crate::storage::format::events::state::StoredState;

@@ -8,7 +8,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::storage::erasures::{Listing, StoredErasure};
-use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::format::erasures::erasure::{Erasure, Stage};
 use crate::storage::{self, key};
 use crate::store::Store;
 use crate::types::display::count;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use crate::storage::format::erased::{Form, is_accepted_loss};
+use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::{index::Ref, manifest::Manifest, salvage::Slot};
 use crate::tools::repair::overlap::{Digest, has_times_within, is_erased};
 use crate::tools::repair::piece::{Piece, Source};

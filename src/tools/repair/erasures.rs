@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use crate::service::{Service, ServiceResult, events::erasure::Mode};
-use crate::storage::format::erasure::{Erasure, Stage};
+use crate::storage::format::erasures::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::SalvageOutcome};
 use crate::storage::lost_container::LostContainer;
 use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};

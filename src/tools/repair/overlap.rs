@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
-use crate::storage::format::erased::{Form, is_accepted_loss};
+use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::parked_answer::without_answer;
 use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::{

@@ -11,9 +11,11 @@
 use std::{collections::HashSet, ops::Range};
 
 use crate::backup::SavedStream;
+use crate::storage::format::durable_state::DurableState;
+use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::index::Ref;
+use crate::storage::format::maintenance::PendingCopy;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::{durable_state::DurableState, erased::Form, maintenance::PendingCopy};
 use crate::storage::key::{self, StreamKind};
 use crate::tools::repair::numbering::{Numbering, unbounded};
 use crate::tools::repair::piece::{Piece, Source};

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::SavedVersion;
+use crate::storage::format::erasures::erased::Form;
+use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::{LogState, Manifest};
+use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
-use crate::storage::format::{erased::Form, index::Ref, placeholder::is_placeholder};
 use crate::storage::{damaged::SET_ASIDE, key};
 use crate::tools::repair::chunk::{has_same_records, has_times_of, size_of_records};
 use crate::tools::repair::piece::{Digests, Piece, Source};

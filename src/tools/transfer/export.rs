@@ -20,7 +20,7 @@ use crate::service::durable::{self, DurableRef};
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names};
 use crate::service::{self, DurableError, RecordSearch, Service, ServiceError, ServiceResult};
-use crate::storage::format::erased::Form;
+use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::lost_stream::LostStream;
 use crate::tools::inspect;

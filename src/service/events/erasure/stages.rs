@@ -32,10 +32,11 @@ use crate::service::lifecycle::catalog::list_catalog;
 use crate::storage::cas::header::State;
 use crate::storage::erasures::StoredErasure;
 use crate::storage::feed_role::{FeedRole, former_feeds, parked_name};
-use crate::storage::format::erasure::{CurrentStream, Erasure, Part, Stage, shown_as};
-use crate::storage::format::{
-    erased::Form, erasure_rule::Rule, identity::Identity, manifest::Manifest,
-};
+use crate::storage::format::erasures::erased::Form;
+use crate::storage::format::erasures::erasure::{CurrentStream, Erasure, Part, Stage, shown_as};
+use crate::storage::format::erasures::rule::Rule;
+use crate::storage::format::identity::Identity;
+use crate::storage::format::manifest::Manifest;
 use crate::storage::format::{parked_answer, subscription::Entry};
 use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::subscriptions::{self, ErasureNotice};

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::format::erased::Form;
+use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::identity::{Identity, IdentityProto};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, INDEXED_WRITER};
