@@ -15,7 +15,7 @@ use crate::engine::Engine;
 use crate::runtime::{concurrent::each, task::spawned};
 use crate::service::walk::{self, Catalog, Container, Names, STREAMS_AT_ONCE};
 use crate::storage::erasures::{Listing, StoredErasure};
-use crate::storage::format::feed_backlog::SavedBacklog;
+use crate::storage::format::feed::backlog::SavedBacklog;
 use crate::storage::{
     key,
     subscriptions::{self, ListedSubscription},

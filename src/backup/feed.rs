@@ -21,8 +21,8 @@ use crate::service::{DurableError, ServiceError};
 use crate::storage::cas::header::DocumentHeader;
 use crate::storage::feed_role::{Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name};
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row};
-use crate::storage::format::feed_backlog::SavedBacklog;
-use crate::storage::format::feed_position::{is_complete, with_completeness};
+use crate::storage::format::feed::backlog::SavedBacklog;
+use crate::storage::format::feed::position::{is_complete, with_completeness};
 use crate::storage::format::manifest::Manifest;
 use crate::types::{feed::FeedState, name::ContainerName, record::ReadLimits};
 

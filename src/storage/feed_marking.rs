@@ -5,8 +5,8 @@
 //! collector removes later. See `docs/design/feeds.md`.
 
 use crate::storage::feed_role::{FeedRole, MarkerId, Membership};
-use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
-use crate::storage::format::feed_position::{end, show_again};
+use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
+use crate::storage::format::feed::position::{end, show_again};
 use crate::storage::format::manifest::Manifest;
 use crate::store::{Error, Store};
 

@@ -118,7 +118,7 @@ pub(crate) fn is_parked(container: &ContainerName, stream: &StreamName) -> bool 
     matches!(container, ContainerName::Basin(_)) && stream.as_str() == PARKED
 }
 
-/// The state of a stream in a feed. `format/feed_position.rs` defines positions.
+/// The state of a stream in a feed. `format/feed/position.rs` defines positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) feed: FeedRef,

@@ -23,7 +23,7 @@ use crate::storage::cas::header::State;
 use crate::storage::format::expiry::{
     MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
 };
-use crate::storage::format::feed_position::kept_from;
+use crate::storage::format::feed::position::kept_from;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
 use crate::storage::frame::Place;

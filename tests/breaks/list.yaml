@@ -498,7 +498,7 @@
   invariant: I-27
   description: A deletion writes the tombstone of a stream whose changes the feed lacks.
   edits:
-    - file: src/storage/format/feed_position.rs
+    - file: src/storage/format/feed/position.rs
       old: member.saved < end(&next)
       new: 'false'
 
@@ -1585,7 +1585,7 @@
   description: A feed that lacks the saved events claims to be complete.
   test: simulation::seeds_pass_with::erasure_and_tools
   edits:
-    - file: src/storage/format/feed_position.rs
+    - file: src/storage/format/feed/position.rs
       function: is_complete
       old: 'false'
       new: 'true'

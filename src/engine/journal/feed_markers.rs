@@ -14,7 +14,7 @@ use futures::FutureExt;
 
 use crate::storage::Error;
 use crate::storage::feed_role::Membership;
-use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
+use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
 use crate::storage::format::manifest::Manifest;
 use crate::store::{SharedWork, Store};
 use crate::types::id::Incarnation;

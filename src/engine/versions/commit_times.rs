@@ -7,7 +7,7 @@
 use crate::engine::Shared;
 use crate::storage::Error;
 use crate::storage::format::draft::Draft;
-use crate::storage::format::feed_position::{last_arrival_ms, time_changes};
+use crate::storage::format::feed::position::{last_arrival_ms, time_changes};
 use crate::storage::format::manifest::Manifest;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::time::Deadline;

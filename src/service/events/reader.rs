@@ -24,7 +24,7 @@ use crate::service::feed::WaitKind;
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::StreamRef;
 use crate::storage::format::events::state;
-use crate::storage::format::feed_position::is_complete;
+use crate::storage::format::feed::position::is_complete;
 use crate::types::event::{Declined, Direction, EventPage, EventRead, StoredEvent};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::types::mark::Mark;

@@ -6,7 +6,7 @@
 //! become an event `lost`, so that readers of the feed see the gap.
 //!
 //! A *position* here counts the changes of one stream: 0 is its creation, and `1 + s` its record `s`. See
-//! `storage/format/feed_position.rs`.
+//! `storage/format/feed/position.rs`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use crate::service::feed::merge::{Change, Changes};
 use crate::service::feed::repeats::RepeatSearch;
 use crate::storage::feed_role::{FeedCoverage, Membership, Repeats};
 use crate::storage::format::amount::Amount;
-use crate::storage::format::feed_checkpoint::Position;
-use crate::storage::format::feed_position::{end, is_deleted, last_change_ms};
+use crate::storage::format::feed::checkpoint::Position;
+use crate::storage::format::feed::position::{end, is_deleted, last_change_ms};
 use crate::storage::format::manifest::Manifest;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::{ObjectId, StreamHash};

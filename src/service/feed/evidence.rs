@@ -7,7 +7,7 @@
 use crate::service::error::Result;
 use crate::service::feed::Feed;
 use crate::storage::feed_role::MarkerId;
-use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
+use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
 use crate::storage::format::identity::Identity;
 use crate::storage::frame::Damaged;
 use crate::storage::lost_stream::{self, LostStream};

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use crate::engine::JournalChanges;
 use crate::service::error::Result;
 use crate::service::feed::Feed;
-use crate::storage::format::feed_checkpoint::JournalEnd;
+use crate::storage::format::feed::checkpoint::JournalEnd;
 use crate::types::id::{Incarnation, StreamHash};
 
 /// Streams with changes left that the checkpoint names for one journal.

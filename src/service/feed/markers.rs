@@ -12,7 +12,7 @@ use crate::service::context::Context;
 use crate::service::error::Result;
 use crate::service::feed::evidence::load_marker;
 use crate::storage::feed_role::FeedRef;
-use crate::storage::format::feed_marker::{FeedMarker, MarkerSubject};
+use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
 use crate::storage::{self, key};
 use crate::store::{ListQuery, Listed, list_all};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};

@@ -99,7 +99,7 @@ use crate::service::lifecycle::{Lifecycle, current_version};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
 use crate::storage::feed_role::{FeedLink, FeedRef, Membership, Repeats};
-use crate::storage::format::feed_position::end;
+use crate::storage::format::feed::position::end;
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
 };

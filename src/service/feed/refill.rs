@@ -15,7 +15,7 @@ use crate::service::error::{Error, Result as ServiceResult, stream_error};
 use crate::service::feed::continuation::{Continuation, UncollectedChanges};
 use crate::service::feed::{Feed, Feeds, LinkedFeed, has_events_of};
 use crate::storage::feed_role::{Completeness, FeedLink};
-use crate::storage::format::feed_position::with_completeness;
+use crate::storage::format::feed::position::with_completeness;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::StreamKind;
 use crate::types::feed::{EventForm, FeedEvent};

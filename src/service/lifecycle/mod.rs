@@ -33,7 +33,7 @@ use crate::service::error::{Error, Result, stream_error};
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
 use crate::storage::cas::header::State;
 use crate::storage::format::catalog_marker::CatalogMarker;
-use crate::storage::format::feed_position::deletion;
+use crate::storage::format::feed::position::deletion;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::{self, CatalogEntry};
 use crate::storage::lost_stream::LostStream;

@@ -13,7 +13,7 @@ use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Origin;
 use crate::service::subscriptions::source::Source;
-use crate::storage::format::feed_position::after_loss;
+use crate::storage::format::feed::position::after_loss;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::subscription::Subscription;
 use crate::storage::stream_notes::note_history;

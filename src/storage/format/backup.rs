@@ -21,7 +21,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::format::feed_backlog::SavedBacklog;
+use crate::storage::format::feed::backlog::SavedBacklog;
 use crate::storage::format::{index::Ref, manifest::Manifest, salvage::original_up_to};
 use crate::storage::{frame::Damaged, key};
 use crate::types::id::ObjectId;

@@ -8,7 +8,7 @@
 //! may be slow.
 
 use crate::storage::format::durable_state::Stage;
-use crate::storage::format::feed_position::kept_from;
+use crate::storage::format::feed::position::kept_from;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::usage::UsageStream;

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use crate::engine::Stream;
 use crate::storage::cas::commit::check_writer;
-use crate::storage::format::feed_position::after_loss;
+use crate::storage::format::feed::position::after_loss;
 use crate::storage::format::{
     identity::Identity, index::Ref, manifest::Manifest, placeholder::replace_objects,
 };

@@ -7,7 +7,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use crate::storage::format::feed_position::kept_from;
+use crate::storage::format::feed::position::kept_from;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::placeholder::{
     RebuiltChunk, add_range, metered_bytes, move_tail, placeholder, rebuild,

@@ -4,7 +4,8 @@
 //! been unused for a while. This time only affects cost: the next change of a stream without a marker writes a new one.
 
 use crate::storage::feed_role::Membership;
-use crate::storage::format::{feed_position::last_change_ms, manifest::Manifest};
+use crate::storage::format::feed::position::last_change_ms;
+use crate::storage::format::manifest::Manifest;
 
 impl Manifest {
     /// Time of the last change that needed the marker of a member; `None` if it has no marker. Appends to a journal need none.
