@@ -11,7 +11,7 @@
 use crate::service::events::erasure::erase_answers;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::Result;
-use crate::storage::format::parked_answer::has_overlooked_answers;
+use crate::storage::format::subscription::parked_answer::has_overlooked_answers;
 use crate::storage::format::subscription::{Delivery, Subscription};
 use crate::storage::key;
 use crate::store::ListQuery;

@@ -26,7 +26,7 @@ use crate::service::subscriptions::payload::{Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
 use crate::storage::feed_role::parked_name;
-use crate::storage::format::parked_answer::{
+use crate::storage::format::subscription::parked_answer::{
     REASON, has_overlooked_answers, reason_with_answer, without_answer,
 };
 use crate::storage::format::subscription::{PARKED_MAX, ParkedCopy, Subscription};

@@ -9,7 +9,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::outcome::Refusal;
 use crate::service::subscriptions::payload::{Batch, Event};
 use crate::service::subscriptions::signing::short_id;
-use crate::storage::format::parked_answer::QUEUE_FAILURE;
+use crate::storage::format::subscription::parked_answer::QUEUE_FAILURE;
 use crate::storage::format::subscription::{Cause, Subscription};
 use crate::store::{QueueClient, QueueMessage, queue_url};
 use crate::types::{due, error::describe, query::TAG, record::SequencedRecord, time::Deadline};

@@ -29,7 +29,6 @@ pub mod maintenance;
 pub mod manifest;
 pub mod manifest_limits;
 mod manifest_stored;
-pub(crate) mod parked_answer;
 pub(crate) mod placeholder;
 pub mod producers;
 pub mod record;

@@ -11,8 +11,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
 use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
-use crate::storage::format::parked_answer::without_answer;
 use crate::storage::format::placeholder::is_placeholder;
+use crate::storage::format::subscription::parked_answer::without_answer;
 use crate::storage::format::{
     index::Ref, manifest::Manifest, record::StampedRecord, salvage::Slot,
 };

@@ -37,7 +37,7 @@ use crate::storage::format::erasures::erasure::{CurrentStream, Erasure, Part, St
 use crate::storage::format::erasures::rule::Rule;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::format::{parked_answer, subscription::Entry};
+use crate::storage::format::subscription::{Entry, parked_answer};
 use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::subscriptions::{self, ErasureNotice};
 use crate::types::{name::ContainerName, stream::ListRequest, time::Deadline};

@@ -20,6 +20,7 @@
 //! ```
 
 mod batches;
+pub(crate) mod parked_answer;
 mod progress;
 mod settings;
 pub(crate) mod timer_list;

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
-use crate::storage::format::parked_answer::{QUEUE_FAILURE, message_before_answer};
 use crate::storage::format::subscription::batches::{Batches, FailedBatch};
+use crate::storage::format::subscription::parked_answer::{QUEUE_FAILURE, message_before_answer};
 use crate::storage::format::subscription::timers::{Cursor, Step, Timers};
 use crate::storage::format::subscription::warnings::Warnings;
 use crate::storage::ranges::check_numbers;
