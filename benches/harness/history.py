@@ -19,7 +19,7 @@ BATCH_EVENTS = 1000
 BATCH_MARK = b"#" * 8
 SCATTERED_TAGS = 11
 BUILD_SECONDS_WITH_LATENCY = 20
-# As in src/storage/event_index.rs.
+# As in src/storage/header_fields/event_index.rs.
 SPAN_MIN, WHOLE_LEVEL, LEVEL_MAX = 256, 3, 7
 
 

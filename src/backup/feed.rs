@@ -19,11 +19,13 @@ use crate::service::feed::{FormerFeed, Predecessor, UncollectedChanges};
 use crate::service::walk::Container;
 use crate::service::{DurableError, ServiceError};
 use crate::storage::cas::header::DocumentHeader;
-use crate::storage::feed_role::{Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name};
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row};
 use crate::storage::format::feed::backlog::SavedBacklog;
 use crate::storage::format::feed::position::{is_complete, with_completeness};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{
+    Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name,
+};
 use crate::types::{feed::FeedState, name::ContainerName, record::ReadLimits};
 
 /// Size of the records that weigh as much as one more stream when feeds are built at the same time.

@@ -13,10 +13,10 @@ use crate::backup::Result;
 use crate::engine::{Engine, FoundByHash, ManifestVersion};
 use crate::runtime::task::spawned;
 use crate::service::walk::{self, STREAMS_AT_ONCE};
-use crate::storage::feed_role::FeedRef;
 use crate::storage::format::feed::backlog::{MarkedStream, SavedBacklog};
 use crate::storage::format::feed::marker::MarkerSubject;
 use crate::storage::format::feed::position::is_deleted;
+use crate::storage::header_fields::feed_role::FeedRef;
 use crate::types::id::StreamHash;
 
 /// The size at which a backlog accepts only deleted streams. The records of live streams are in the backup anyway.

@@ -6,11 +6,11 @@
 
 use std::collections::HashMap;
 
-use crate::storage::feed_role::FeedCoverage;
 use crate::storage::format::durable_state::StreamId;
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::rule::Rule;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
+use crate::storage::header_fields::feed_role::FeedCoverage;
 use crate::types::{id::ObjectId, name::ContainerName};
 
 pub(super) struct Job {

@@ -13,8 +13,8 @@ use crate::backup::{Error, Mode, Result, restorer::Restorer, table::container_in
 use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
 use crate::service::walk::Container;
 use crate::storage::cas::header::State;
-use crate::storage::feed_role::FeedCoverage;
 use crate::storage::format::backup::{Row, Subject};
+use crate::storage::header_fields::feed_role::FeedCoverage;
 use crate::store::{BoundedStore, Store};
 use crate::types::{id::Incarnation, name::ContainerName};
 

@@ -41,7 +41,7 @@ use futures::stream::BoxStream;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use crate::engine::HintRequest;
-pub(crate) use crate::storage::feed_role::is_parked;
+pub(crate) use crate::storage::header_fields::feed_role::is_parked;
 #[cfg(test)]
 pub(crate) use error::Cause;
 pub use error::Source;

@@ -16,13 +16,13 @@ use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::PendingStream;
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::event_index::EventIndex;
-use crate::storage::feed_role::{FeedCoverage, FeedRole, Membership};
 use crate::storage::format::feed::position::{returned_records, returning_member};
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::{
     backup, basin::BasinRecord, bucket::BucketRecord, expiry::next_visit_ms, manifest::Manifest,
 };
+use crate::storage::header_fields::event_index::EventIndex;
+use crate::storage::header_fields::feed_role::{FeedCoverage, FeedRole, Membership};
 use crate::storage::{self, key};
 use crate::store::Source;
 use crate::types::id::{Incarnation, ObjectId};

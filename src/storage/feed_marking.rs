@@ -4,10 +4,10 @@
 //! The marker is therefore written first. A crash or a lost race then leaves a marker without a change, which a
 //! collector removes later. See `docs/design/feeds.md`.
 
-use crate::storage::feed_role::{FeedRole, MarkerId, Membership};
 use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
 use crate::storage::format::feed::position::{end, show_again};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{FeedRole, MarkerId, Membership};
 use crate::store::{Error, Store};
 
 /// Writes a feed marker for a change that arrived at `at_ms`, and records it in `next`. Does nothing if the stream is

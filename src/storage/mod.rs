@@ -13,11 +13,8 @@
 //! | [`startup`] | opening a store |
 //! | [`identified`] | tells a store that is not there from one that has lost objects |
 //! | `basin_catalog` | adds missing entries to the list of basins |
-//! | `erasure_list` | the erased positions that a manifest remembers |
 //! | `erasures` | loads and saves the records of erasures |
-//! | `event_index` | the event index of a stream, and the ranges of its segments |
 //! | `feed_marking` | writes a stream's feed marker before the commit that names it |
-//! | `feed_role` | what the header of a document says about a feed |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `index_page` | loads index pages, and walks over them |
 //! | `lost_container` | the error for a basin or bucket whose record was lost |
@@ -27,18 +24,17 @@
 //! | `stream_notes` | what a repair must know of a stream whose manifest is lost |
 //! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
 //! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
+//! | `header_fields/` | the fields that events, erasures and feeds add to the header of a document |
 
 pub(crate) mod basin_catalog;
 pub mod cas;
 pub(crate) mod damaged;
-pub(crate) mod erasure_list;
 pub(crate) mod erasures;
-pub(crate) mod event_index;
 pub(crate) mod feed_marking;
-pub(crate) mod feed_role;
 pub(crate) mod folder_guard;
 pub mod format;
 pub mod frame;
+pub(crate) mod header_fields;
 pub mod identified;
 pub(crate) mod index_page;
 pub(crate) mod journal_survey;

@@ -1,7 +1,7 @@
 //! Marks, which tell a reader what was erased since an earlier page.
 //!
 //! A reader that keeps a copy of events, such as a view, stores the [`Mark`] of its last page and sends it as `since`.
-//! The stream responds with the positions that were erased meanwhile (`storage/erasure_list.rs`). After a repair or
+//! The stream responds with the positions that were erased meanwhile (`storage/header_fields/erasure_list.rs`). After a repair or
 //! restore the mark is unknown, and the read fails, so that the reader rebuilds its copy (I-47).
 
 use std::fmt;

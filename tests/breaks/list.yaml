@@ -1192,7 +1192,7 @@
   description: A full list drops its oldest entry instead of joining it with the next.
   test: *marks
   edits:
-    - file: src/storage/erasure_list.rs
+    - file: src/storage/header_fields/erasure_list.rs
       old: 'union(oldest.ranges().chain(second.ranges()))'
       new: 'union(second.ranges())'
 
@@ -1219,7 +1219,7 @@
   description: A mark counts as known although an earlier release has dropped the entries after it.
   test: *marks
   edits:
-    - file: src/storage/erasure_list.rs
+    - file: src/storage/header_fields/erasure_list.rs
       old: 'epochs.contains(&mark.epoch)'
       new: '(mark.epoch <= *epochs.end())'
 
@@ -1228,7 +1228,7 @@
   description: A mark of another index counts as known.
   test: *marks
   edits:
-    - file: src/storage/erasure_list.rs
+    - file: src/storage/header_fields/erasure_list.rs
       old: 'mark.index != self.index'
       new: 'false'
 
@@ -1368,7 +1368,7 @@
   description: In a list without the epoch of the states, as release 0.1.5 writes it, states count from its beginning.
   test: *dropping
   edits:
-    - file: src/storage/erasure_list.rs
+    - file: src/storage/header_fields/erasure_list.rs
       old: 'self.states_epoch.unwrap_or(self.last_epoch)'
       new: 'self.states_epoch.unwrap_or(self.first_epoch)'
 

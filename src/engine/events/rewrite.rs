@@ -19,9 +19,9 @@ use crate::engine::objects::upload::{UploadContext, load_page, put_page};
 use crate::engine::stream::Stream;
 use crate::engine::versions::{Updated, due};
 use crate::storage::cas::conflict::Attempts;
-use crate::storage::erasure_list::{Cause, ErasedRanges};
 use crate::storage::format::index::{Page, Ref};
 use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
+use crate::storage::header_fields::erasure_list::{Cause, ErasedRanges};
 use crate::storage::key;
 
 /// Latest time of the visit that removes the uploads of an interrupted rewrite.

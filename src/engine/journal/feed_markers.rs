@@ -13,9 +13,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 
 use crate::storage::Error;
-use crate::storage::feed_role::Membership;
 use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::Membership;
 use crate::store::{SharedWork, Store};
 use crate::types::id::Incarnation;
 

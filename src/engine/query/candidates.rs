@@ -9,8 +9,8 @@ use roaring::RoaringBitmap;
 
 use crate::engine::objects::cache::SegmentLoadError;
 use crate::engine::query::segments::Segments;
-use crate::storage::event_index::Span;
 use crate::storage::format::events::segment::Term;
+use crate::storage::header_fields::event_index::Span;
 use crate::types::query::{Pattern, QueryItem};
 
 /// Items of a query, and terms of an item, that are looked up in one span at the same time.

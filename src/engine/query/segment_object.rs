@@ -12,9 +12,9 @@ use crate::engine::objects::hedge::hedged;
 use crate::engine::objects::upload::discard;
 use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
-use crate::storage::event_index::{EventIndex, SegmentId};
 use crate::storage::format::events::segment::Segment;
 use crate::storage::format::events::segment_blocks::{Block, Outline, StoredSegment};
+use crate::storage::header_fields::event_index::{EventIndex, SegmentId};
 use crate::types::id::ObjectId;
 
 /// How long the absence of a segment is cached. A running build usually finishes within this time.

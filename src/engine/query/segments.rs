@@ -24,13 +24,13 @@ use crate::engine::query::segment_object::SegmentObject;
 use crate::engine::query::weight::weigh;
 use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
-use crate::storage::event_index::{EventIndex, SegmentId, Span};
 use crate::storage::format::events::segment::Segment;
 use crate::storage::format::events::segment_blocks::{
     Block, Directory, DividedSegment, Outline, StoredSegment,
 };
 use crate::storage::format::events::segment_set::{SegmentKeys, SegmentSet};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::event_index::{EventIndex, SegmentId, Span};
 use crate::storage::key::short_hash;
 use crate::store::{ListQuery, Listed, Pages};
 use crate::types::id::ObjectId;

@@ -12,9 +12,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::engine::error::{Error, Result};
 use crate::engine::query::segments::Segments;
 use crate::engine::read::runs::RunLoader;
-use crate::storage::event_index::{LEVEL_MAX, LEVEL_MIN, SegmentId, Span};
 use crate::storage::format::events::segment::hashes;
 use crate::storage::format::events::segment_blocks::StoredSegment;
+use crate::storage::header_fields::event_index::{LEVEL_MAX, LEVEL_MIN, SegmentId, Span};
 use crate::types::event::Direction;
 use crate::types::query::Terms;
 

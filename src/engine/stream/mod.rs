@@ -36,7 +36,6 @@ use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
 };
 use crate::runtime::memory::{Held, Share};
-use crate::storage::feed_role::{FeedRole, Membership};
 use crate::storage::format::amount::Amount;
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::identity::Identity;
@@ -44,6 +43,7 @@ use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
 use crate::storage::frame::Place;
+use crate::storage::header_fields::feed_role::{FeedRole, Membership};
 use crate::storage::key;
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, ObjectId};

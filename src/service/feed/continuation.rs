@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use crate::engine::{Error, HeldRange, Result, Stream};
-use crate::storage::feed_role::{FeedRef, Membership, Repeats};
 use crate::storage::format::amount::Amount;
 use crate::storage::format::feed::backlog::{MarkedStream, SavedBacklog};
 use crate::storage::format::feed::position::{end, position_after};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{FeedRef, Membership, Repeats};
 use crate::storage::key::short_hash;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::Incarnation;

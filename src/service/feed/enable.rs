@@ -29,11 +29,11 @@ use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::{EntryState, Lifecycle, live_version};
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, durable_state::DurableState, identity::Identity,
     manifest::Manifest,
 };
+use crate::storage::header_fields::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::store::{ListQuery, Purpose};
 use crate::types::config::{

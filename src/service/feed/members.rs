@@ -17,11 +17,13 @@ use crate::service::feed::owner::Owner;
 use crate::service::feed::{Feeds, LinkedFeed, STREAMS_AT_ONCE, has_events_of};
 use crate::service::lifecycle::{Lifecycle, live_version};
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, FeedRole, is_former_feed, is_parked};
 use crate::storage::format::feed::checkpoint::Checkpoint;
 use crate::storage::format::feed::marker::MarkerSubject;
 use crate::storage::format::feed::position::{end, is_unreadable, new_member};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{
+    FeedLink, FeedRef, FeedRole, is_former_feed, is_parked,
+};
 use crate::store::{Listed, list_all};
 use crate::types::feed::FeedState;
 use crate::types::record::ReadLimits;

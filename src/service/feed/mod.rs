@@ -98,11 +98,11 @@ use crate::service::lifecycle::create::{NewStream, PendingStream};
 use crate::service::lifecycle::{Lifecycle, current_version};
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRef, Membership, Repeats};
 use crate::storage::format::feed::position::end;
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
 };
+use crate::storage::header_fields::feed_role::{FeedLink, FeedRef, Membership, Repeats};
 use crate::storage::key::StreamKind;
 use crate::store::Store;
 use crate::types::feed::{FeedConfig, FeedState};

@@ -9,7 +9,7 @@ use crate::service::error::{Error, durable::Result};
 use crate::service::feed::enable::Beginning;
 use crate::service::feed::refill::{FormerFeed, refill};
 use crate::service::feed::{Feeds, LinkedFeed};
-use crate::storage::feed_role::{EVENTS_PER_MS_MAX, FeedLink};
+use crate::storage::header_fields::feed_role::{EVENTS_PER_MS_MAX, FeedLink};
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::{id::Incarnation, name::ContainerName};
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use crate::engine::{Error, Limit, ManifestVersion, Result, Stream, StreamEvents};
 use crate::service::feed::Feed;
-use crate::storage::feed_role::{FeedCoverage, Membership, Repeats};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{FeedCoverage, Membership, Repeats};
 use crate::types::event::Direction;
 use crate::types::feed::{FeedEvent, is_shown_again};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};

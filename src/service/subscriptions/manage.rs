@@ -26,11 +26,11 @@ use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::status::Status;
 use crate::service::subscriptions::timers;
 use crate::storage::cas::header::{DocumentHeader, State};
-use crate::storage::feed_role::is_parked;
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::{
     ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Topic,
 };
+use crate::storage::header_fields::feed_role::is_parked;
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::store::list_all;
 use crate::types::config::RetentionPolicy;

@@ -114,10 +114,11 @@ use crate::service::subscriptions::signing::{FormerKeys, SigningSeed};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
 use crate::service::subscriptions::worst::WorstSubscriptions;
+use crate::storage::format::basin::BasinRecord;
 pub(crate) use crate::storage::format::subscription::{
     Delivery, HANDLER_URL, Settings, Subscription, Topic,
 };
-use crate::storage::{feed_role::parked_name, format::basin::BasinRecord};
+use crate::storage::header_fields::feed_role::parked_name;
 use crate::store::{ETag, SharedWork};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;

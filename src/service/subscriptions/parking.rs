@@ -25,12 +25,12 @@ use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::payload::{Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
 use crate::service::subscriptions::source::Source;
-use crate::storage::feed_role::parked_name;
 use crate::storage::format::subscription::parked_answer::{
     REASON, has_overlooked_answers, reason_with_answer, without_answer,
 };
 use crate::storage::format::subscription::{PARKED_MAX, ParkedCopy, Subscription};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
+use crate::storage::header_fields::feed_role::parked_name;
 use crate::types::config::{RetentionPolicy, StorageClass, StreamConfigLayer};
 use crate::types::event::History;
 use crate::types::feed::{EventKind, FeedEvent};

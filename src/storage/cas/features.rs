@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use crate::storage::erasure_list::ErasureList;
-use crate::storage::event_index::EventIndex;
-use crate::storage::feed_role::FeedRole;
 use crate::storage::frame::{INDEXED_WRITER, PROTECTED_WRITER, WRITER};
+use crate::storage::header_fields::erasure_list::ErasureList;
+use crate::storage::header_fields::event_index::EventIndex;
+use crate::storage::header_fields::feed_role::FeedRole;
 use crate::types::config::Protection;
 use crate::types::id::{Incarnation, Lineage};
 

@@ -20,10 +20,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::storage::cas::features::Features;
-use crate::storage::erasure_list::ErasureList;
-use crate::storage::event_index::{EventIndex, EventIndexProto};
-use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::frame::{Damaged, WRITER};
+use crate::storage::header_fields::erasure_list::ErasureList;
+use crate::storage::header_fields::event_index::{EventIndex, EventIndexProto};
+use crate::storage::header_fields::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::key;
 use crate::storage::ranges::check_numbers;
 use crate::types::config::Protection;
@@ -574,8 +574,8 @@ impl DocumentHeader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::feed_role::FeedRef;
     use crate::storage::frame::{INDEXED_WRITER, PROTECTED_WRITER};
+    use crate::storage::header_fields::feed_role::FeedRef;
     use crate::types::name::ContainerName;
 
     #[test]
@@ -623,7 +623,7 @@ mod tests {
                 feed,
                 kept_from: 0,
                 first_seq_num: 0,
-                completeness: crate::storage::feed_role::Completeness::Unstated,
+                completeness: crate::storage::header_fields::feed_role::Completeness::Unstated,
             })),
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,

@@ -20,8 +20,6 @@
 use bytes::Bytes;
 
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::erasure_list::{Cause, ErasureList};
-use crate::storage::feed_role::FeedRole;
 use crate::storage::format::durable_state::{DurableState, Stage};
 use crate::storage::format::encrypted_record;
 use crate::storage::format::identity::Identity;
@@ -31,6 +29,8 @@ use crate::storage::format::maintenance::{Maintenance, PendingCopy};
 use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::storage::format::tail::Tail;
 use crate::storage::frame::{Damaged, Place};
+use crate::storage::header_fields::erasure_list::{Cause, ErasureList};
+use crate::storage::header_fields::feed_role::FeedRole;
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::types::config::{RetentionPolicy, StreamConfig};
 use crate::types::encryption::Cipher;

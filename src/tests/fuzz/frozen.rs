@@ -12,7 +12,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::cas::header::{Document, DocumentHeader, State};
-use crate::storage::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::format::backup::{self, Pack, Row};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
@@ -28,6 +27,7 @@ use crate::storage::format::tail::{InlineCommit, Tail};
 use crate::storage::format::usage::{UsageRecord, UsageStream};
 use crate::storage::format::{placeholder, salvage};
 use crate::storage::frame::{Damaged, Place};
+use crate::storage::header_fields::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::storage::placement::Pointer;
 use crate::tests::fuzz::bucket::Objects;

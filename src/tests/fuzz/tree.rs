@@ -8,7 +8,8 @@ use crc32c::{crc32c, crc32c_append};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use crate::storage::format::record::{take_field, take_varint};
-use crate::storage::{event_index::HASH_BITS, frame};
+use crate::storage::frame;
+use crate::storage::header_fields::event_index::HASH_BITS;
 
 const FRAME: &[u8] = b"LEAT";
 pub(super) const BACKUP: &[u8] = b"LEATBAK";

@@ -7,10 +7,12 @@
 use std::ops::Range;
 
 use crate::service::{Service, ServiceResult, events::erasure::Mode};
+use crate::storage::erasures::StoredErasure;
 use crate::storage::format::erasures::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::SalvageOutcome};
+use crate::storage::header_fields::feed_role::parked_name;
 use crate::storage::lost_container::LostContainer;
-use crate::storage::{self, erasures::StoredErasure, feed_role::parked_name, key};
+use crate::storage::{self, key};
 use crate::store::list_all;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::types::time::{Deadline, rfc3339};

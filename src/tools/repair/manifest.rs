@@ -23,10 +23,10 @@ use crate::storage::cas::{
     commit::check_writer,
     header::{Document, State},
 };
-use crate::storage::feed_role::former_feed_name;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::{manifest::Manifest, salvage::SalvageOutcome, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
+use crate::storage::header_fields::feed_role::former_feed_name;
 use crate::storage::key::{self, CatalogEntry};
 use crate::storage::lost_stream::{lost_name, object_prefixes, renamed};
 use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};

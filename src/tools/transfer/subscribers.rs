@@ -7,8 +7,8 @@
 //! The selection rules here duplicate those of `reader.rs` and `scan.rs` in `service/subscriptions`. Change them together,
 //! or the summary misleads the operator about what the receivers get.
 
-use crate::storage::feed_role::parked_name;
 use crate::storage::format::subscription::{Delivery, Subscription};
+use crate::storage::header_fields::feed_role::parked_name;
 use crate::tools::transfer::input::Entry;
 use crate::types::feed::EventKind;
 use crate::types::query::{Query, Source};

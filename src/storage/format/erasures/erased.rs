@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::storage::feed_role::{is_former_feed, parked_name};
 use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::empty_trim};
+use crate::storage::header_fields::feed_role::{is_former_feed, parked_name};
 use crate::storage::key::{StreamKind, short_hash};
 use crate::types::erasure::{ERASED, LOST};
 use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS, own_headers};

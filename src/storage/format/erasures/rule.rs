@@ -14,12 +14,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::storage::cas::header::DocumentHeader;
-use crate::storage::feed_role::parked_name;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::erasure::{Erasure, Extent, Origin, Part};
 use crate::storage::format::subscription::parked_answer::without_answer;
 use crate::storage::format::{index::Ref, manifest::Manifest};
+use crate::storage::header_fields::feed_role::parked_name;
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::event::History;
 use crate::types::feed::{EventKind, FeedEvent};

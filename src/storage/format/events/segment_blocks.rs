@@ -19,12 +19,12 @@ use bytes::Bytes;
 use prost::encoding::encode_varint;
 use roaring::RoaringBitmap;
 
-use crate::storage::event_index::{EventIndex, SegmentId};
 use crate::storage::format::events::segment::{
     self, Filter, Segment, head, malformed, open, put_positions, skip_positions,
 };
 use crate::storage::format::record::take_varint;
 use crate::storage::frame::{self, Damaged};
+use crate::storage::header_fields::event_index::{EventIndex, SegmentId};
 
 const KIND: u8 = b'd';
 /// Position of the kind in a frame.

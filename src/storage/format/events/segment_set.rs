@@ -11,9 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::storage::event_index::{EventIndex, LEVEL_MAX, LEVEL_MIN, SegmentId, Span};
 use crate::storage::format::events::state;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::event_index::{
+    EventIndex, LEVEL_MAX, LEVEL_MIN, SegmentId, Span,
+};
 use crate::storage::key;
 use crate::types::id::ObjectId;
 

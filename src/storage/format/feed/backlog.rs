@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::storage::feed_role::{FeedRole, FeedRoleProto, Membership};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{FeedRole, FeedRoleProto, Membership};
 
 /// The streams that had markers before the events of their feed were saved. Backups up to release 0.1.6 lack it.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -12,9 +12,9 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::feed_role::{FeedRef, FeedRefProto, MarkerId};
 use crate::storage::format::identity::{Identity, IdentityProto};
 use crate::storage::frame::{self, Damaged};
+use crate::storage::header_fields::feed_role::{FeedRef, FeedRefProto, MarkerId};
 use crate::storage::key::FEED_MARKERS;
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 

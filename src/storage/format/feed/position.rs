@@ -13,13 +13,13 @@
 //! | 2 + `n` | the deletion |
 
 use crate::storage::cas::header::State;
-use crate::storage::feed_role::{
-    Completeness, FeedCoverage, FeedRef, FeedRole, Membership, Repeats, is_former_feed,
-};
 use crate::storage::format::draft::Draft;
 use crate::storage::format::durable_state::Stage;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header_fields::feed_role::{
+    Completeness, FeedCoverage, FeedRef, FeedRole, Membership, Repeats, is_former_feed,
+};
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::id::Incarnation;
 

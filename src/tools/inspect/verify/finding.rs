@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::storage::feed_role::{FeedLink, FeedRef};
 use crate::storage::format::{identity::Identity, manifest::Attachment, subscription::Entry};
+use crate::storage::header_fields::feed_role::{FeedLink, FeedRef};
 use crate::storage::key::{CatalogEntry, StreamKind};
 use crate::tools::inspect::text::quoted;
 use crate::types::display::count;

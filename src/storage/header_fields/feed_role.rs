@@ -321,7 +321,7 @@ impl FeedRole {
     }
 
     /// Checks the [ranges](crate::storage::ranges) of the numbers with which a repair may begin another document.
-    pub(super) fn check_ranges(&self) -> Result<(), String> {
+    pub(crate) fn check_ranges(&self) -> Result<(), String> {
         if let Self::Container(FeedLink { first_seq_num, .. })
         | Self::Events { first_seq_num, .. } = self
         {
@@ -484,7 +484,8 @@ mod tests {
 
     #[test]
     fn the_roles_in_a_restored_feed_keep_their_format() {
-        let mut frozen = include_bytes!("../../tests/fixtures/feed-roles-restored.bin").as_slice();
+        let mut frozen =
+            include_bytes!("../../../tests/fixtures/feed-roles-restored.bin").as_slice();
         for role in [
             container(),
             events(Completeness::Unstated),
