@@ -18,11 +18,12 @@ use crate::backup::{Error, Result, Selection, archive::Archive, scan::newest_fir
 use crate::backup::{copier::proves_deletion, loss::StreamState, loss::lost_subscriptions};
 use crate::engine::Engine;
 use crate::service::walk::{self, Container, STREAMS_AT_ONCE};
+use crate::storage::damage::lost_container::LostContainer;
+use crate::storage::damage::lost_stream::{lost_name, renamed};
+use crate::storage::damage::stream_notes::noted_deletion_ms;
 use crate::storage::format::backup::{Generation, Row, Subject};
 use crate::storage::format::subscription::Subscription;
 use crate::storage::format::{durable_state::Stage, identity::Identity, manifest::Manifest};
-use crate::storage::lost_stream::{lost_name, renamed};
-use crate::storage::{lost_container::LostContainer, stream_notes::noted_deletion_ms};
 use crate::store::Store;
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{access::IssuedToken, time::rfc3339};

@@ -22,10 +22,11 @@ use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
 use crate::engine::{Engine, ManifestVersion};
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, FoundStream};
+use crate::storage;
 use crate::storage::cas::header::{Document, DocumentHeader};
+use crate::storage::damage::lost_stream::LostStream;
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
-use crate::storage::{self, lost_stream::LostStream};
 use crate::types::{durable::Unusable, id::ObjectId};
 
 /// How many versions of a stream are tried if the sweeper keeps replacing their chunks.

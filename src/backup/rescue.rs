@@ -20,14 +20,15 @@ use crate::backup::{saved_rows::SavedRows, table::container_in};
 use crate::engine::Engine;
 use crate::runtime::concurrent::each;
 use crate::service::walk::Container;
+use crate::storage::damage::damaged::SET_ASIDE;
+use crate::storage::damage::lost_stream::is_renamed;
+use crate::storage::damage::stream_notes::noted_history;
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, RestoreMarker, Row, Subject};
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::erasure::Erasure;
 use crate::storage::format::erasures::rule::{ChunkEraser, Rule};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::{
-    damaged::SET_ASIDE, key, lost_stream::is_renamed, stream_notes::noted_history,
-};
+use crate::storage::key;
 use crate::store::{Store, list_all};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{event::History, id::Incarnation, time::rfc3339};

@@ -18,14 +18,14 @@ use tokio::sync::{Mutex, OnceCell};
 use crate::backup::{Error, Mode, Result, job::Job};
 use crate::engine::Engine;
 use crate::service::walk::{self, Container};
+use crate::storage::damage::damaged::set_aside;
+use crate::storage::damage::journal_survey::{self, READS_AT_ONCE, Survey};
+use crate::storage::damage::lost_stream::LostStream;
+use crate::storage::damage::unusable_manifest::UnusableManifest;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::journal::{Content, Entry};
 use crate::storage::format::manifest::{LogState, Manifest};
-use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
 use crate::storage::key::{self, StreamKind};
-use crate::storage::{
-    damaged::set_aside, lost_stream::LostStream, unusable_manifest::UnusableManifest,
-};
 use crate::store::{Store, list_all};
 use crate::types::id::{Incarnation, StreamHash};
 

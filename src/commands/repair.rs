@@ -13,7 +13,7 @@ use crate::config::stores::{BoxError, TRANSFER_WRITE_TIMEOUT, open, open_mode};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::runtime::question::confirm;
 use crate::serve::raise_file_limit;
-use crate::storage::damaged::SET_ASIDE;
+use crate::storage::damage::damaged::SET_ASIDE;
 use crate::tools::inspect;
 use crate::tools::repair::{Missing, Plan, Renewal, Repairer, Summary};
 use crate::types::name::{ContainerName, StreamName};

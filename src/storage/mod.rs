@@ -17,18 +17,15 @@
 //! | `feed_marking` | writes a stream's feed marker before the commit that names it |
 //! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `index_page` | loads index pages, and walks over them |
-//! | `lost_container` | the error for a basin or bucket whose record was lost |
-//! | `lost_stream` | recognises streams whose manifest was lost |
 //! | `ranges` | the ranges of stored numbers, which decoders check |
 //! | `shared_error` | copies an error for each waiter of shared work |
-//! | `stream_notes` | what a repair must know of a stream whose manifest is lost |
 //! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
-//! | `damaged`, `journal_survey`, `unusable_manifest` | read and replace damaged objects |
 //! | `header_fields/` | the fields that events, erasures and feeds add to the header of a document |
+//! | `damage/` | recognises, reads and replaces lost or damaged objects |
 
 pub(crate) mod basin_catalog;
 pub mod cas;
-pub(crate) mod damaged;
+pub(crate) mod damage;
 pub(crate) mod erasures;
 pub(crate) mod feed_marking;
 pub(crate) mod folder_guard;
@@ -37,17 +34,12 @@ pub mod frame;
 pub(crate) mod header_fields;
 pub mod identified;
 pub(crate) mod index_page;
-pub(crate) mod journal_survey;
 pub mod key;
-pub(crate) mod lost_container;
-pub(crate) mod lost_stream;
 pub mod placement;
 pub(crate) mod ranges;
 mod shared_error;
 pub mod startup;
-pub(crate) mod stream_notes;
 pub(crate) mod subscriptions;
-pub(crate) mod unusable_manifest;
 
 use crate::store;
 

@@ -23,11 +23,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::{BufMut, Bytes};
 
+use crate::storage::damage::stream_notes::note_history;
 use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::storage::key::{MANIFESTS, all_in_express, in_express};
-use crate::storage::stream_notes::note_history;
 use crate::store::{
     ETag, Error, Fetched, Listed, Object, Operation, Result, Store, delegate, list_all,
 };

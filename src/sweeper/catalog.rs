@@ -12,10 +12,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::engine::{Engine, StreamIndex};
 use crate::storage::cas::document::load;
+use crate::storage::damage::lost_stream::LostStream;
 use crate::storage::format::catalog_marker::{CREATION_MS_MAX, CatalogMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
-use crate::storage::lost_stream::LostStream;
 use crate::store::{ListQuery, Pages};
 use crate::sweeper::{CONCURRENT_REQUESTS, LIST_KEYS, Result};
 use crate::types::id::Incarnation;

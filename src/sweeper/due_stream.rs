@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use crate::engine::{self, ManifestVersion, Stream, Updated};
+use crate::storage::damage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::{self, CatalogEntry};
-use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::store::Store;
 use crate::sweeper::{Error, Result, garbage::GRACE_MS};
 use crate::types::{error::ErrorWithCause, id::Incarnation, limits::UPLOAD_AGE_MS_MAX};

@@ -12,12 +12,14 @@ use std::time::Duration;
 
 use crate::engine::{self, Rewrite};
 use crate::service::{Service, events::erasure::Mode};
-use crate::storage::damaged::SET_ASIDE;
+use crate::storage::cas::header::State;
+use crate::storage::damage::damaged::SET_ASIDE;
+use crate::storage::damage::journal_survey;
+use crate::storage::damage::lost_stream::catalog_entries;
 use crate::storage::erasures::{StoredErasure, drop_scheduled};
 use crate::storage::format::erasures::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::format::manifest::Manifest;
-use crate::storage::lost_stream::catalog_entries;
-use crate::storage::{cas::header::State, journal_survey, key};
+use crate::storage::key;
 use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::orphans::Candidates;

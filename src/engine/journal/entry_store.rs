@@ -14,9 +14,11 @@ use crate::engine::objects::cache::ObjectCache;
 use crate::storage::Error;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::Document;
+use crate::storage::damage::journal_survey;
 use crate::storage::format::journal::{Entry, EntryId, Portion};
+use crate::storage::format::salvage::original_frame;
 use crate::storage::frame::{Damaged, Place};
-use crate::storage::{format::salvage::original_frame, journal_survey, key};
+use crate::storage::key;
 use crate::store::{SharedWork, Store};
 use crate::types::id::{Incarnation, ObjectId, StreamHash};
 

@@ -10,11 +10,12 @@ use tokio::sync::Mutex;
 use crate::engine::error::StorageResult as Result;
 use crate::engine::journal::known::Role;
 use crate::engine::journal::log::Log;
+use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::document::{Versioned, load};
 use crate::storage::cas::header::Document;
+use crate::storage::damage::journal_survey;
 use crate::storage::format::journal::Index;
-use crate::storage::{Error, journal_survey};
 use crate::types::time::Deadline;
 
 /// Stores what a [`Log`] knows as the index of its journal.

@@ -5,7 +5,7 @@
 
 use crate::engine::error::Result;
 use crate::engine::journal::Journals;
-use crate::storage::journal_survey;
+use crate::storage::damage::journal_survey;
 use crate::store::Store;
 use crate::types::error::describe;
 use crate::types::id::Incarnation;

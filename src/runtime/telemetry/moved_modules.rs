@@ -47,6 +47,10 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::service::feed::evidence",
     ),
     ("leat::setup", "leat::tools::setup"),
+    (
+        "leat::storage::stream_notes",
+        "leat::storage::damage::stream_notes",
+    ),
     ("leat::stores", "leat::config::stores"),
     ("leat::telemetry", "leat::runtime::telemetry"),
     ("leat::timeout", "leat::runtime::timeout"),

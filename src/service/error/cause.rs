@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::storage::{self, lost_stream::LostStream};
+use crate::storage;
+use crate::storage::damage::lost_stream::LostStream;
 
 /// The lower-level error that caused an [`Error`](crate::Error).
 pub type Source = Arc<dyn std::error::Error + Send + Sync>;

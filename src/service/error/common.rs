@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::service::error::cause::{Cause, Source};
 use crate::service::error::denial::Denial;
-use crate::storage::lost_stream::LostStream;
+use crate::storage::damage::lost_stream::LostStream;
 use crate::storage::placement::is_lost;
 use crate::types::encryption::Cipher;
 use crate::types::event::Declined;

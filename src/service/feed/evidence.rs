@@ -6,11 +6,11 @@
 
 use crate::service::error::Result;
 use crate::service::feed::Feed;
+use crate::storage::damage::lost_stream::{self, LostStream};
 use crate::storage::format::feed::marker::{FeedMarker, MarkerSubject};
 use crate::storage::format::identity::Identity;
 use crate::storage::frame::Damaged;
 use crate::storage::header_fields::feed_role::MarkerId;
-use crate::storage::lost_stream::{self, LostStream};
 use crate::storage::{self, key};
 use crate::store::Store;
 use crate::types::id::StreamHash;

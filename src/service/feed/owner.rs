@@ -14,8 +14,8 @@ use crate::service::error::{Cause, Error, Result};
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::storage::cas::document::load;
+use crate::storage::damage::lost_container::LostContainer;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
-use crate::storage::lost_container::LostContainer;
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::stream::ListRequest;
 

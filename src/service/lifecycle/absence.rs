@@ -10,9 +10,9 @@ use futures::FutureExt;
 
 use crate::service::error::{Error, Result};
 use crate::service::lifecycle::Lifecycle;
+use crate::storage::damage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key;
-use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::types::id::Incarnation;
 
 /// Fails if the name of a stream stands for records that a repair or a running restore would bring back. `current` is the manifest

@@ -13,10 +13,10 @@ use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::payload::Origin;
 use crate::service::subscriptions::source::Source;
+use crate::storage::damage::stream_notes::note_history;
 use crate::storage::format::feed::position::after_loss;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::subscription::Subscription;
-use crate::storage::stream_notes::note_history;
 use crate::types::event::History;
 
 /// Checks that the positions of subscriptions are valid in one feed or stream.

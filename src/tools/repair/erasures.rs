@@ -7,11 +7,11 @@
 use std::ops::Range;
 
 use crate::service::{Service, ServiceResult, events::erasure::Mode};
+use crate::storage::damage::lost_container::LostContainer;
 use crate::storage::erasures::StoredErasure;
 use crate::storage::format::erasures::erasure::{Erasure, Stage};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::SalvageOutcome};
 use crate::storage::header_fields::feed_role::parked_name;
-use crate::storage::lost_container::LostContainer;
 use crate::storage::{self, key};
 use crate::store::list_all;
 use crate::tools::repair::work::{Error, Result, Work};

@@ -18,13 +18,16 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
 
 use crate::storage::cas::commit::{Commit, Outcome, check_writer};
+use crate::storage::cas::document::load;
+use crate::storage::damage::damaged::salvage;
+use crate::storage::damage::journal_survey::{self, READS_AT_ONCE, Survey};
+use crate::storage::damage::stream_notes::note_history;
 use crate::storage::feed_marking::{mark_repaired, mark_shortened};
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::journal::{Content, Entry, EntryId, Index, Portion};
 use crate::storage::format::manifest::{Attachment, LogState, Manifest};
 use crate::storage::format::{identity::Identity, salvage::SalvageOutcome, tail::InlineCommit};
-use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
-use crate::storage::{cas::document::load, damaged::salvage, key, stream_notes::note_history};
+use crate::storage::key;
 use crate::tools::inspect::Damage;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::writer::{Writer, push_commit};

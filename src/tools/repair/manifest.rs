@@ -19,18 +19,20 @@ use futures::{TryStreamExt, future::ready};
 
 use crate::engine::StreamIndex;
 use crate::service::walk;
+use crate::storage;
 use crate::storage::cas::{
     commit::check_writer,
     header::{Document, State},
 };
+use crate::storage::damage::lost_stream::{lost_name, object_prefixes, renamed};
+use crate::storage::damage::stream_notes::noted_deletion_ms;
+use crate::storage::damage::unusable_manifest::UnusableManifest;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::{manifest::Manifest, salvage::SalvageOutcome, usage::UsageStream};
 use crate::storage::frame::{Damaged, Place};
 use crate::storage::header_fields::feed_role::former_feed_name;
 use crate::storage::key::{self, CatalogEntry};
-use crate::storage::lost_stream::{lost_name, object_prefixes, renamed};
 use crate::storage::placement::{Pointer, is_damaged_pointer, is_lost};
-use crate::storage::{self, stream_notes::noted_deletion_ms, unusable_manifest::UnusableManifest};
 use crate::store::{self, Object, list_all};
 use crate::tools::repair::erasures::{self, warn_of_new_name};
 use crate::tools::repair::journal::Journals;

@@ -9,9 +9,9 @@ use tokio::sync::Semaphore;
 
 use crate::engine::{self, EarlierMarks, Engine, States, Updated};
 use crate::service::walk::{self, CatalogItem, Container, FoundStream, Names};
+use crate::storage::damage::stream_notes::note_history;
 use crate::storage::format::feed::position::after_loss;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::stream_notes::note_history;
 use crate::tools::inspect::{Error, Result};
 use crate::types::name::{ContainerName, StreamName};
 

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::SavedVersion;
+use crate::storage::damage::damaged::SET_ASIDE;
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
-use crate::storage::{damaged::SET_ASIDE, key};
+use crate::storage::key;
 use crate::tools::repair::chunk::{has_same_records, has_times_of, size_of_records};
 use crate::tools::repair::piece::{Digests, Piece, Source};
 use crate::tools::repair::work::{Result, Work};

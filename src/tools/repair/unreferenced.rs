@@ -17,7 +17,7 @@ use futures::future::{try_join, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::service::durable::is_json_message;
-use crate::storage::damaged::SET_ASIDE;
+use crate::storage::damage::damaged::SET_ASIDE;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::placeholder::{is_placeholder, metered_bytes};
 use crate::storage::format::salvage::{self, SalvageOutcome};

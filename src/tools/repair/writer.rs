@@ -7,6 +7,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use crate::storage::damage::damaged;
 use crate::storage::format::feed::position::kept_from;
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::placeholder::{
@@ -16,7 +17,7 @@ use crate::storage::format::record::RunWriter;
 use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{manifest::Manifest, tail::InlineCommit};
 use crate::storage::ranges::LOST_RECORDS_MAX;
-use crate::storage::{self, damaged, key};
+use crate::storage::{self, key};
 use crate::tools::repair::effect::NextStep;
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::{erasures::warn_of_guess, overlap::intersection};

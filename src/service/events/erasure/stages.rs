@@ -30,6 +30,7 @@ use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::{Feeds, Owner};
 use crate::service::lifecycle::catalog::list_catalog;
 use crate::storage::cas::header::State;
+use crate::storage::damage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::erasures::StoredErasure;
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::erasure::{CurrentStream, Erasure, Part, Stage, shown_as};
@@ -38,7 +39,6 @@ use crate::storage::format::identity::Identity;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::subscription::{Entry, parked_answer};
 use crate::storage::header_fields::feed_role::{FeedRole, former_feeds, parked_name};
-use crate::storage::lost_stream::{LostStream, catalog_entries};
 use crate::storage::subscriptions::{self, ErasureNotice};
 use crate::types::{name::ContainerName, stream::ListRequest, time::Deadline};
 

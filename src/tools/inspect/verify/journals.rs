@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::service::walk::STREAMS_AT_ONCE;
-use crate::storage::journal_survey::{self, READS_AT_ONCE, Survey};
+use crate::storage::damage::journal_survey::{self, READS_AT_ONCE, Survey};
 use crate::storage::{Error, format::manifest::Attachment, key};
 use crate::store::Store;
 use crate::tools::inspect::verify::Keys;

@@ -10,9 +10,12 @@ use futures::future::BoxFuture;
 
 use crate::engine::{Error, ManifestVersion, Result, SegmentFault, StreamIndex};
 use crate::service::walk::{self, FoundStream};
+use crate::storage;
+use crate::storage::cas::document::load;
+use crate::storage::damage::lost_stream::LostStream;
 use crate::storage::format::{identity::Identity, manifest::Manifest};
 use crate::storage::key::{self, CatalogEntry};
-use crate::storage::{self, cas::document::load, lost_stream::LostStream, placement::is_lost};
+use crate::storage::placement::is_lost;
 use crate::tools::inspect::verify::finding::{Damage, Verification};
 use crate::tools::inspect::verify::objects::{ObjectCheck, READ_BYTES_MAX};
 use crate::tools::inspect::verify::{CheckContext, feed::FeedCheck, unlisted::is_unlisted};

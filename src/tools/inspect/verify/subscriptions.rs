@@ -9,9 +9,11 @@ use futures::StreamExt;
 
 use crate::runtime::concurrent::each;
 use crate::service::walk::{self, Container};
+use crate::storage::Error;
+use crate::storage::damage::damaged::salvage;
+use crate::storage::format::salvage::SalvageOutcome;
 use crate::storage::format::subscription::{Entry, Subscription};
 use crate::storage::subscriptions::load_all;
-use crate::storage::{Error, damaged::salvage, format::salvage::SalvageOutcome};
 use crate::store::Store;
 use crate::tools::inspect::verify::CheckContext;
 use crate::tools::inspect::verify::finding::{Damage, Verification};

@@ -10,14 +10,14 @@
 
 use crate::storage::Error;
 use crate::storage::cas::{commit::check_writer, header::State};
-use crate::storage::damaged::{overwrite, salvage};
+use crate::storage::damage::damaged::{overwrite, salvage};
+use crate::storage::damage::journal_survey;
+use crate::storage::damage::lost_stream::catalog_entries;
+use crate::storage::damage::stream_notes::note_history;
 use crate::storage::feed_marking::mark_shortened;
 use crate::storage::format::manifest::{EXPRESS_USED, INDEX_USED, Manifest};
 use crate::storage::format::{due_marker::DueMarker, identity::Identity, salvage::SalvageOutcome};
-use crate::storage::journal_survey;
 use crate::storage::key::{self, CatalogEntry, DataClass};
-use crate::storage::lost_stream::catalog_entries;
-use crate::storage::stream_notes::note_history;
 use crate::store::{Object, Store, list_all};
 use crate::types::id::Incarnation;
 

@@ -14,7 +14,7 @@ use std::ops::Range;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::storage::cas::header::{Document, State};
-use crate::storage::damaged::{overwrite, salvage, set_aside};
+use crate::storage::damage::damaged::{overwrite, salvage, set_aside};
 use crate::storage::format::journal::{Content, Entry, EntryId, Index};
 use crate::storage::format::salvage::SalvageOutcome;
 use crate::storage::{Error, key};
