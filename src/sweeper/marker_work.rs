@@ -14,9 +14,11 @@ use crate::storage::format::{
 };
 use crate::storage::{self, key};
 use crate::store::{BulkStore, Listed, Store, Trouble, watched};
+use crate::sweeper::due_stream::DueStream;
+use crate::sweeper::events::erasure::ErasureVisit;
+use crate::sweeper::garbage::GRACE_MS;
 use crate::sweeper::visit::{DoneBy, Visit};
 use crate::sweeper::{Result, Sweeper, catalog, report::Report};
-use crate::sweeper::{due_stream::DueStream, erasure::ErasureVisit, garbage::GRACE_MS};
 use crate::types::error::{ErrorWithCause, describe};
 use crate::types::id::Incarnation;
 use crate::types::name::BasinName;

@@ -22,16 +22,14 @@
 //! | `search` | searches for the orphans of an interrupted visit, or on request |
 //! | `orphans` | finds the objects that no manifest refers to |
 //! | `garbage` | lists and removes objects |
-//! | `erasure` | finishes erasures, and removes their last bytes |
-//! | `states` | removes saved states that are outdated, or that an erasure has touched |
 //! | `report`, `error` | result of a sweep |
+//! | `events/` | the steps of a visit that maintain erasures, the event index and saved states |
 
 mod catalog;
 mod compaction;
 mod due_stream;
-mod erasure;
 mod error;
-mod event_index;
+mod events;
 mod garbage;
 mod index_edit;
 mod marker_work;
@@ -42,7 +40,6 @@ mod purge;
 mod report;
 mod rewrites;
 mod search;
-mod states;
 mod sweep;
 mod visit;
 mod work_list;

@@ -31,14 +31,14 @@ use crate::storage::key;
 use crate::storage::placement::OUTDATED_MS;
 use crate::sweeper::compaction::Compaction;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
-use crate::sweeper::event_index::{IndexWork, may_have_segments};
+use crate::sweeper::events::index::{IndexWork, may_have_segments};
+use crate::sweeper::events::states::{self, Goal, ListedStates, StateTests};
 use crate::sweeper::garbage::{self, GRACE_MS};
 use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::permits::MemoryPermit;
 use crate::sweeper::plan::{Progress, has_pending_copies};
 use crate::sweeper::purge::Purge;
 use crate::sweeper::search::Search;
-use crate::sweeper::states::{self, Goal, ListedStates, StateTests};
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
 use crate::types::error::describe;
 

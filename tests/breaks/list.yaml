@@ -964,7 +964,7 @@
   # In the simulation, every visit of the sweeper removes orphans, and so does the work of the cleanup.
   test: erasure::basics::an_erasure_that_stops_at_any_request_has_no_effect_or_is_finished_by_sweeps
   edits:
-    - file: src/sweeper/erasure.rs
+    - file: src/sweeper/events/erasure.rs
       old: 'candidates.objects.is_empty()'
       new: 'true'
 
@@ -1302,7 +1302,7 @@
   description: Sweeps and the cleanup of an erasure leave the states of other editions.
   test: &states simulation::seeds_pass_with::states
   edits:
-    - file: src/sweeper/states.rs
+    - file: src/sweeper/events/states.rs
       old: 'keys.is_in_use(&state.key)'
       new: 'true'
 
@@ -1386,7 +1386,7 @@
   description: Sweeps and the cleanup of an erasure test no state.
   test: *states
   edits:
-    - file: src/sweeper/states.rs
+    - file: src/sweeper/events/states.rs
       old: 'keys.may_precede_erasure(&state.key)'
       new: 'false'
 
@@ -1395,7 +1395,7 @@
   description: After one pass over all states, no later erasure leads to another one.
   test: *states
   edits:
-    - file: src/sweeper/states.rs
+    - file: src/sweeper/events/states.rs
       old: 'erased.is_empty() || is_recent'
       new: 'true'
 
@@ -1404,7 +1404,7 @@
   description: A sweep does not test a state that was written after the cleanup.
   test: erasure::beside_states::without_a_new_erasure_a_sweep_tests_only_the_states_that_were_written_since
   edits:
-    - file: src/sweeper/states.rs
+    - file: src/sweeper/events/states.rs
       old: 'passes.last_ms >= goal.saved_ms.min(self.now_ms)'
       new: 'true'
 
@@ -1413,7 +1413,7 @@
   description: States stay for as long as their tests take.
   test: erasure::beside_states::states_that_are_untested_after_an_hour_are_removed
   edits:
-    - file: src/sweeper/states.rs
+    - file: src/sweeper/events/states.rs
       old: 'pass.start.at_ms.saturating_add(PASS_MS_MAX) <= self.now_ms'
       new: 'false'
 

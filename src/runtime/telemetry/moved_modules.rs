@@ -52,6 +52,7 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::storage::damage::stream_notes",
     ),
     ("leat::stores", "leat::config::stores"),
+    ("leat::sweeper::event_index", "leat::sweeper::events::index"),
     ("leat::telemetry", "leat::runtime::telemetry"),
     ("leat::timeout", "leat::runtime::timeout"),
     ("leat::tools::backup", "leat::backup"),

@@ -5,7 +5,7 @@
 //! | `Records`, `Feeds`, `Parked` | Erase the records, then their copies in feeds, then those among parked events. |
 //! | `Waiting` | No read returns the content. Later, the sweeper begins the cleanup, which repeats the first three stages. |
 //! | `Chunks` | Rewrite the chunks that also contain refused batches. |
-//! | `Objects` | `sweeper/erasure.rs` removes the objects that no manifest names. |
+//! | `Objects` | `sweeper/events/erasure.rs` removes the objects that no manifest names. |
 //! | `Clean` | No object has the content. |
 //!
 //! A collector or sender may have read a record before its erasure, and append the copy afterwards. So a stream with

@@ -1,7 +1,7 @@
 //! How far the sweeper has tested the saved states of a stream against its erasures (*pure*).
 //!
 //! A saved state may contain data from an erased event, so the sweeper reads the states in a *pass* and removes the
-//! affected ones (`sweeper/states.rs`). A pass can take several visits, and this note lets the next visit resume it.
+//! affected ones (`sweeper/events/states.rs`). A pass can take several visits, and this note lets the next visit resume it.
 //!
 //! ```text
 //! index/<hh>/<incarnation>/events/<FOLDER_ID>/<first edition>-tested

@@ -21,9 +21,9 @@ use crate::storage::format::erasures::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store::{Listed, Store, is_key, list_all};
+use crate::sweeper::events::states::{Goal, ListedStates, StateTests};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::orphans::Candidates;
-use crate::sweeper::states::{Goal, ListedStates, StateTests};
 use crate::sweeper::{
     Error, Result, due_stream::ATTEMPTS_MAX, permits::CleanupLocks, report::Report,
 };
@@ -54,10 +54,10 @@ impl Removal {
 }
 
 /// The visit for the due marker of an erasure.
-pub(super) struct ErasureVisit<'a> {
-    pub(super) service: &'a Service,
-    pub(super) cleanups: &'a CleanupLocks,
-    pub(super) report: &'a mut Report,
+pub(crate) struct ErasureVisit<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) cleanups: &'a CleanupLocks,
+    pub(crate) report: &'a mut Report,
 }
 
 impl<'a> ErasureVisit<'a> {
@@ -70,7 +70,7 @@ impl<'a> ErasureVisit<'a> {
     }
 
     /// Does what is due for the erasure with this key, and replaces its marker.
-    pub(super) async fn run(mut self, marker: &Listed, key: &str) -> Result<()> {
+    pub(crate) async fn run(mut self, marker: &Listed, key: &str) -> Result<()> {
         let store = self.store();
         let is_valid = key.starts_with(key::ERASURES) && is_key(key);
         let stored = if is_valid {

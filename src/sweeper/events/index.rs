@@ -30,7 +30,7 @@ pub(crate) struct IndexWork {
 }
 
 /// Whether a stream has reached the size of its first segment. Otherwise its index has nothing to build or remove.
-pub(super) fn may_have_segments(manifest: &Manifest) -> bool {
+pub(crate) fn may_have_segments(manifest: &Manifest) -> bool {
     // Large records get fine segments, which outlast the chunks of those records.
     let may_have_dropped_chunks = manifest.first_held() > 0 && manifest.classes_used != 0;
     manifest.header.event_index().is_some_and(|index| {

@@ -33,7 +33,7 @@ const PASS_MS_MAX: u64 = 60 * 60 * 1_000;
 const TESTS_AT_ONCE: usize = 32;
 
 /// Whether trims or expiry can make states outdated, which must then go with their records.
-pub(super) fn may_lose_events(version: &Manifest) -> bool {
+pub(crate) fn may_lose_events(version: &Manifest) -> bool {
     let forgets =
         version.log.trim_point > 0 || version.config.retention_policy.age_secs().is_some();
     forgets && version.header.event_index().is_some()
@@ -57,7 +57,7 @@ impl StatePages {
 }
 
 /// The states of a stream, and what a version says about their keys. There can be one for each of millions of entities.
-pub(super) struct ListedStates<'a> {
+pub(crate) struct ListedStates<'a> {
     stream: &'a Stream,
     version: &'a Manifest,
     now_ms: u64,
@@ -72,7 +72,7 @@ pub(super) struct ListedStates<'a> {
 
 impl<'a> ListedStates<'a> {
     /// `known` has all states, if the caller has listed them already.
-    pub(super) fn new(
+    pub(crate) fn new(
         stream: &'a Stream,
         version: &'a Manifest,
         known: Option<Vec<Listed>>,
@@ -94,7 +94,7 @@ impl<'a> ListedStates<'a> {
     }
 
     /// The states of the next page that no read uses, or that nobody has saved for months. `None` after the last page.
-    pub(super) async fn next_outdated(
+    pub(crate) async fn next_outdated(
         &mut self,
         store: &dyn Store,
     ) -> Result<Option<Vec<UnusedObject>>> {
@@ -139,7 +139,7 @@ impl<'a> ListedStates<'a> {
 
 /// Which states must have been tested.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Goal {
+pub(crate) struct Goal {
     /// All states that were saved before this time must be tested.
     saved_ms: u64,
     /// The test must know the erasures that were finished before this time.
@@ -149,14 +149,14 @@ pub(super) struct Goal {
 impl Goal {
     /// The goal of a search for orphans. It leaves recent erasures to their cleanups, and is content with a pass that it has begun
     /// in an earlier visit.
-    pub(super) fn of_collection(now_ms: u64) -> Self {
+    pub(crate) fn of_collection(now_ms: u64) -> Self {
         Self {
             saved_ms: now_ms.saturating_sub(PASS_MS_MAX),
             erased_ms: now_ms.saturating_sub(CLEANUP_AFTER_MS),
         }
     }
 
-    pub(super) fn of_cleanup(erasure: &Erasure) -> Self {
+    pub(crate) fn of_cleanup(erasure: &Erasure) -> Self {
         Self {
             saved_ms: erasure.cleanup_ms().unwrap_or(u64::MAX),
             erased_ms: erasure.finished_ms.unwrap_or(u64::MAX),
@@ -165,19 +165,19 @@ impl Goal {
 }
 
 /// Tests saved states against erasures, during one visit of the sweeper.
-pub(super) struct StateTests<'a> {
-    pub(super) stream: &'a Stream,
-    pub(super) store: &'a dyn Store,
-    pub(super) version: Arc<ManifestVersion>,
+pub(crate) struct StateTests<'a> {
+    pub(crate) stream: &'a Stream,
+    pub(crate) store: &'a dyn Store,
+    pub(crate) version: Arc<ManifestVersion>,
     /// The version was loaded, and the states were listed, after this time.
-    pub(super) now_ms: u64,
-    pub(super) report: &'a mut Report,
+    pub(crate) now_ms: u64,
+    pub(crate) report: &'a mut Report,
 }
 
 impl StateTests<'_> {
     /// Removes the states that erasures have touched. Returns whether the goal is reached; otherwise the next call continues.
     /// The caller must have taken all outdated states before.
-    pub(super) async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
+    pub(crate) async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
         let Some(mark) = self.version.doc.mark() else {
             return Ok(true);
         };
