@@ -9,7 +9,7 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector as _, HttpRequest, ReqwestConnector};
 use object_store::{ClientOptions, CredentialProvider as _};
 
-use crate::store::partition::Partition;
+use crate::store::aws::partition::Partition;
 use crate::store::{CredentialCache, DEFAULT_REGION, endpoint, sdk_config, xml_element};
 use crate::types::{error::root_cause, time::Clock};
 

@@ -7,7 +7,7 @@
 //! error, so this module parses the text. The tests send HTTP responses through the library and fail if a new version
 //! changes the texts.
 
-use crate::store::credentials::note_error_code;
+use crate::store::aws::credentials::note_error_code;
 use crate::store::explain::{explain_failure, explain_refusal, xml_element};
 use crate::store::{Error, Operation};
 

@@ -13,7 +13,9 @@ use object_store::client::{HttpError, HttpErrorKind};
 
 use crate::runtime::crypto::explain_connection_error;
 use crate::runtime::proxy::{describe_route, with_route};
-use crate::store::{Operation, Source, credentials::NoCredentials, limiter::Unsent};
+use crate::store::aws::credentials::NoCredentials;
+use crate::store::limiter::Unsent;
+use crate::store::{Operation, Source};
 use crate::store::{retry_budget::OverBudget, silence::Silent};
 use crate::types::error::{describe, root_cause};
 

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `s3`, `memory`, `local` | backends |
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
-//! | `aws`, `credentials` | configuration and credentials from the AWS SDK |
+//! | `aws/` | configuration and credentials from the AWS SDK |
 //! | `bounded` | wrapper that limits concurrent requests |
 //! | `bulk` | wrapper whose requests yield to all others while S3 throttles |
 //! | `checksums` | wrapper that sends checksums to a bucket that demands them |
@@ -25,11 +25,8 @@
 //! | `limiter`, `pace` | the order and the rate of requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
 //! | `pages` | a listing, page by page |
-//! | `partition` | domains of the regions of AWS |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
-//! | `profile_check`, `profile_keys` | mistakes in AWS profiles, and the rotation of their keys |
-//! | `proxied_credentials` | temporary credentials in a network with a proxy |
 //! | `queue` | Amazon SQS |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
 //! | `read_only` | wrapper that refuses all writes |
@@ -37,7 +34,6 @@
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `retry_budget` | limit on the retries of a process while S3 keeps refusing |
 //! | `retrying` | wrapper that waits for the end of short outages |
-//! | `role_credentials` | names STS in the errors of a role's credentials |
 //! | `secrets` | AWS Secrets Manager |
 //! | `shared_work` | requests that several callers wait for |
 //! | `silence` | timeouts for requests that make no progress |
@@ -46,13 +42,12 @@
 //! | `url` | addresses of stores |
 
 mod adapter;
-mod aws;
+pub(crate) mod aws;
 mod bounded;
 mod bulk;
 mod checksums;
 mod classify;
 mod copied;
-mod credentials;
 mod delegate;
 mod encryption;
 mod explain;
@@ -69,12 +64,8 @@ mod memory;
 mod metered;
 mod pace;
 mod pages;
-pub(crate) mod partition;
 mod place;
 mod probe;
-mod profile_check;
-mod profile_keys;
-mod proxied_credentials;
 mod queue;
 mod quirks;
 mod read_only;
@@ -82,7 +73,6 @@ mod renewing;
 mod response;
 mod retry_budget;
 mod retrying;
-mod role_credentials;
 mod s3;
 mod secrets;
 mod shared_work;
@@ -98,12 +88,12 @@ use std::{fmt, io, ops::Range};
 use async_trait::async_trait;
 use bytes::Bytes;
 
+pub(crate) use aws::credentials::{CredentialCache, credentials_expired};
 pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
 pub(crate) use bounded::BoundedStore;
 pub(crate) use bulk::BulkStore;
 pub(crate) use copied::is_read_only_copy;
-pub(crate) use credentials::{CredentialCache, credentials_expired};
 pub(crate) use delegate::delegate;
 pub(crate) use explain::{
     actual_region, copy_of_source, explain_denial, explain_sdk_error, xml_element,

@@ -6,8 +6,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use crate::store::aws::partition::Partition;
 use crate::store::aws::{DEFAULT_REGION, profile_config};
-use crate::store::{S3Options, StoreUrl, partition::Partition};
+use crate::store::{S3Options, StoreUrl};
 
 /// Symbolic links that a path may lead through, as in Linux.
 const LINKS_MAX: usize = 40;

@@ -51,6 +51,15 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::storage::stream_notes",
         "leat::storage::damage::stream_notes",
     ),
+    ("leat::store::credentials", "leat::store::aws::credentials"),
+    (
+        "leat::store::profile_check",
+        "leat::store::aws::profile_check",
+    ),
+    (
+        "leat::store::profile_keys",
+        "leat::store::aws::profile_keys",
+    ),
     ("leat::stores", "leat::config::stores"),
     ("leat::sweeper::event_index", "leat::sweeper::events::index"),
     ("leat::telemetry", "leat::runtime::telemetry"),

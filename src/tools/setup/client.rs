@@ -21,7 +21,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
-use crate::store::partition::Partition;
+use crate::store::aws::partition::Partition;
 use crate::store::{
     DEFAULT_REGION, Source, check_endpoint, explain_denial, explain_sdk_error, fips_bucket_url,
     root_element, service_config,

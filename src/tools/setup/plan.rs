@@ -5,7 +5,7 @@
 //! lose records without any warning.
 
 use crate::storage::key::{self, DataClass};
-use crate::store::partition::Partition;
+use crate::store::aws::partition::Partition;
 use crate::tools::setup::rule::{Action, Form, Loss, Rule};
 use crate::types::error::Invalid;
 

@@ -3,6 +3,21 @@
 //! Objects are accessed through the `object_store` library, but users expect the settings of other AWS tools to work,
 //! so the SDK resolves them. A named profile overrides the environment, so that a backup can lie in another account or
 //! service. Missing credentials are noticed only at the first request.
+//!
+//! | file | content |
+//! |---|---|
+//! | `credentials` | caches and renews credentials |
+//! | `partition` | domains of the regions of AWS |
+//! | `profile_check`, `profile_keys` | mistakes in AWS profiles, and the rotation of their keys |
+//! | `proxied_credentials` | temporary credentials in a network with a proxy |
+//! | `role_credentials` | names STS in the errors of a role's credentials |
+
+pub(super) mod credentials;
+pub(crate) mod partition;
+pub(super) mod profile_check;
+pub(super) mod profile_keys;
+pub(super) mod proxied_credentials;
+pub(super) mod role_credentials;
 
 use std::time::Duration;
 
@@ -23,12 +38,12 @@ use aws_types::service_config::{LoadServiceConfig, ServiceConfigKey};
 use tokio::sync::OnceCell;
 
 use crate::runtime::proxy;
-use crate::store::credentials::NoCredentials;
-use crate::store::partition::Partition;
-use crate::store::profile_check::{read_profile, unlogged, warn_of_mistakes};
-use crate::store::profile_keys::with_reloaded_keys;
-use crate::store::proxied_credentials::with_proxy_route;
-use crate::store::role_credentials::naming_sts;
+use crate::store::aws::credentials::NoCredentials;
+use crate::store::aws::partition::Partition;
+use crate::store::aws::profile_check::{read_profile, unlogged, warn_of_mistakes};
+use crate::store::aws::profile_keys::with_reloaded_keys;
+use crate::store::aws::proxied_credentials::with_proxy_route;
+use crate::store::aws::role_credentials::naming_sts;
 
 /// Region if none is configured. S3-compatible services usually ignore it.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";

@@ -12,7 +12,7 @@ use tracing::{Dispatch, instrument::WithSubscriber as _};
 use crate::runtime::notice::warn_once;
 use crate::types::error::describe;
 
-pub(super) const KEY_ID: &str = "aws_access_key_id";
+pub(crate) const KEY_ID: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
 const SESSION_TOKEN: &str = "aws_session_token";
 /// Settings other than keys whose values become a part of a request.
@@ -22,12 +22,12 @@ const CHAIN_MAX: usize = 16;
 
 /// Runs a call in which the SDK reads the profiles, without its log. The SDK quotes a malformed file with its secret
 /// keys, and a program that uses the library has a log that Leat cannot filter.
-pub(super) fn unlogged<F: Future>(call: F) -> impl Future<Output = F::Output> {
+pub(crate) fn unlogged<F: Future>(call: F) -> impl Future<Output = F::Output> {
     Box::pin(call).with_subscriber(Dispatch::none())
 }
 
 /// Reads the profiles without logging. Without a `name`, the environment selects one of them.
-pub(super) async fn read_profile(name: Option<&str>) -> Result<ProfileSet, ProfileFileLoadError> {
+pub(crate) async fn read_profile(name: Option<&str>) -> Result<ProfileSet, ProfileFileLoadError> {
     let files = Default::default();
     let selected = name.map(|name| name.to_owned().into());
     unlogged(profile::load(
@@ -40,7 +40,7 @@ pub(super) async fn read_profile(name: Option<&str>) -> Result<ProfileSet, Profi
 }
 
 /// Logs the mistakes in the two files and in the selected profile.
-pub(super) async fn warn_of_mistakes(name: Option<&str>) {
+pub(crate) async fn warn_of_mistakes(name: Option<&str>) {
     let profiles = read_profile(name).await;
     let selected = profiles
         .as_ref()
@@ -125,7 +125,7 @@ fn profile_mistake(profiles: &ProfileSet) -> Option<String> {
 }
 
 /// The mistake in the keys of the selected profile, or in the keys with which it assumes its role.
-pub(super) fn key_mistake(profiles: &ProfileSet) -> Option<String> {
+pub(crate) fn key_mistake(profiles: &ProfileSet) -> Option<String> {
     let selected = profiles.get_profile(profiles.selected_profile())?;
     let chain = successors(Some(selected), |profile| {
         // The SDK prefers the keys of a source profile to its role.
@@ -154,7 +154,7 @@ pub(super) fn key_mistake(profiles: &ProfileSet) -> Option<String> {
 
 /// The name of the profile with whose credentials a profile assumes its role. Without a role, `source_profile` is a
 /// leftover that AWS tools ignore.
-pub(super) fn source_of(profile: &Profile) -> Option<&str> {
+pub(crate) fn source_of(profile: &Profile) -> Option<&str> {
     profile.get("role_arn").and(profile.get("source_profile"))
 }
 

@@ -15,7 +15,7 @@ use aws_credential_types::provider::{
 };
 use parking_lot::Mutex;
 
-use crate::store::profile_check::{KEY_ID, key_mistake, read_profile, source_of, unlogged};
+use crate::store::aws::profile_check::{KEY_ID, key_mistake, read_profile, source_of, unlogged};
 use crate::types::{error::describe, time::Clock};
 
 /// How long keys from a file may be cached.
@@ -23,7 +23,7 @@ const KEYS_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Lets `config` follow changes of its profile, if that has keys or takes them from a source profile. The SDK renews other
 /// credentials by itself. Without a `name`, the environment selects the profile.
-pub(super) async fn with_reloaded_keys(config: SdkConfig, name: Option<&str>) -> SdkConfig {
+pub(crate) async fn with_reloaded_keys(config: SdkConfig, name: Option<&str>) -> SdkConfig {
     if !uses_keys(name).await {
         return config;
     }
@@ -51,7 +51,7 @@ async fn uses_keys(name: Option<&str>) -> bool {
 }
 
 /// New settings for a provider, which then reads the profile again. Clones of a [`ProviderConfig`] share the parsed files.
-pub(super) fn provider_settings(config: &SdkConfig) -> ProviderConfig {
+pub(crate) fn provider_settings(config: &SdkConfig) -> ProviderConfig {
     let mut settings = ProviderConfig::default()
         .with_behavior_version(Some(BehaviorVersion::latest()))
         .with_region(config.region().cloned());
@@ -117,7 +117,7 @@ impl ProvideCredentials for ProfileKeys {
 /// Remembers the last provider of a profile that has worked. A provider reads the files only once, so it still has the
 /// former keys, and can also assume a role with them.
 #[derive(Debug, Default)]
-pub(super) struct Rotation(Mutex<Option<WorkingProvider>>);
+pub(crate) struct Rotation(Mutex<Option<WorkingProvider>>);
 
 #[derive(Debug)]
 struct WorkingProvider {
@@ -128,7 +128,7 @@ struct WorkingProvider {
 
 impl Rotation {
     /// Gets credentials from a `new` provider of the profile, or from the former provider if that fails.
-    pub(super) async fn load(
+    pub(crate) async fn load(
         &self,
         name: Option<&str>,
         new: SharedCredentialsProvider,

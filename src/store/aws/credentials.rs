@@ -43,7 +43,7 @@ const EXPIRY_CODES: [&str; 4] = [
 static EXPIRY: SetOnce<&str> = SetOnce::const_new();
 
 /// Completes [`credentials_expired`] if this error code of S3 says that the credentials have expired.
-pub(super) fn note_error_code(code: &str) {
+pub(crate) fn note_error_code(code: &str) {
     if let Some(code) = EXPIRY_CODES.into_iter().find(|known| *known == code) {
         let _ = EXPIRY.set(code);
     }
@@ -62,7 +62,7 @@ pub(crate) struct NoCredentials {
 }
 
 impl NoCredentials {
-    pub(super) fn new(error: &CredentialsError) -> Self {
+    pub(crate) fn new(error: &CredentialsError) -> Self {
         let details = describe(error);
         tracing::debug!(details, "no AWS credentials");
         let why = if details.contains("SSO token") || details.contains("sso/cache") {

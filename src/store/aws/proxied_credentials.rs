@@ -23,8 +23,8 @@ use futures::future::{Either, select};
 use parking_lot::Mutex;
 
 use crate::runtime::proxy;
-use crate::store::profile_check::{read_profile, unlogged};
-use crate::store::profile_keys::{Rotation, provider_settings};
+use crate::store::aws::profile_check::{read_profile, unlogged};
+use crate::store::aws::profile_keys::{Rotation, provider_settings};
 use crate::types::error::describe;
 
 /// Time for which only the preferred route is tried. The other one must still fit into the timeout of a renewal.
@@ -36,7 +36,7 @@ const LOCAL_SETTINGS: [&str; 2] = ["aws_access_key_id", "credential_process"];
 
 /// Lets `config` also request its credentials with `proxied_client`, if there is a proxy and they come from AWS.
 /// Without a name of a `profile`, the environment selects their source.
-pub(super) async fn with_proxy_route(
+pub(crate) async fn with_proxy_route(
     config: SdkConfig,
     profile: Option<&str>,
     proxied_client: SharedHttpClient,
@@ -71,14 +71,14 @@ fn is_set(variable: &str) -> bool {
 
 /// A source of credentials that sends requests to AWS.
 #[derive(Debug)]
-pub(super) enum RemoteSource {
+pub(crate) enum RemoteSource {
     Profile { name: Option<String> },
     WebIdentity,
 }
 
 impl RemoteSource {
     /// Follows the order of the SDK's default chain, so that both routes yield the same identity.
-    pub(super) async fn find(profile: Option<&str>) -> Option<Self> {
+    pub(crate) async fn find(profile: Option<&str>) -> Option<Self> {
         let settings = read_profile(profile).await.ok()?;
         let has = |key| settings.get(key).is_some();
         if REMOTE_SETTINGS.into_iter().any(has) {

@@ -8,13 +8,13 @@ use aws_credential_types::provider::{
     self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future,
 };
 
-use crate::store::profile_check::read_profile;
-use crate::store::proxied_credentials::RemoteSource;
+use crate::store::aws::profile_check::read_profile;
+use crate::store::aws::proxied_credentials::RemoteSource;
 use crate::types::error::ErrorWithCause;
 
 /// Lets the errors of `config` name the URL of STS, if its credentials come from there. Without a name of a `profile`, the
 /// environment selects their source.
-pub(super) async fn naming_sts(
+pub(crate) async fn naming_sts(
     config: SdkConfig,
     profile: Option<&str>,
     sts_url: &str,
