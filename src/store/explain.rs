@@ -14,9 +14,10 @@ use object_store::client::{HttpError, HttpErrorKind};
 use crate::runtime::crypto::explain_connection_error;
 use crate::runtime::proxy::{describe_route, with_route};
 use crate::store::aws::credentials::NoCredentials;
-use crate::store::limiter::Unsent;
+use crate::store::transport::limiter::Unsent;
+use crate::store::transport::retry_budget::OverBudget;
+use crate::store::transport::silence::Silent;
 use crate::store::{Operation, Source};
-use crate::store::{retry_budget::OverBudget, silence::Silent};
 use crate::types::error::{describe, root_cause};
 
 /// Reason for a failed request, complete without the text of the library.

@@ -21,8 +21,6 @@
 //! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `file_url` | the folder that a percent-encoded URL means |
-//! | `harmless`, `hedging` | which requests may be sent twice, and the second attempt beside a silent one |
-//! | `limiter`, `pace` | the order and the rate of requests while S3 throttles |
 //! | `metered` | wrapper that counts requests |
 //! | `pages` | a listing, page by page |
 //! | `place` | where a path or URL really leads |
@@ -30,16 +28,11 @@
 //! | `queue` | Amazon SQS |
 //! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
 //! | `read_only` | wrapper that refuses all writes |
-//! | `renewing` | new connections and sessions after a freeze |
 //! | `response` | responses of S3 whose status does not tell the outcome |
-//! | `retry_budget` | limit on the retries of a process while S3 keeps refusing |
-//! | `retrying` | wrapper that waits for the end of short outages |
 //! | `secrets` | AWS Secrets Manager |
 //! | `shared_work` | requests that several callers wait for |
-//! | `silence` | timeouts for requests that make no progress |
-//! | `sockets` | the HTTP client of a bucket, which limits handshakes and idle connections |
-//! | `trouble` | why a running request takes long |
 //! | `url` | addresses of stores |
+//! | `transport/` | how requests reach a store: connections, timeouts, retries and throttling |
 
 mod adapter;
 pub(crate) mod aws;
@@ -55,32 +48,23 @@ mod express;
 #[cfg(test)]
 mod fault;
 mod file_url;
-mod harmless;
-mod hedging;
-mod limiter;
 mod listing;
 mod local;
 mod memory;
 mod metered;
-mod pace;
 mod pages;
 mod place;
 mod probe;
 mod queue;
 mod quirks;
 mod read_only;
-mod renewing;
 mod response;
-mod retry_budget;
-mod retrying;
 mod s3;
 mod secrets;
 mod shared_work;
-mod silence;
 #[cfg(test)]
 mod simulated_bucket;
-mod sockets;
-mod trouble;
+mod transport;
 mod url;
 
 use std::{fmt, io, ops::Range};
@@ -101,10 +85,6 @@ pub(crate) use explain::{
 pub use express::WithExpress;
 #[cfg(test)]
 pub(crate) use fault::Fault;
-#[cfg(test)]
-pub(crate) use harmless::is_harmless_twice;
-pub(crate) use hedging::resent_by_caller;
-pub(crate) use limiter::send_by;
 pub use local::LocalStore;
 #[cfg(test)]
 pub(crate) use local::SmallDisk;
@@ -119,15 +99,19 @@ pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub(crate) use quirks::Quirks;
 pub(crate) use read_only::ReadOnlyStore;
 pub(crate) use response::root_element;
-pub(crate) use retrying::write_despite_throttling;
-pub use retrying::{OUTAGE_WAIT, Retrying};
 pub use s3::S3Options;
 pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
 pub(crate) use shared_work::SharedWork;
 #[cfg(test)]
 pub(crate) use simulated_bucket::{Outage, SimulatedBucket, StoreRequest, Traffic};
-pub(crate) use trouble::{Trouble, watched};
+#[cfg(test)]
+pub(crate) use transport::harmless::is_harmless_twice;
+pub(crate) use transport::hedging::resent_by_caller;
+pub(crate) use transport::limiter::send_by;
+pub(crate) use transport::retrying::write_despite_throttling;
+pub use transport::retrying::{OUTAGE_WAIT, Retrying};
+pub(crate) use transport::trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 
 pub use crate::compat::store::*;
@@ -287,12 +271,12 @@ impl Error {
     /// Whether the limiter has given the last attempt up. If a request is not retried, such as [`Store::create`], it
     /// has written nothing.
     pub(crate) fn is_unsent(&self) -> bool {
-        self.cause::<limiter::Unsent>().is_some()
+        self.cause::<transport::limiter::Unsent>().is_some()
     }
 
     /// Whether this process has given the request up, in order to send fewer requests to a store that throttles.
     pub(crate) fn is_shed(&self) -> bool {
-        let over_budget = self.cause::<retry_budget::OverBudget>();
+        let over_budget = self.cause::<transport::retry_budget::OverBudget>();
         self.is_unsent() || over_budget.is_some_and(|cause| s3::is_throttling(cause.0))
     }
 

@@ -20,7 +20,7 @@ use crate::runtime::freeze::RenewableClient;
 use crate::store::Source;
 use crate::store::aws::{endpoint, proxied_http_client, service_config};
 use crate::store::explain::explain_sdk_error;
-use crate::store::renewing::SILENCE_MAX;
+use crate::store::transport::renewing::SILENCE_MAX;
 use crate::types::time::Clock;
 
 /// Codes with which SQS refuses the content or size of a message. It also blames the sender for throttling and for missing

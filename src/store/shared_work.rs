@@ -23,8 +23,8 @@ use crate::runtime::beside::beside;
 use crate::runtime::priority::{Priority, SharedPriority};
 use crate::runtime::task::keep_polling;
 use crate::store::Purpose;
-use crate::store::retrying::THROTTLING_WAIT;
-use crate::store::trouble::{Trouble, watched};
+use crate::store::transport::retrying::THROTTLING_WAIT;
+use crate::store::transport::trouble::{Trouble, watched};
 use crate::types::time::Deadline;
 
 /// One kind of work, of which each key has one run at a time.

@@ -74,7 +74,7 @@ const CONCURRENT_LARGE_COPIES: usize = 24;
 /// Number of objects that one visit reads or removes at the same time.
 const CONCURRENT_REQUESTS: usize = 16;
 /// Number of such requests of all visits together. Each needs one of the 1,024 file descriptors of a function,
-/// which must also suffice for the handshakes and idle connections of two stores (`store/sockets.rs`).
+/// which must also suffice for the handshakes and idle connections of two stores (`store/transport/sockets.rs`).
 pub(crate) const REQUESTS_MAX: usize = 512;
 /// The time that two further sweeps are assumed to need if something outside this process schedules them.
 const LOOKAHEAD_DEFAULT: Duration = Duration::from_hours(48);

@@ -144,7 +144,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/api/*",
             "src/serve*",
             "src/lambda*",
-            "src/store/silence.rs",
+            "src/store/transport/silence.rs",
         ],
     ),
     (
@@ -153,14 +153,14 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/api/*",
             "src/serve*",
             "src/lambda*",
-            "src/store/sockets.rs",
+            "src/store/transport/sockets.rs",
         ],
     ),
     (
         "tower",
         &[
             "src/client/connection.rs",
-            "src/store/sockets.rs",
+            "src/store/transport/sockets.rs",
             "src/api/*",
             "src/serve*",
             "src/lambda*",
@@ -227,7 +227,10 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("clap", &["src/config/*"]),
     // A program that uses the library chooses its own allocator.
     ("tikv_jemallocator", &["src/main.rs"]),
-    ("rlimit", &["src/serve/limits.rs", "src/store/sockets.rs"]),
+    (
+        "rlimit",
+        &["src/serve/limits.rs", "src/store/transport/sockets.rs"],
+    ),
     ("tracing_subscriber", &["src/runtime/telemetry*"]),
     (
         "metrics_exporter_prometheus",

@@ -52,6 +52,7 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::storage::damage::stream_notes",
     ),
     ("leat::store::credentials", "leat::store::aws::credentials"),
+    ("leat::store::pace", "leat::store::transport::pace"),
     (
         "leat::store::profile_check",
         "leat::store::aws::profile_check",
@@ -60,6 +61,7 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::store::profile_keys",
         "leat::store::aws::profile_keys",
     ),
+    ("leat::store::renewing", "leat::store::transport::renewing"),
     ("leat::stores", "leat::config::stores"),
     ("leat::sweeper::event_index", "leat::sweeper::events::index"),
     ("leat::telemetry", "leat::runtime::telemetry"),

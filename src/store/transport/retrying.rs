@@ -18,9 +18,9 @@ use bytes::Bytes;
 
 use crate::runtime::priority::Priority;
 use crate::runtime::timeout::until;
-use crate::store::hedging::{hedge_if_harmless, is_resent_by_caller};
-use crate::store::retry_budget::OverBudget;
-use crate::store::silence::{SilenceLimit, Silent, limit_silence, time_until_silent};
+use crate::store::transport::hedging::{hedge_if_harmless, is_resent_by_caller};
+use crate::store::transport::retry_budget::OverBudget;
+use crate::store::transport::silence::{SilenceLimit, Silent, limit_silence, time_until_silent};
 use crate::store::{
     DELETED_ONCE, ETag, Error, Fetched, ListQuery, Listed, Object, Operation, Result, Store,
     Trouble, watched,
@@ -30,7 +30,7 @@ use crate::types::time::Deadline;
 /// Longest time for which a request waits for the end of an outage. The SDKs of S2 stop waiting for a response after 5 s.
 pub const OUTAGE_WAIT: Duration = Duration::from_secs(4);
 /// Longest time for which background work retries a request that the store keeps refusing with 503.
-pub(super) const THROTTLING_WAIT: Duration = Duration::from_secs(120);
+pub(crate) const THROTTLING_WAIT: Duration = Duration::from_secs(120);
 /// Delay before the first retry. It doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause.

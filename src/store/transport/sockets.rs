@@ -24,7 +24,7 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Layer, ServiceExt};
 
 use crate::store::aws::POOL_IDLE_TIMEOUT;
-use crate::store::silence::Upload;
+use crate::store::transport::silence::Upload;
 use crate::types::id::random_below;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ tokio::task_local! {
 
 /// Builds clients with an empty pool. Their options only decide whether they allow plain HTTP.
 #[derive(Debug)]
-pub(super) struct Sockets;
+pub(crate) struct Sockets;
 
 impl HttpConnector for Sockets {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {

@@ -20,8 +20,8 @@ use tokio::task::JoinHandle;
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::STORE_THROTTLED;
 use crate::runtime::timeout::within;
-use crate::store::pace::{Pace, Verdict};
-use crate::store::trouble::Trouble;
+use crate::store::transport::pace::{Pace, Verdict};
+use crate::store::transport::trouble::Trouble;
 use crate::types::id::random_below;
 use crate::types::time::{Deadline, monotonic};
 
@@ -44,11 +44,11 @@ pub(crate) fn send_by<F: Future>(deadline: Deadline, step: F) -> impl Future<Out
 /// Error of a request that has never left the process.
 #[derive(Debug, thiserror::Error)]
 #[error("the request was not sent, because the store throttles and too many others were waiting")]
-pub(super) struct Unsent;
+pub(crate) struct Unsent;
 
 impl Unsent {
     /// Creates the error, and counts the request in the metrics.
-    pub(super) fn counted() -> Self {
+    pub(crate) fn counted() -> Self {
         counter!(STORE_THROTTLED, "outcome" => "unsent").increment(1);
         Self
     }
@@ -56,7 +56,7 @@ impl Unsent {
 
 /// Limiter of all requests of a process to one store.
 #[derive(Debug)]
-pub(super) struct Limiter(Arc<Mutex<State>>);
+pub(crate) struct Limiter(Arc<Mutex<State>>);
 
 /// Waiting requests by the end of their wait, and then by their arrival. In the order of arrival alone, a commit with
 /// little time left would never reach the front of a full queue.
@@ -76,7 +76,7 @@ struct State {
 }
 
 impl Limiter {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(State {
             pace: Pace::new(monotonic()),
             queues: BTreeMap::new(),
@@ -87,7 +87,7 @@ impl Limiter {
     }
 
     /// Waits until the current task may send a request.
-    pub(super) async fn wait(&self) -> Result<(), Unsent> {
+    pub(crate) async fn wait(&self) -> Result<(), Unsent> {
         if !self.0.lock().try_send_at_once() {
             Trouble::Throttled.note();
             self.wait_in_queue().await?;
@@ -150,7 +150,7 @@ impl Limiter {
     }
 
     /// Adjusts the rate to the response that the current task has got.
-    pub(super) fn count_response(&self, verdict: Verdict) {
+    pub(crate) fn count_response(&self, verdict: Verdict) {
         if verdict == Verdict::Refused {
             Trouble::Throttled.note();
             counter!(STORE_THROTTLED, "outcome" => "refused").increment(1);

@@ -24,7 +24,7 @@ use object_store::client::{
 use parking_lot::Mutex;
 
 use crate::runtime::priority::Priority;
-use crate::store::renewing::Connections;
+use crate::store::transport::renewing::Connections;
 use crate::types::time::{Deadline, monotonic};
 
 /// Silence after which a request counts as stalled.
@@ -49,7 +49,7 @@ tokio::task_local! {
 
 /// How long a request may be silent.
 #[derive(Clone, Copy)]
-pub(super) enum SilenceLimit {
+pub(crate) enum SilenceLimit {
     /// Shorter while a client waits. One may begin to wait for the shared work of a background task.
     ByPriority,
     Longest,
@@ -72,7 +72,7 @@ struct Attempt {
 }
 
 /// Lets the requests of an attempt fail as [`Silent`] at this limit.
-pub(super) fn limit_silence<F: Future>(
+pub(crate) fn limit_silence<F: Future>(
     limit: SilenceLimit,
     attempt: F,
 ) -> impl Future<Output = F::Output> {
@@ -84,7 +84,7 @@ pub(super) fn limit_silence<F: Future>(
 }
 
 /// Polls a request until it ends, or yields `None` as soon as it has stalled. The request can then be polled further.
-pub(super) fn until_stalled<F: Future>(
+pub(crate) fn until_stalled<F: Future>(
     mut request: Pin<&mut F>,
 ) -> impl Future<Output = Option<F::Output>> {
     let watch = poll_fn(move |context| match request.as_mut().poll(context) {
@@ -100,7 +100,7 @@ fn try_report_stall() -> bool {
 }
 
 /// Within [`limit_silence`], the time until an attempt that has made progress reaches its limit.
-pub(super) fn time_until_silent() -> Option<Duration> {
+pub(crate) fn time_until_silent() -> Option<Duration> {
     let time_left = ATTEMPT.try_with(|attempt| {
         let silence = monotonic().saturating_duration_since(attempt.progress_at.get()?);
         Some(attempt.limit.duration().saturating_sub(silence))
@@ -115,17 +115,17 @@ fn note_progress() {
 /// Error of a request that has made no progress for this time.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the time limit has passed: the connection was silent for {} s", .0.as_secs())]
-pub(super) struct Silent(Duration);
+pub(crate) struct Silent(Duration);
 
 /// HTTP client whose requests fail as [`Silent`] instead of hanging.
 #[derive(Debug)]
-pub(super) struct SilenceTimeout {
+pub(crate) struct SilenceTimeout {
     connections: Connections,
     line: Arc<Line>,
 }
 
 impl SilenceTimeout {
-    pub(super) fn around(connections: Connections) -> HttpClient {
+    pub(crate) fn around(connections: Connections) -> HttpClient {
         let line = Arc::default();
         HttpClient::new(Self { connections, line })
     }
@@ -236,7 +236,7 @@ impl Line {
 
 /// The progress of a request's body. A large request has it as an extension, through which the socket reports.
 #[derive(Clone, Default)]
-pub(super) struct Upload {
+pub(crate) struct Upload {
     has_advanced: Arc<AtomicBool>,
     /// Bytes that may still be on their way when the socket has taken a part.
     buffered_bytes: usize,
@@ -244,7 +244,7 @@ pub(super) struct Upload {
 
 impl Upload {
     /// Reports that the socket has taken a further part of the body.
-    pub(super) fn advance(&self) {
+    pub(crate) fn advance(&self) {
         self.has_advanced.store(true, Ordering::Relaxed);
     }
 }

@@ -20,7 +20,7 @@ use crate::types::error::Invalid;
 use crate::types::time::{Clock, Deadline};
 
 /// If a request ends without a response after this time, its connection counts as dead.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Responses during a silent request which show that the other connections are alive. Its own hedges get fewer.
 const SIGNS_OF_LIFE_MIN: u64 = 8;
@@ -30,7 +30,7 @@ const SIGNS_OF_LIFE_MIN: u64 = 8;
 /// Connections usually die together. Otherwise each of them would cost one request its whole time limit. But a busy
 /// process must not open hundreds of connections because of one slow request.
 #[derive(Debug)]
-pub(super) struct Connections {
+pub(crate) struct Connections {
     pool: RenewableClient<HttpClient, object_store::Error>,
     responses: AtomicU64,
     /// Whether the connections have seemed dead since the last response.
@@ -38,7 +38,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(
+    pub(crate) fn new(
         network: Arc<dyn HttpConnector>,
         options: ClientOptions,
         clock: Clock,
@@ -52,7 +52,7 @@ impl Connections {
     }
 
     /// Chooses the pool for a request to this URL.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &self,
         url: &http::Uri,
     ) -> std::result::Result<PendingRequest<'_>, HttpError> {
@@ -71,7 +71,7 @@ impl Connections {
 }
 
 /// A running request. Its caller gives up by dropping it.
-pub(super) struct PendingRequest<'a> {
+pub(crate) struct PendingRequest<'a> {
     connections: &'a Connections,
     client: Arc<HttpClient>,
     url: http::Uri,
@@ -82,7 +82,7 @@ pub(super) struct PendingRequest<'a> {
 }
 
 impl PendingRequest<'_> {
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         request: HttpRequest,
     ) -> std::result::Result<HttpResponse, HttpError> {
@@ -90,7 +90,7 @@ impl PendingRequest<'_> {
     }
 
     /// Counts the response as a sign that the connections are alive.
-    pub(super) fn finish(mut self, response: &HttpResponse) {
+    pub(crate) fn finish(mut self, response: &HttpResponse) {
         self.response_due.take();
         self.connections.responses.fetch_add(1, Ordering::Relaxed);
         self.connections.is_silent.store(false, Ordering::Relaxed);
@@ -106,7 +106,7 @@ impl PendingRequest<'_> {
     }
 
     /// Gives later requests a new pool, if the response is overdue and few other requests have got one.
-    pub(super) fn discard_dead_connections(&self) {
+    pub(crate) fn discard_dead_connections(&self) {
         let Connections {
             pool,
             responses,
@@ -136,7 +136,7 @@ impl Drop for PendingRequest<'_> {
 
 /// Store that is built again after a freeze. `object_store` has no other way to end the session of a directory bucket.
 #[derive(Debug)]
-pub(super) struct Sessions<S>(pub(super) RenewableClient<S, Invalid>);
+pub(crate) struct Sessions<S>(pub(crate) RenewableClient<S, Invalid>);
 
 impl<S> Sessions<S> {
     fn store(&self, operation: Operation, key: &str) -> Result<Arc<S>> {

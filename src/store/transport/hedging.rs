@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 
-use crate::store::harmless::is_harmless_twice;
-use crate::store::silence::until_stalled;
+use crate::store::transport::harmless::is_harmless_twice;
+use crate::store::transport::silence::until_stalled;
 use crate::store::{Error, Operation, Result};
 use crate::types::time::Deadline;
 
@@ -30,12 +30,12 @@ pub(crate) fn resent_by_caller<F: Future>(request: F) -> impl Future<Output = F:
     RESENT_BY_CALLER.scope((), request)
 }
 
-pub(super) fn is_resent_by_caller() -> bool {
+pub(crate) fn is_resent_by_caller() -> bool {
     RESENT_BY_CALLER.try_with(|()| ()).is_ok()
 }
 
 /// Sends a request, and a hedge if the request is harmless and stays silent. The first success counts.
-pub(super) async fn hedge_if_harmless<T, F>(
+pub(crate) async fn hedge_if_harmless<T, F>(
     operation: Operation,
     key: &str,
     send: impl Fn() -> F,

@@ -32,7 +32,7 @@ const LAG_MAX: Duration = Duration::from_millis(20);
 
 /// What a response says about the load of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Accepted,
     /// The store has responded with 503 or 429.
     Refused,
@@ -47,7 +47,7 @@ struct Limit {
 
 /// Decides when a process may send its next request.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     limit: Option<Limit>,
     next_turn: Instant,
     /// Accepted requests per second at `last_response`, as an exponential moving average.
@@ -58,7 +58,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             limit: None,
             next_turn: now,
@@ -69,7 +69,7 @@ impl Pace {
     }
 
     /// The limit in requests per second, if there is one.
-    pub(super) fn rate(&self, now: Instant) -> Option<f64> {
+    pub(crate) fn rate(&self, now: Instant) -> Option<f64> {
         let limit = self.limit?;
         let age = now.saturating_duration_since(limit.since);
         let growth = age.div_duration_f64(DOUBLED_AFTER).powi(2).exp2();
@@ -77,18 +77,18 @@ impl Pace {
     }
 
     /// Time for which the next request must wait.
-    pub(super) fn delay(&self, now: Instant) -> Duration {
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
         self.next_turn.saturating_duration_since(now)
     }
 
-    pub(super) fn count_request(&mut self, now: Instant) {
+    pub(crate) fn count_request(&mut self, now: Instant) {
         if let Some(rate) = self.rate(now) {
             self.next_turn =
                 self.next_turn.max(now - LAG_MAX) + Duration::from_secs_f64(1.0 / rate);
         }
     }
 
-    pub(super) fn count_response(&mut self, verdict: Verdict, priority: Priority, now: Instant) {
+    pub(crate) fn count_response(&mut self, verdict: Verdict, priority: Priority, now: Instant) {
         let elapsed = now.saturating_duration_since(self.last_response);
         self.last_response = now;
         self.accepted_rate *= (-elapsed.as_secs_f64() / AVERAGED_SECS).exp();

@@ -24,7 +24,7 @@ pub(crate) enum Trouble {
 
 impl Trouble {
     /// Reports this trouble to all [`watched`] futures that are being polled on this thread.
-    pub(super) fn note(self) {
+    pub(crate) fn note(self) {
         NOTED.set(NOTED.get().max(self));
     }
 }
@@ -48,7 +48,7 @@ pin_project_lite::pin_project! {
 
 impl<F> Watched<F> {
     /// The trouble that the step has met so far.
-    pub(super) fn trouble(&self) -> Trouble {
+    pub(crate) fn trouble(&self) -> Trouble {
         self.trouble
     }
 }

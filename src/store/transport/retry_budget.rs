@@ -37,11 +37,11 @@ const PAUSE_JITTER_MS: u64 = 500;
 /// Error of a request that the store has answered with this status, and that must not be retried.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the store responded with {0}, and has refused too many requests for another retry")]
-pub(super) struct OverBudget(pub(super) StatusCode);
+pub(crate) struct OverBudget(pub(crate) StatusCode);
 
 /// The budget of one process for its retries to one store.
 #[derive(Debug, Default)]
-pub(super) struct RetryBudget {
+pub(crate) struct RetryBudget {
     /// `None` while the budget is full.
     balance: Mutex<Option<Balance>>,
     /// Each request that decides a commit holds a clone during its pause.
@@ -58,7 +58,7 @@ struct Balance {
 }
 
 impl RetryBudget {
-    pub(super) fn count_success(&self) {
+    pub(crate) fn count_success(&self) {
         let mut balance = self.balance.lock();
         if let Some(balance) = &mut *balance {
             balance.tokens += EARNED_PER_SUCCESS;
@@ -67,7 +67,7 @@ impl RetryBudget {
     }
 
     /// Pays for the retry of a refused request. Without a token, a client's first request fails, and any other pauses.
-    pub(super) async fn pay(
+    pub(crate) async fn pay(
         &self,
         priority: Priority,
         status: StatusCode,
@@ -86,7 +86,7 @@ impl RetryBudget {
     }
 
     /// Whether open commits lack tokens. A further write would then probably end with an unknown outcome, too.
-    pub(super) fn has_starving_commits(&self) -> bool {
+    pub(crate) fn has_starving_commits(&self) -> bool {
         let is_low = |balance: &Balance| balance.tokens < RESERVED_FOR_COMMITS;
         Arc::strong_count(&self.paused_commits) > 1
             && self.balance.lock().as_ref().is_some_and(is_low)
