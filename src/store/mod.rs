@@ -12,52 +12,41 @@
 //! | `s3`, `memory`, `local` | backends |
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws/` | configuration and credentials from the AWS SDK |
-//! | `bounded` | wrapper that limits concurrent requests |
-//! | `bulk` | wrapper whose requests yield to all others while S3 throttles |
 //! | `checksums` | wrapper that sends checksums to a bucket that demands them |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
 //! | `encryption` | server-side encryption that writes to a bucket request |
-//! | `express` | wrapper that keeps some objects in a second, faster store |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `file_url` | the folder that a percent-encoded URL means |
-//! | `metered` | wrapper that counts requests |
 //! | `pages` | a listing, page by page |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
 //! | `queue` | Amazon SQS |
-//! | `quirks` | workarounds for stores whose `If-Match` differs from that of S3 |
-//! | `read_only` | wrapper that refuses all writes |
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `secrets` | AWS Secrets Manager |
 //! | `shared_work` | requests that several callers wait for |
 //! | `url` | addresses of stores |
 //! | `transport/` | how requests reach a store: connections, timeouts, retries and throttling |
+//! | `wrappers/` | stores that add one behaviour to another store |
 
 mod adapter;
 pub(crate) mod aws;
-mod bounded;
-mod bulk;
 mod checksums;
 mod classify;
 mod copied;
 mod delegate;
 mod encryption;
 mod explain;
-mod express;
 #[cfg(test)]
 mod fault;
 mod file_url;
 mod listing;
 mod local;
 mod memory;
-mod metered;
 mod pages;
 mod place;
 mod probe;
 mod queue;
-mod quirks;
-mod read_only;
 mod response;
 mod s3;
 mod secrets;
@@ -66,6 +55,7 @@ mod shared_work;
 mod simulated_bucket;
 mod transport;
 mod url;
+mod wrappers;
 
 use std::{fmt, io, ops::Range};
 
@@ -75,14 +65,11 @@ use bytes::Bytes;
 pub(crate) use aws::credentials::{CredentialCache, credentials_expired};
 pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
-pub(crate) use bounded::BoundedStore;
-pub(crate) use bulk::BulkStore;
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use delegate::delegate;
 pub(crate) use explain::{
     actual_region, copy_of_source, explain_denial, explain_sdk_error, xml_element,
 };
-pub use express::WithExpress;
 #[cfg(test)]
 pub(crate) use fault::Fault;
 pub use local::LocalStore;
@@ -90,14 +77,11 @@ pub use local::LocalStore;
 pub(crate) use local::SmallDisk;
 pub(crate) use local::{Purpose, check_needs_no_recovery};
 pub use memory::memory;
-pub use metered::{Counts, Metered};
 pub(crate) use pages::Pages;
 pub(crate) use place::{Place, real_path};
 pub(crate) use probe::probe_with_workarounds;
 pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
-pub(crate) use quirks::Quirks;
-pub(crate) use read_only::ReadOnlyStore;
 pub(crate) use response::root_element;
 pub use s3::S3Options;
 pub(crate) use s3::{check_endpoint, fips_bucket_url};
@@ -113,6 +97,12 @@ pub(crate) use transport::retrying::write_despite_throttling;
 pub use transport::retrying::{OUTAGE_WAIT, Retrying};
 pub(crate) use transport::trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
+pub(crate) use wrappers::bounded::BoundedStore;
+pub(crate) use wrappers::bulk::BulkStore;
+pub use wrappers::express::WithExpress;
+pub use wrappers::metered::{Counts, Metered};
+pub(crate) use wrappers::quirks::Quirks;
+pub(crate) use wrappers::read_only::ReadOnlyStore;
 
 pub use crate::compat::store::*;
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use crate::store::quirks::Quirks;
+use crate::store::wrappers::quirks::Quirks;
 use crate::store::{ETag, Error, ListQuery, Operation, Store};
 use crate::types::time::Deadline;
 

@@ -52,6 +52,7 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::storage::damage::stream_notes",
     ),
     ("leat::store::credentials", "leat::store::aws::credentials"),
+    ("leat::store::metered", "leat::store::wrappers::metered"),
     ("leat::store::pace", "leat::store::transport::pace"),
     (
         "leat::store::profile_check",

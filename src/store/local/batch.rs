@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 use crate::store::local::file::{self, Version, means_absent, sync_parent};
 use crate::store::local::lock::{LockedFolder, lock};
 use crate::store::local::{OWN_FOLDER, error::Failure};
-use crate::store::{Object, is_key, read_only::ReadOnlyServer};
+use crate::store::wrappers::read_only::ReadOnlyServer;
+use crate::store::{Object, is_key};
 
 /// Folder of all batches, below [`OWN_FOLDER`].
 const BATCHES: &str = "next";

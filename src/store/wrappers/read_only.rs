@@ -16,7 +16,7 @@ pub(crate) struct ReadOnlyStore(pub(crate) Arc<dyn Store>);
 /// The cause of a write that a [`ReadOnlyStore`] has refused.
 #[derive(Debug, thiserror::Error)]
 #[error("this server runs with `--read-only`")]
-pub(super) struct ReadOnlyServer;
+pub(crate) struct ReadOnlyServer;
 
 impl ReadOnlyStore {
     #[allow(clippy::unused_self, reason = "`delegate!` calls a method")]
