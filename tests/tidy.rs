@@ -350,9 +350,9 @@ fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
             "not a lower layer",
         ),
         (
-            "src/store/s3.rs",
+            "src/store/s3/mod.rs",
             "use super::super::service::S;\n",
-            "src/store/s3.rs:2",
+            "src/store/s3/mod.rs:2",
             "may not import `service`",
         ),
         (

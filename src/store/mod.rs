@@ -12,17 +12,14 @@
 //! | `s3`, `memory`, `local` | backends |
 //! | `adapter`, `classify`, `listing` | common part of the backends that use the `object_store` library |
 //! | `aws/` | configuration and credentials from the AWS SDK |
-//! | `checksums` | wrapper that sends checksums to a bucket that demands them |
 //! | `copied` | wrapper that reads a bucket that was copied into a folder, and the reverse |
 //! | `delegate` | macro for the methods that a wrapper passes on unchanged |
-//! | `encryption` | server-side encryption that writes to a bucket request |
 //! | `explain` | reasons of failed requests, and what to do |
 //! | `file_url` | the folder that a percent-encoded URL means |
 //! | `pages` | a listing, page by page |
 //! | `place` | where a path or URL really leads |
 //! | `probe` | test whether a store is consistent enough for Leat |
 //! | `queue` | Amazon SQS |
-//! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `secrets` | AWS Secrets Manager |
 //! | `shared_work` | requests that several callers wait for |
 //! | `url` | addresses of stores |
@@ -31,11 +28,9 @@
 
 mod adapter;
 pub(crate) mod aws;
-mod checksums;
 mod classify;
 mod copied;
 mod delegate;
-mod encryption;
 mod explain;
 #[cfg(test)]
 mod fault;
@@ -47,7 +42,6 @@ mod pages;
 mod place;
 mod probe;
 mod queue;
-mod response;
 mod s3;
 mod secrets;
 mod shared_work;
@@ -82,8 +76,8 @@ pub(crate) use place::{Place, real_path};
 pub(crate) use probe::probe_with_workarounds;
 pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
-pub(crate) use response::root_element;
 pub use s3::S3Options;
+pub(crate) use s3::response::root_element;
 pub(crate) use s3::{check_endpoint, fips_bucket_url};
 pub(crate) use secrets::read_secret;
 pub(crate) use shared_work::SharedWork;

@@ -7,8 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, str::FromStr, sync::Arc};
 
-use crate::store::encryption::ServerSideEncryption;
 use crate::store::file_url::{folder_of, warn_if_ambiguous};
+use crate::store::s3::encryption::ServerSideEncryption;
 use crate::store::s3::{DIRECTORY_BUCKET_SUFFIX, S3Options, s3};
 use crate::store::{
     Store, copied::MaybeCopied, is_key, local::LocalStore, memory::memory, place::real_path,

@@ -17,7 +17,7 @@ const CHECKSUM_HEADERS: [&str; 2] = ["content-md5", "x-amz-checksum-"];
 
 /// Chooses between two clients of one bucket, of which one sends checksums.
 #[derive(Debug)]
-pub(super) struct ChecksumsOnDemand {
+pub(crate) struct ChecksumsOnDemand {
     plain: Adapter,
     with_checksums: Adapter,
     /// Whether the bucket has refused a write without a checksum, and then accepted it with one.
@@ -25,7 +25,7 @@ pub(super) struct ChecksumsOnDemand {
 }
 
 impl ChecksumsOnDemand {
-    pub(super) fn new(plain: Adapter, with_checksums: Adapter) -> Self {
+    pub(crate) fn new(plain: Adapter, with_checksums: Adapter) -> Self {
         Self {
             plain,
             with_checksums,

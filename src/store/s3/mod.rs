@@ -4,6 +4,16 @@
 //! They share an HTTP client that slows down when S3 throttles, corrects misleading responses, and passes each `Date`
 //! header to the process's clock. Building the store sends no request, so a wrong bucket, region or credential shows
 //! only at its first use. See `docs/design/stores.md`.
+//!
+//! | file | content |
+//! |---|---|
+//! | `checksums` | wrapper that sends checksums to a bucket that demands them |
+//! | `encryption` | server-side encryption that writes to a bucket request |
+//! | `response` | responses of S3 whose status does not tell the outcome |
+
+pub(super) mod checksums;
+pub(super) mod encryption;
+pub(super) mod response;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,10 +36,10 @@ use crate::store::adapter::{Adapter, ResponseDate, StoreClock};
 use crate::store::aws::credentials::CredentialCache;
 use crate::store::aws::partition::Partition;
 use crate::store::aws::{DEFAULT_REGION, endpoint};
-use crate::store::checksums::ChecksumsOnDemand;
-use crate::store::encryption::ServerSideEncryption;
 use crate::store::listing::Listing;
-use crate::store::response::{RequestKind, correct};
+use crate::store::s3::checksums::ChecksumsOnDemand;
+use crate::store::s3::encryption::ServerSideEncryption;
+use crate::store::s3::response::{RequestKind, correct};
 use crate::store::transport::limiter::{Limiter, Unsent};
 use crate::store::transport::pace::Verdict;
 use crate::store::transport::renewing::{Connections, Sessions};

@@ -12,7 +12,7 @@ use crate::types::error::Invalid;
 
 /// The encryption that each PUT and copy requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ServerSideEncryption {
+pub(crate) enum ServerSideEncryption {
     /// SSE-S3, with keys that S3 manages.
     S3,
     /// SSE-KMS. Without a key, S3 uses the AWS managed key `aws/s3`.
@@ -21,7 +21,7 @@ pub(super) enum ServerSideEncryption {
 
 impl ServerSideEncryption {
     /// Makes a client send the headers of this encryption.
-    pub(super) fn configure(&self, builder: AmazonS3Builder) -> AmazonS3Builder {
+    pub(crate) fn configure(&self, builder: AmazonS3Builder) -> AmazonS3Builder {
         let algorithm = "aws_server_side_encryption"
             .parse()
             .expect("`object_store` has this setting");
