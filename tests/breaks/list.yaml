@@ -1515,7 +1515,7 @@
   description: An event of a followed stream is sent with the headers that a feed would give it.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/payload.rs
+    - file: src/service/subscriptions/receivers/payload.rs
       old: (Source::Stream, FEED_HEADERS)
       new: (Source::Stream, 0)
 
@@ -1524,7 +1524,7 @@
   description: A subscription goes on after an event that its receiver has refused, without parking it.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/outcome.rs
+    - file: src/service/subscriptions/receivers/outcome.rs
       old: fail(refusal, Some(*event), &mut current)
       new: current.progress.position = event.next
 
@@ -1533,7 +1533,7 @@
   description: The events before the one that an answer names in `leat-next` are sent again.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/outcome.rs
+    - file: src/service/subscriptions/receivers/outcome.rs
       old: self.next.as_deref()
       new: None
 
@@ -1542,7 +1542,7 @@
   description: The event that an answer names in `leat-next` counts as done.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/outcome.rs
+    - file: src/service/subscriptions/receivers/outcome.rs
       old: AttemptOutcome::Batch(done)
       new: 'AttemptOutcome::Batch(Span { next: position + 1, ..done })'
 
@@ -1551,7 +1551,7 @@
   description: A `leat-next` beyond its batch acknowledges events.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/outcome.rs
+    - file: src/service/subscriptions/receivers/outcome.rs
       old: value.parse().ok()?
       new: value.parse::<u64>().ok()?.min(labels.last()?.position)
 
@@ -1686,7 +1686,7 @@
   description: An answer that names a timer moves the clock to the end of its batch.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/outcome.rs
+    - file: src/service/subscriptions/receivers/outcome.rs
       old: 'self.clock.and(event.timer)'
       new: 'self.clock'
 

@@ -1,6 +1,6 @@
 //! Parses the body of a webhook request or of a queue message (*pure*).
 //!
-//! `service/subscriptions/payload.rs` writes these bodies. Unknown fields are ignored, because the sender may be a later
+//! `service/subscriptions/receivers/payload.rs` writes these bodies. Unknown fields are ignored, because the sender may be a later
 //! release of Leat.
 
 use serde::Deserialize;

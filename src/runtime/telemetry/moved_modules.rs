@@ -46,6 +46,14 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::service::feed::hints",
         "leat::service::feed::evidence",
     ),
+    (
+        "leat::service::subscriptions::local_handler",
+        "leat::service::subscriptions::receivers::local_handler",
+    ),
+    (
+        "leat::service::subscriptions::signing",
+        "leat::service::subscriptions::receivers::signing",
+    ),
     ("leat::setup", "leat::tools::setup"),
     (
         "leat::storage::stream_notes",

@@ -23,14 +23,17 @@ use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::lease::{AttemptLease, PROBE_TIMEOUT_MS, is_alone};
-use crate::service::subscriptions::outcome::{AttemptOutcome, Refusal, Span, named_event};
-use crate::service::subscriptions::payload::{self, Batch, Event, Label};
 use crate::service::subscriptions::reader::SourceReader;
-use crate::service::subscriptions::signing::sign_standard;
+use crate::service::subscriptions::receivers::outcome::{
+    AttemptOutcome, Refusal, Span, named_event,
+};
+use crate::service::subscriptions::receivers::payload::{self, Batch, Event, Label};
+use crate::service::subscriptions::receivers::queues;
+use crate::service::subscriptions::receivers::signing::sign_standard;
+use crate::service::subscriptions::receivers::webhooks::{Answer, Call, CallError};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::{DueTimers, Steps};
-use crate::service::subscriptions::webhooks::{Answer, Call, CallError};
-use crate::service::subscriptions::{ProcessState, queues, wake_stream, wake_streams};
+use crate::service::subscriptions::{ProcessState, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription, Warnings};
 use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
 

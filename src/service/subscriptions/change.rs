@@ -14,12 +14,11 @@ use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::{self, TimerChange};
-use crate::service::subscriptions::{
-    COMMITS_MS, Subscriptions, TIMEOUT_MS_MAX, durable_ref, queues,
-};
+use crate::service::subscriptions::{COMMITS_MS, Subscriptions, TIMEOUT_MS_MAX, durable_ref};
 use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};
 use crate::types::{config::Patch, due::DueTime, event::History, query::Query};
 

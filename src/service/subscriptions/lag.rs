@@ -5,8 +5,8 @@
 
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::losses;
-use crate::service::subscriptions::payload::Event;
 use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{timers, work::Work};

@@ -26,8 +26,7 @@
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
 //! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
-//! | `sender`, `decisions`, `lease`, `attempt`, `outcome` | delivers one subscription: when, what, and what follows from the answer |
-//! | `webhooks`, `queues`, `local_handler` | the three kinds of receivers |
+//! | `sender`, `decisions`, `lease`, `attempt` | delivers one subscription: when, and what |
 //! | `handler_checks` | expired leases of local handlers, and events that their process has not subscribed to |
 //! | `scheduler` | runs the senders of one feed or stream |
 //! | `idle_scans` | keeps the scans of idle senders between the invocations of a function |
@@ -35,7 +34,7 @@
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
 //! | `sweep`, `swept_container` | finds work that is left, and subscriptions without a feed |
 //! | `worst` | names the subscriptions with the highest lag, and the most parked or lost events |
-//! | `payload`, `signing`, `secrets` | what receivers get, its signature, and their credentials |
+//! | `receivers/` | the kinds of receivers, what they are sent, and what their responses mean |
 
 mod announcements;
 mod attempt;
@@ -49,28 +48,22 @@ mod history;
 mod idle_scans;
 mod lag;
 mod lease;
-mod local_handler;
 mod losses;
 mod manage;
-mod outcome;
 mod overlooked_answers;
 mod parking;
-mod payload;
-mod queues;
 mod reader;
+mod receivers;
 mod scan;
 mod scheduler;
-mod secrets;
 mod sender;
 mod server;
-mod signing;
 mod source;
 mod status;
 mod sweep;
 mod swept_container;
 mod timers;
 mod wake_streams;
-mod webhooks;
 mod work;
 mod workers;
 mod worst;
@@ -86,14 +79,14 @@ use tokio::sync::{Semaphore, SetOnce};
 
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
-pub(crate) use local_handler::{LocalHandler, Reactions};
-pub(crate) use payload::{listed_streams, woken_streams};
+pub(crate) use receivers::local_handler::{LocalHandler, Reactions};
+pub(crate) use receivers::payload::{listed_streams, woken_streams};
+pub(crate) use receivers::signing::{Keys, PublishedKey, Ticket};
+pub use receivers::webhooks::{Answer, Call, CallError, Webhooks};
 pub use scheduler::Remaining;
 pub(crate) use scheduler::{deliver, deliver_topic};
 pub(crate) use server::{hand_over_deliveries, run_deliveries, run_handler, take_over_deliveries};
-pub(crate) use signing::{Keys, PublishedKey, Ticket};
 pub(crate) use status::Status;
-pub use webhooks::{Answer, Call, CallError, Webhooks};
 pub(crate) use workers::{Lease, Report};
 
 use crate::engine::Stream;
@@ -109,8 +102,8 @@ use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::idle_scans::IdleScans;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
-use crate::service::subscriptions::secrets::Secrets;
-use crate::service::subscriptions::signing::{FormerKeys, SigningSeed};
+use crate::service::subscriptions::receivers::secrets::Secrets;
+use crate::service::subscriptions::receivers::signing::{FormerKeys, SigningSeed};
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
 use crate::service::subscriptions::worst::WorstSubscriptions;
@@ -398,7 +391,7 @@ impl Subscriptions {
 
     /// Loads the public keys that the signing processes have listed in the store. It needs no root token.
     pub(crate) async fn listed_keys(&self) -> Result<Vec<PublishedKey>> {
-        Ok(signing::listed_keys(&self.context).await?)
+        Ok(receivers::signing::listed_keys(&self.context).await?)
     }
 
     async fn signing_seed(&self) -> Result<&Bytes> {

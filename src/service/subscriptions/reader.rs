@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use crate::engine::{self, Limit};
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::payload::Event;
+use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::{Settings, Subscription};
 use crate::storage::header_fields::feed_role::is_parked;

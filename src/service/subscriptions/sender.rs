@@ -25,13 +25,14 @@ use crate::service::subscriptions::handler_checks::HandlerChecks;
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::idle_scans::IdleScan;
 use crate::service::subscriptions::lease::AttemptLease;
-use crate::service::subscriptions::outcome::{AttemptOutcome, Refusal, Span};
 use crate::service::subscriptions::parking::report_parked;
-use crate::service::subscriptions::payload::Label;
+use crate::service::subscriptions::receivers::outcome::{AttemptOutcome, Refusal, Span};
+use crate::service::subscriptions::receivers::payload::Label;
+use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::work::Work;
-use crate::service::subscriptions::{Subscriptions, TIMEOUT_MS_MAX, queues};
+use crate::service::subscriptions::{Subscriptions, TIMEOUT_MS_MAX};
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Entry, Failure, Settings, Subscription, retry_pause_ms,

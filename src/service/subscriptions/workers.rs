@@ -10,7 +10,7 @@ use crate::service::durable::DurableRef;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::signing::Ticket;
+use crate::service::subscriptions::receivers::signing::Ticket;
 use crate::service::subscriptions::{scan::scan, work::Work};
 use crate::storage::format::subscription::{Delivery, Phase, Subscription, SubscriptionKey};
 use crate::types::subscription::stream_path;

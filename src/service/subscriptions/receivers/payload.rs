@@ -28,16 +28,16 @@ const LOGGED_TYPE_BYTES_MAX: usize = 128;
 
 /// What identifies an event in an answer and in the log. It has nothing that an erasure removes.
 #[derive(Clone, Debug)]
-pub(super) struct Label {
-    pub(super) position: u64,
+pub(crate) struct Label {
+    pub(crate) position: u64,
     /// The type of the event, or else the kind of the change.
-    pub(super) event_type: String,
-    pub(super) timer: Option<Cursor>,
+    pub(crate) event_type: String,
+    pub(crate) timer: Option<Cursor>,
 }
 
 /// An event for a receiver.
 #[derive(Clone, Debug)]
-pub(super) enum Event {
+pub(crate) enum Event {
     /// Stands for `count` events that are gone, the last of which had this position.
     Expired { position: u64, count: u64 },
     /// An event, and its record as a feed has it. The sequence number of the record is the position.
@@ -45,14 +45,14 @@ pub(super) enum Event {
 }
 
 impl Event {
-    pub(super) fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         match self {
             Self::Expired { position, .. } => *position,
             Self::Change(_, record) => record.seq_num,
         }
     }
 
-    pub(super) fn timer(&self) -> Option<Cursor> {
+    pub(crate) fn timer(&self) -> Option<Cursor> {
         match self {
             Self::Expired { .. } => None,
             Self::Change(_, record) => Cursor::of(record),
@@ -60,7 +60,7 @@ impl Event {
     }
 
     /// Whether a query excludes this event. No query excludes expired events or a placeholder.
-    pub(super) fn is_outside(&self, query: &Query) -> bool {
+    pub(crate) fn is_outside(&self, query: &Query) -> bool {
         match self {
             Self::Expired { .. } => false,
             Self::Change(_, record) => Header::terms(&record.headers, Source::Feed)
@@ -68,7 +68,7 @@ impl Event {
         }
     }
 
-    pub(super) fn label(&self) -> Label {
+    pub(crate) fn label(&self) -> Label {
         let name = match self {
             Self::Expired { .. } => "expired".as_bytes(),
             Self::Change(change, record) => {
@@ -85,7 +85,7 @@ impl Event {
     }
 
     /// Replaces an event that does not fit by a reference, which lacks the content. Type, tags and id stay if they fit.
-    pub(super) fn shrunk(self, fits: impl Fn(&Self) -> bool) -> Self {
+    pub(crate) fn shrunk(self, fits: impl Fn(&Self) -> bool) -> Self {
         let Self::Change(event, record) = &self else {
             return self;
         };
@@ -115,7 +115,7 @@ impl Event {
     }
 
     /// The event's JSON in the subscription's format. U+FFFE and U+FFFF are escaped, because SQS refuses them.
-    pub(super) fn to_json(&self, settings: &Settings) -> String {
+    pub(crate) fn to_json(&self, settings: &Settings) -> String {
         let json = match self {
             Self::Expired { position, count } if settings.has_event_format => {
                 format!(r#"{{"position":{position},"type":null,"tags":[],"expired":{count}}}"#)
@@ -226,14 +226,14 @@ impl<'a> RecordJson<'a> {
 
 /// The feed or stream, and its history, in which the positions of a batch are valid.
 #[derive(Debug)]
-pub(super) struct Origin {
+pub(crate) struct Origin {
     /// Id of the feed or stream. It changes with the history, because some receivers look at nothing else.
     feed: String,
-    pub(super) history: History,
+    pub(crate) history: History,
 }
 
 impl Origin {
-    pub(super) fn of(doc: &Subscription, followed: &DocumentHeader) -> Self {
+    pub(crate) fn of(doc: &Subscription, followed: &DocumentHeader) -> Self {
         let history = followed.history();
         let incarnation = doc.feed.to_string();
         let feed = if followed.is_without_losses() {
@@ -247,21 +247,21 @@ impl Origin {
 
 /// The next events of a subscription, or a parked one.
 #[derive(Debug)]
-pub(super) struct Batch {
-    pub(super) events: Vec<Event>,
+pub(crate) struct Batch {
+    pub(crate) events: Vec<Event>,
     /// Position of the subscription once the whole batch is acknowledged.
-    pub(super) next: u64,
+    pub(crate) next: u64,
     /// For a batch of timers, the subscription's cursor in due-time order once the receiver has acknowledged the whole
     /// batch. Such a batch does not move the position.
-    pub(super) clock: Option<Cursor>,
-    pub(super) is_resent: bool,
-    pub(super) origin: Origin,
+    pub(crate) clock: Option<Cursor>,
+    pub(crate) is_resent: bool,
+    pub(crate) origin: Origin,
     /// History of the position of a resent event, if that is an earlier one.
-    pub(super) parked_in: Option<History>,
+    pub(crate) parked_in: Option<History>,
 }
 
 impl Batch {
-    pub(super) fn empty(next: u64, origin: Origin) -> Self {
+    pub(crate) fn empty(next: u64, origin: Origin) -> Self {
         Self {
             events: Vec::new(),
             next,
@@ -274,7 +274,7 @@ impl Batch {
 
     /// The deduplication id of an event in a FIFO queue. It stays the same for a retry, and changes when a client sets
     /// the position.
-    pub(super) fn message_id(&self, doc: &Subscription, event: &Event) -> String {
+    pub(crate) fn message_id(&self, doc: &Subscription, event: &Event) -> String {
         let incarnation = doc.header.incarnation;
         let id = format!("{incarnation}-{}-{}", doc.progress.moves, event.position());
         // Until a loss changes the history, the id has no suffix, so that it equals the id that older versions of Leat
@@ -287,7 +287,7 @@ impl Batch {
     }
 
     /// Position of the subscription once the receiver has this many of the events.
-    pub(super) fn next_after(&self, count: usize) -> u64 {
+    pub(crate) fn next_after(&self, count: usize) -> u64 {
         if self.clock.is_some() {
             self.next
         } else {
@@ -296,26 +296,26 @@ impl Batch {
     }
 
     /// The value of [`Self::clock`] for a batch of only the first `count` events.
-    pub(super) fn clock_after(&self, count: usize) -> Option<Cursor> {
+    pub(crate) fn clock_after(&self, count: usize) -> Option<Cursor> {
         let end = self.clock?;
         Some(self.events.get(count).and_then(Event::timer).unwrap_or(end))
     }
 
     /// Keeps the first `count` events, so that an acknowledgement moves no cursor past the others.
-    pub(super) fn truncate(&mut self, count: usize) {
+    pub(crate) fn truncate(&mut self, count: usize) {
         self.next = self.next_after(count);
         self.clock = self.clock_after(count);
         self.events.truncate(count);
     }
 
     /// Position of the event at `index`, or the position after the batch if it has no such event.
-    pub(super) fn position_at(&self, index: usize) -> u64 {
+    pub(crate) fn position_at(&self, index: usize) -> u64 {
         self.events.get(index).map_or(self.next, Event::position)
     }
 
     /// Encodes as many of the events in `range` as fit into `bytes_max`, and returns the body and their number. The
     /// first event is always included, if necessary as a reference.
-    pub(super) fn encode(
+    pub(crate) fn encode(
         &self,
         doc: &Subscription,
         range: Range<usize>,
@@ -398,7 +398,7 @@ pub(crate) fn woken_streams(doc: &Subscription) -> Value {
 }
 
 /// The body of the webhook that announces the current wake.
-pub(super) fn wake(doc: &Subscription, token: &str) -> Bytes {
+pub(crate) fn wake(doc: &Subscription, token: &str) -> Bytes {
     let wake = json!({
         "subscription_id": doc.name.as_str(),
         "wake_id": doc.progress.wake.as_ref().map(|wake| &wake.id),
@@ -411,7 +411,7 @@ pub(super) fn wake(doc: &Subscription, token: &str) -> Bytes {
 }
 
 /// The message that announces the current wake in a wake stream.
-pub(super) fn wake_event(doc: &Subscription, now_ms: u64) -> Bytes {
+pub(crate) fn wake_event(doc: &Subscription, now_ms: u64) -> Bytes {
     let pending = doc
         .progress
         .links
@@ -429,7 +429,7 @@ pub(super) fn wake_event(doc: &Subscription, now_ms: u64) -> Bytes {
 
 /// Whether the response to a wake's webhook has `"done": true`, by which the receiver says that it has finished the
 /// work.
-pub(super) fn is_done(answer: &[u8]) -> bool {
+pub(crate) fn is_done(answer: &[u8]) -> bool {
     crate::types::text::parse_json::<Value>(answer)
         .is_ok_and(|answer| answer.get("done") == Some(&Value::Bool(true)))
 }

@@ -11,8 +11,8 @@
 use std::time::Duration;
 
 use crate::service::subscriptions::error::Error;
-use crate::service::subscriptions::payload::{Batch, Event, Label};
-use crate::service::subscriptions::webhooks::Answer;
+use crate::service::subscriptions::receivers::payload::{Batch, Event, Label};
+use crate::service::subscriptions::receivers::webhooks::Answer;
 use crate::storage::format::subscription::{
     Cause, Cursor, FailedBatch, Phase, Progress, Subscription, retry_pause_ms,
 };
@@ -28,21 +28,21 @@ const UNPROCESSABLE: u16 = 422;
 
 /// The positions and the number of the events in a batch, without their content.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
-    pub(super) first: u64,
+pub(crate) struct Span {
+    pub(crate) first: u64,
     last: u64,
-    pub(super) events: u64,
+    pub(crate) events: u64,
     expired: u64,
-    pub(super) next: u64,
+    pub(crate) next: u64,
     /// For a batch of timers, the subscription's cursor in due-time order after them. Such a batch moves that cursor
     /// instead of the position.
     clock: Option<Cursor>,
-    pub(super) is_resent: bool,
+    pub(crate) is_resent: bool,
 }
 
 impl Span {
     /// The span of the first `count` events of a batch.
-    pub(super) fn of(batch: &Batch, count: usize) -> Self {
+    pub(crate) fn of(batch: &Batch, count: usize) -> Self {
         Self {
             first: batch.position_at(0),
             last: batch.position_at(count.saturating_sub(1)),
@@ -100,7 +100,7 @@ impl Span {
 
 /// Finds the event of a batch that the `value` of `leat-next` or `leat-refused` names. Only plain decimal numbers
 /// count.
-pub(super) fn named_event<'a>(value: &str, labels: &'a [Label]) -> Option<&'a Label> {
+pub(crate) fn named_event<'a>(value: &str, labels: &'a [Label]) -> Option<&'a Label> {
     let position: u64 = value.parse().ok()?;
     let has_only_digits = value.bytes().all(|byte| byte.is_ascii_digit());
     labels
@@ -110,10 +110,10 @@ pub(super) fn named_event<'a>(value: &str, labels: &'a [Label]) -> Option<&'a La
 
 /// Why an attempt has failed.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(crate) struct Refusal {
     /// Leat's own description of the failure. It quotes nothing from the response body, so it can be logged.
-    pub(super) message: String,
-    pub(super) cause: Cause,
+    pub(crate) message: String,
+    pub(crate) cause: Cause,
     status: Option<u16>,
     answer: String,
     retry_after: Duration,
@@ -122,14 +122,14 @@ pub(super) struct Refusal {
     /// Value of the header `leat-next`: the position of the first event that the receiver has not finished.
     next: Option<String>,
     /// The first of the events that have failed.
-    pub(super) event: Option<Label>,
+    pub(crate) event: Option<Label>,
     /// Collection epoch of the feed or stream before the attempt. A higher one later means that `answer` may quote
     /// erased content.
-    pub(super) collection_epoch: u64,
+    pub(crate) collection_epoch: u64,
 }
 
 impl Refusal {
-    pub(super) fn new(cause: Cause, message: String) -> Self {
+    pub(crate) fn new(cause: Cause, message: String) -> Self {
         Self {
             message,
             cause,
@@ -144,7 +144,7 @@ impl Refusal {
     }
 
     /// Keeps the start of a text from the receiver. Unlike the message, that text is never logged, and an erasure removes it.
-    pub(super) fn with_answer(mut self, answer: &str) -> Self {
+    pub(crate) fn with_answer(mut self, answer: &str) -> Self {
         let start = answer.get(..answer.floor_char_boundary(ANSWER_BYTES_MAX));
         start.unwrap_or_default().clone_into(&mut self.answer);
         self
@@ -152,7 +152,7 @@ impl Refusal {
 
     /// Classifies a response that is no success. Its body may echo the `secrets` in the request's headers, so they are
     /// redacted.
-    pub(super) fn of_answer(
+    pub(crate) fn of_answer(
         Answer {
             status,
             body,
@@ -222,7 +222,7 @@ impl Refusal {
 
     /// Turns the failure into the outcome of its attempt. If the receiver has named an event of `span`, those before it
     /// are done.
-    pub(super) fn into_outcome(mut self, span: Option<Span>, labels: &[Label]) -> AttemptOutcome {
+    pub(crate) fn into_outcome(mut self, span: Option<Span>, labels: &[Label]) -> AttemptOutcome {
         self.event = labels.first().cloned();
         let Some(span) = span else {
             return AttemptOutcome::Failed(self, None);
@@ -260,12 +260,12 @@ impl Refusal {
     }
 
     /// Whether the receiver has refused the event for good, with status 422 and `leat-refused`.
-    pub(super) fn is_final(&self) -> bool {
+    pub(crate) fn is_final(&self) -> bool {
         self.refused.is_some()
     }
 
     /// Whether this failure returns a resent event to the parked ones. Only an outage leads to a retry.
-    pub(super) fn parks_again(&self, span: Span) -> bool {
+    pub(crate) fn parks_again(&self, span: Span) -> bool {
         span.is_resent && self.cause != Cause::Outage
     }
 
@@ -326,7 +326,7 @@ impl From<Error> for Refusal {
 }
 
 /// What a delivery attempt has achieved.
-pub(super) enum AttemptOutcome {
+pub(crate) enum AttemptOutcome {
     /// The receiver has acknowledged these events.
     Batch(Span),
     /// The receiver has done the work of the wake.
@@ -344,7 +344,7 @@ pub(super) enum AttemptOutcome {
 
 impl AttemptOutcome {
     /// Applies the outcome of the attempt in `sent` to the current version, unless its wake has ended.
-    pub(super) fn record(
+    pub(crate) fn record(
         &self,
         sent: &Subscription,
         mut current: Subscription,

@@ -36,9 +36,9 @@ const LIST_AGE_MS_MAX: u64 = 60 * 1_000;
 /// The wake for which a verified token was issued. That wake may have ended since.
 #[derive(Clone, Debug)]
 pub(crate) struct Ticket {
-    pub(super) name: SubscriptionName,
-    pub(super) incarnation: Incarnation,
-    pub(super) generation: u64,
+    pub(crate) name: SubscriptionName,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) generation: u64,
 }
 
 impl Ticket {
@@ -86,7 +86,7 @@ pub(crate) struct Keys {
 
 /// Remembers the public keys in the store, so that a process can publish those whose root token it never had.
 #[derive(Debug, Default)]
-pub(super) struct FormerKeys {
+pub(crate) struct FormerKeys {
     list: Arc<Mutex<KeyList>>,
     updates: SharedWork<(), (), Infallible>,
 }
@@ -102,7 +102,7 @@ struct KeyList {
 }
 
 impl FormerKeys {
-    pub(super) async fn add_to(&self, keys: &mut Keys, context: &Arc<Context>) {
+    pub(crate) async fn add_to(&self, keys: &mut Keys, context: &Arc<Context>) {
         let own: Vec<_> = keys.all().map(public).collect();
         let known = || {
             let list = self.list.lock();
@@ -166,7 +166,7 @@ async fn load_key_list(context: &Context) -> store::Result<BTreeMap<String, Opti
     Ok(list.unwrap_or_default())
 }
 
-pub(super) async fn listed_keys(context: &Context) -> store::Result<Vec<PublishedKey>> {
+pub(crate) async fn listed_keys(context: &Context) -> store::Result<Vec<PublishedKey>> {
     let mut list = load_key_list(context).await?;
     list.retain(|_, until_ms| until_ms.is_none_or(|until_ms| until_ms > context.now_ms()));
     Ok(list.into_keys().map(PublishedKey::from).collect())
@@ -174,7 +174,7 @@ pub(super) async fn listed_keys(context: &Context) -> store::Result<Vec<Publishe
 
 /// Signs a body as the Standard Webhooks specification says, and returns the signature with the headers that it covers.
 /// The message id is the same for a retry of the body, but changes when a client sets the position.
-pub(super) fn sign_standard(
+pub(crate) fn sign_standard(
     doc: &Subscription,
     secret: &[u8],
     body: &[u8],
@@ -202,19 +202,19 @@ pub(super) fn sign_standard(
 }
 
 /// The SHA-256 of some bytes, in base64url.
-pub(super) fn short_id(bytes: &[u8]) -> String {
+pub(crate) fn short_id(bytes: &[u8]) -> String {
     BASE64.encode(digest(&SHA256, bytes))
 }
 
 /// The random seed of the store's signing keys, which a process loads once.
 #[derive(Debug)]
-pub(super) struct SigningSeed {
+pub(crate) struct SigningSeed {
     known: OnceLock<Bytes>,
     loads: SharedWork<(), Bytes, Error>,
 }
 
 impl SigningSeed {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             known: OnceLock::new(),
             loads: SharedWork::taking_earlier_success(),
@@ -222,7 +222,7 @@ impl SigningSeed {
     }
 
     /// Returns the seed, and creates it if the store has none.
-    pub(super) async fn ensure(&self, context: &Arc<Context>) -> Result<&Bytes> {
+    pub(crate) async fn ensure(&self, context: &Arc<Context>) -> Result<&Bytes> {
         let load = || ensure_signing_seed(context.clone()).boxed();
         let seed = self
             .loads
@@ -249,7 +249,7 @@ async fn ensure_signing_seed(context: Arc<Context>) -> Result<Bytes> {
 
 impl Keys {
     /// Derives one key from each root key and the seed of the store.
-    pub(super) fn derive(seed: &[u8], roots: &[SigningKey]) -> Self {
+    pub(crate) fn derive(seed: &[u8], roots: &[SigningKey]) -> Self {
         let message = [b"leat webhooks\0", seed].concat();
         let mut keys = roots
             .iter()
@@ -281,7 +281,7 @@ impl Keys {
     }
 
     /// Value of the header `webhook-signature`.
-    pub(super) fn sign(&self, body: &[u8], now_ms: u64) -> String {
+    pub(crate) fn sign(&self, body: &[u8], now_ms: u64) -> String {
         let seconds = now_ms / 1_000;
         let signature = self
             .current
@@ -294,7 +294,7 @@ impl Keys {
     }
 
     /// The bearer token with which a worker reports on the current wake.
-    pub(super) fn token(&self, doc: &Subscription) -> String {
+    pub(crate) fn token(&self, doc: &Subscription) -> String {
         let incarnation = doc.header.incarnation;
         let generation = doc.progress.generation;
         let message = Ticket {

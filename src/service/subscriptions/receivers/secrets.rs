@@ -8,13 +8,13 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
 /// The keys with which one store encrypts the credentials of its receivers.
-pub(super) struct Secrets {
+pub(crate) struct Secrets {
     cipher: LessSafeKey,
     nonces: hmac::Key,
 }
 
 impl Secrets {
-    pub(super) fn derive(seed: &[u8]) -> Self {
+    pub(crate) fn derive(seed: &[u8]) -> Self {
         let derive = |purpose: &str| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose.as_bytes())
         };
@@ -28,7 +28,7 @@ impl Secrets {
 
     /// Encrypts a secret, and returns the nonce followed by the ciphertext. The nonce is derived from the secret, so a
     /// retried creation has equal settings and is recognised.
-    pub(super) fn seal(&self, secret: &[u8]) -> Vec<u8> {
+    pub(crate) fn seal(&self, secret: &[u8]) -> Vec<u8> {
         let nonce = *hmac::sign(&self.nonces, secret)
             .as_ref()
             .first_chunk::<NONCE_LEN>()
@@ -42,7 +42,7 @@ impl Secrets {
     }
 
     /// Decrypts the result of [`Secrets::seal`]. Returns `None` if another store has encrypted it, as after a restore.
-    pub(super) fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, rest) = sealed.split_first_chunk()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let mut buffer = rest.to_vec();

@@ -1,6 +1,6 @@
 //! A receiver inside this process, which senders call without a network.
 //!
-//! A subscription whose URL is [`HANDLER_URL`](super::HANDLER_URL) names no address, so any process that has a reaction
+//! A subscription whose URL is [`HANDLER_URL`](crate::service::subscriptions::HANDLER_URL) names no address, so any process that has a reaction
 //! for it may take its lease. Each [`LocalHandler`] gets a scheduler of its own, whose senders serve only its
 //! subscriptions. All other senders leave those alone. See "Handlers in the process" in `docs/design/subscriptions.md`.
 
@@ -11,7 +11,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::service::lifecycle::container::Containers;
-use crate::service::subscriptions::{error::Result, webhooks::Answer};
+use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::receivers::webhooks::Answer;
 use crate::storage::format::subscription::{Entry, Subscription};
 use crate::storage::{format::basin::BasinRecord, key::StreamKind};
 use crate::types::id::{Incarnation, StreamHash};
@@ -44,18 +45,18 @@ pub(crate) struct LocalHandler {
 
 impl LocalHandler {
     /// The hash that the handler's stream has in this incarnation of a basin.
-    pub(super) fn stream_in(&self, basin: Incarnation) -> StreamHash {
+    pub(crate) fn stream_in(&self, basin: Incarnation) -> StreamHash {
         StreamHash::new(StreamKind::S2, basin, self.stream.as_str())
     }
 
     /// The hash that the handler's stream has now. It changes when the basin is restored or created again.
-    pub(super) async fn find_stream(&self, containers: &Containers) -> Result<Option<StreamHash>> {
+    pub(crate) async fn find_stream(&self, containers: &Containers) -> Result<Option<StreamHash>> {
         let basin = containers.load_existing::<BasinRecord>(&self.basin).await?;
         Ok(basin.map(|basin| self.stream_in(basin.header.incarnation)))
     }
 
     /// Warns about each of the handler's subscriptions that is not among the existing ones.
-    pub(super) fn warn_of_missing(&self, existing: &[Entry]) {
+    pub(crate) fn warn_of_missing(&self, existing: &[Entry]) {
         for name in &self.names {
             if !existing.iter().any(|entry| entry.name == *name) {
                 tracing::warn!(
@@ -68,12 +69,12 @@ impl LocalHandler {
     }
 
     /// The query that this process has subscribed with, if the stored one differs. The handler must get no event outside it.
-    pub(super) fn differing_query(&self, doc: &Subscription) -> Option<Query> {
+    pub(crate) fn differing_query(&self, doc: &Subscription) -> Option<Query> {
         let own = self.reactions.subscribed_query(&doc.name);
         own.filter(|own| *own != doc.settings.to_query())
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         *self.stop.borrow()
     }
 }

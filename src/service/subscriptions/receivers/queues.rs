@@ -6,9 +6,9 @@
 
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::outcome::Refusal;
-use crate::service::subscriptions::payload::{Batch, Event};
-use crate::service::subscriptions::signing::short_id;
+use crate::service::subscriptions::receivers::outcome::Refusal;
+use crate::service::subscriptions::receivers::payload::{Batch, Event};
+use crate::service::subscriptions::receivers::signing::short_id;
 use crate::storage::format::subscription::parked_answer::QUEUE_FAILURE;
 use crate::storage::format::subscription::{Cause, Subscription};
 use crate::store::{QueueClient, QueueMessage, queue_url};
@@ -21,7 +21,7 @@ const MESSAGES_MAX: usize = 10;
 const GROUP_BYTES_MAX: usize = 128;
 
 /// The URL of an allowed queue that a client has given by its name, URL or ARN.
-pub(super) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Result<&'a str> {
+pub(crate) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Result<&'a str> {
     let allowed = subscriptions
         .shared
         .allowed_queues
@@ -46,13 +46,13 @@ pub(super) fn resolve<'a>(subscriptions: &'a Subscriptions, queue: &str) -> Resu
     Ok(first)
 }
 
-pub(super) fn is_fifo(url: &str) -> bool {
+pub(crate) fn is_fifo(url: &str) -> bool {
     url.ends_with(".fifo")
 }
 
 /// Sends the first events of a batch, and returns their number. It begins no request after the `end` of the attempt, and
 /// no further one after `halfway` or a failure.
-pub(super) async fn send(
+pub(crate) async fn send(
     url: &str,
     doc: &Subscription,
     batch: &Batch,
@@ -128,7 +128,7 @@ fn group_tags<'a>(
 }
 
 /// Whether an event belongs to several groups. Its message can have only the first.
-pub(super) fn has_several_groups(doc: &Subscription, event: &Event) -> bool {
+pub(crate) fn has_several_groups(doc: &Subscription, event: &Event) -> bool {
     let Event::Change(_, record) = event else {
         return false;
     };
