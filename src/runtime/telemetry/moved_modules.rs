@@ -51,6 +51,10 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::service::subscriptions::receivers::local_handler",
     ),
     (
+        "leat::service::subscriptions::losses",
+        "leat::service::subscriptions::reading::losses",
+    ),
+    (
         "leat::service::subscriptions::signing",
         "leat::service::subscriptions::receivers::signing",
     ),

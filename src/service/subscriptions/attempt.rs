@@ -19,11 +19,12 @@ use bytes::Bytes;
 
 use crate::runtime::reserve::Loan;
 use crate::service::durable::{Append, DurableRef};
-use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::lease::{AttemptLease, PROBE_TIMEOUT_MS, is_alone};
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::reading::delay::Delay;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::outcome::{
     AttemptOutcome, Refusal, Span, named_event,
 };
@@ -31,7 +32,6 @@ use crate::service::subscriptions::receivers::payload::{self, Batch, Event, Labe
 use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::receivers::signing::sign_standard;
 use crate::service::subscriptions::receivers::webhooks::{Answer, Call, CallError};
-use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::{DueTimers, Steps};
 use crate::service::subscriptions::{ProcessState, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription, Warnings};

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt};
 
 use crate::service::error::durable;
-use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::reading::delay::Delay;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::scan::scan;
-use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::{self, TimerChange};
 use crate::service::subscriptions::{COMMITS_MS, Subscriptions, TIMEOUT_MS_MAX, durable_ref};
 use crate::storage::format::subscription::{Delivery, NAMED_STREAMS_MAX, Settings, Subscription};

@@ -16,8 +16,9 @@ use futures::FutureExt;
 
 use crate::engine::Updated;
 use crate::service::error::Error as ServiceError;
+use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::{Subscriptions, losses};
+use crate::service::subscriptions::reading::losses;
 use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;

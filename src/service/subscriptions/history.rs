@@ -11,8 +11,8 @@
 use crate::engine::Updated;
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::Origin;
-use crate::service::subscriptions::source::Source;
 use crate::storage::damage::stream_notes::note_history;
 use crate::storage::format::feed::position::after_loss;
 use crate::storage::format::manifest::Manifest;

@@ -4,11 +4,11 @@
 //! the receiver must get a notice of them first. So the measurement counts the gap, and scans on behind it.
 
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::losses;
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::reading::losses;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::scan::scan;
-use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{timers, work::Work};
 use crate::storage::format::identity::Identity;
 use crate::storage::format::subscription::{Delivery, Subscription};

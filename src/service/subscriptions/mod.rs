@@ -19,9 +19,8 @@
 //! |---|---|
 //! | `manage`, `change`, `status`, `workers` | requests of operators, and of workers |
 //! | `documents` | creates, changes and ends the stored documents |
-//! | `source`, `reader` | the feed or stream that a subscription follows, and reads of its events |
-//! | `scan`, `work`, `delay`, `timers` | finds the next work of a subscription, and when it is due |
-//! | `lag`, `losses` | how long the oldest event has waited, and the events that are gone without a delivery |
+//! | `scan`, `work`, `timers` | finds the next work of a subscription, and when it is due |
+//! | `lag` | how long the oldest event has waited |
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
@@ -35,12 +34,12 @@
 //! | `sweep`, `swept_container` | finds work that is left, and subscriptions without a feed |
 //! | `worst` | names the subscriptions with the highest lag, and the most parked or lost events |
 //! | `receivers/` | the kinds of receivers, what they are sent, and what their responses mean |
+//! | `reading/` | reads the feed or stream that a subscription follows |
 
 mod announcements;
 mod attempt;
 mod change;
 mod decisions;
-mod delay;
 mod documents;
 mod error;
 mod handler_checks;
@@ -48,17 +47,15 @@ mod history;
 mod idle_scans;
 mod lag;
 mod lease;
-mod losses;
 mod manage;
 mod overlooked_answers;
 mod parking;
-mod reader;
+mod reading;
 mod receivers;
 mod scan;
 mod scheduler;
 mod sender;
 mod server;
-mod source;
 mod status;
 mod sweep;
 mod swept_container;
@@ -102,9 +99,9 @@ use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::idle_scans::IdleScans;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::secrets::Secrets;
 use crate::service::subscriptions::receivers::signing::{FormerKeys, SigningSeed};
-use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::workers::Workers;
 use crate::service::subscriptions::worst::WorstSubscriptions;
 use crate::storage::format::basin::BasinRecord;

@@ -22,9 +22,9 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::{Event, Label};
-use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::parked_answer::{
     REASON, has_overlooked_answers, reason_with_answer, without_answer,
 };

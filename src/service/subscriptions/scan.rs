@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 
-use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::losses;
-use crate::service::subscriptions::reader::{SelectedEvents, SourceReader};
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::reading::delay::Delay;
+use crate::service::subscriptions::reading::losses;
+use crate::service::subscriptions::reading::reader::{SelectedEvents, SourceReader};
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::timers::Steps;
 use crate::service::subscriptions::wake_streams;
 use crate::service::subscriptions::work::Work;

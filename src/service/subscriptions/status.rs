@@ -5,11 +5,11 @@
 //! operator needs the status most when something is broken.
 
 use crate::service::error::durable;
-use crate::service::subscriptions::delay::Delay;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::lag::Lag;
+use crate::service::subscriptions::reading::delay::Delay;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::scan::scan;
-use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::{timers, work::Work};
 use crate::storage::format::subscription::{EXPIRED_LEASE, Entry, Failure, Subscription};
 use crate::types::error::describe;

@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::reading::source::Source;
 use crate::types::{id::Incarnation, name::ContainerName};
 
 /// What the visits of one sweep to the topics of a container share.

@@ -4,7 +4,8 @@
 //! rankings, which replace those of the sweep before.
 
 use crate::runtime::telemetry::{WORST_LAG, WORST_LOST, WORST_PARKED};
-use crate::service::subscriptions::{lag::Lag, losses};
+use crate::service::subscriptions::lag::Lag;
+use crate::service::subscriptions::reading::losses;
 use crate::storage::format::subscription::Entry;
 
 /// Subscriptions in each ranking.

@@ -16,9 +16,9 @@ use serde_json::{json, value::RawValue};
 
 use crate::service::events::PageSize;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::Event;
-use crate::service::subscriptions::source::Source;
 use crate::service::subscriptions::timers::search::{Search, tags_of};
 use crate::storage::format::subscription::timer_list::{ListCursor, Method};
 use crate::storage::format::subscription::{Cursor, Subscription, Timers};

@@ -23,7 +23,7 @@ pub(super) use steps::Steps;
 
 use crate::engine::StreamIndex;
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::timers::search::Search;
 use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Cursor, Progress, Settings, Subscription, Timers};

@@ -12,10 +12,10 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::engine::{Limit, MatchPage, StreamEvents};
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::losses;
-use crate::service::subscriptions::reader::SourceReader;
+use crate::service::subscriptions::reading::losses;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::Event;
-use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::{Agenda, Cursor, Failure, Progress, Settings, Timers};
 use crate::storage::header_fields::feed_role::is_parked;
 use crate::types::feed::{FeedEvent, is_shown_again};

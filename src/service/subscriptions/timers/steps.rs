@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use crate::engine::MatchPage;
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::losses;
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::reading::losses;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::timers::search::{DueTimers, Search, is_placeholder};
 use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Agenda, Cursor, Progress, Step, Subscription};

@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use crate::engine::{self, Limit};
 use crate::service::subscriptions::error::Result;
+use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::Event;
-use crate::service::subscriptions::source::Source;
 use crate::storage::format::subscription::{Settings, Subscription};
 use crate::storage::header_fields::feed_role::is_parked;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
@@ -18,18 +18,18 @@ use crate::types::record::{ReadLimits, Record, SequencedRecord};
 use crate::types::{event::Direction, query::Pattern};
 
 /// What one read has found: events of a feed, or the records of a stream in the same form.
-pub(super) struct SelectedEvents {
+pub(crate) struct SelectedEvents {
     /// Number of events between the start of the read and `events` that are gone.
-    pub(super) expired: u64,
-    pub(super) events: Vec<(FeedEvent, SequencedRecord)>,
+    pub(crate) expired: u64,
+    pub(crate) events: Vec<(FeedEvent, SequencedRecord)>,
     /// Position at which the next read continues.
-    pub(super) next: u64,
+    pub(crate) next: u64,
 }
 
 impl SelectedEvents {
     /// The events as a receiver gets them, led by one that stands for any expired ones. `from` is the start of the
     /// read.
-    pub(super) fn into_events(self, from: u64) -> impl Iterator<Item = Event> {
+    pub(crate) fn into_events(self, from: u64) -> impl Iterator<Item = Event> {
         let expired = (self.expired > 0).then(|| Event::Expired {
             position: from + self.expired - 1,
             count: self.expired,
@@ -42,11 +42,11 @@ impl SelectedEvents {
 
 /// Reads the cached version of a feed or stream, without looking for a newer one.
 #[derive(Clone, Copy)]
-pub(super) struct SourceReader<'a>(pub(super) &'a Source);
+pub(crate) struct SourceReader<'a>(pub(crate) &'a Source);
 
 impl SourceReader<'_> {
     /// Reads the events that these settings select, from a position before the tail.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         self,
         settings: &Settings,
         from: u64,
@@ -56,7 +56,7 @@ impl SourceReader<'_> {
     }
 
     /// Reads the selected events in a range of positions.
-    pub(super) async fn read_range(
+    pub(crate) async fn read_range(
         self,
         settings: &Settings,
         range: Range<u64>,
@@ -76,7 +76,7 @@ impl SourceReader<'_> {
     }
 
     /// The next event of a subscription after a scan, or the expired ones in its place.
-    pub(super) async fn next_event(self, doc: &Subscription) -> Result<Option<Event>> {
+    pub(crate) async fn next_event(self, doc: &Subscription) -> Result<Option<Event>> {
         let from = doc.progress.next_position();
         if from >= self.0.tail()? {
             return Ok(None);
@@ -87,7 +87,7 @@ impl SourceReader<'_> {
 
     /// Finds the matches of the query in a range, and loads only those. In a feed, it applies no other filter, and leaves
     /// out placeholders, so it serves only to load timers that were found before.
-    pub(super) async fn search(
+    pub(crate) async fn search(
         self,
         settings: &Settings,
         range: Range<u64>,

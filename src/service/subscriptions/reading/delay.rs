@@ -5,26 +5,26 @@
 //! none.
 
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::reading::source::Source;
 use crate::storage::format::subscription::Settings;
 use crate::types::display::duration;
 
 /// The delay of a subscription, if it has one, and the stream to which it applies.
 #[derive(Clone, Copy)]
-pub(super) struct Delay<'a> {
+pub(crate) struct Delay<'a> {
     source: &'a Source,
     delay_ms: Option<u64>,
 }
 
 impl<'a> Delay<'a> {
-    pub(super) fn new(source: &'a Source, settings: &Settings) -> Self {
+    pub(crate) fn new(source: &'a Source, settings: &Settings) -> Self {
         let delay_ms = settings.delay_ms;
         Self { source, delay_ms }
     }
 
     /// Refuses a delay that is not shorter than the stream's retention, because events would expire before they are
     /// due. Refuses any delay on a feed.
-    pub(super) fn check(self) -> Result<()> {
+    pub(crate) fn check(self) -> Result<()> {
         match (self.delay_ms, self.source.retention_secs()?) {
             (Some(_), _) if self.source.feed.is_some() => Err(Error::invalid(
                 "`delay_ms` needs a `stream` other than the feed: give the events a `due_at`, and subscribe with `when` \"due\"",
@@ -40,7 +40,7 @@ impl<'a> Delay<'a> {
     }
 
     /// Position of the first event that must still wait (I-46), or `u64::MAX` without a delay.
-    pub(super) async fn due_end(self) -> Result<u64> {
+    pub(crate) async fn due_end(self) -> Result<u64> {
         let Self { source, delay_ms } = self;
         let Some(delay_ms) = delay_ms else {
             return Ok(u64::MAX);
@@ -53,7 +53,7 @@ impl<'a> Delay<'a> {
     }
 
     /// When the event at this position is due.
-    pub(super) async fn due_ms(self, position: u64) -> Result<u64> {
+    pub(crate) async fn due_ms(self, position: u64) -> Result<u64> {
         let Self { source, delay_ms } = self;
         let version = source.version()?;
         let arrival_ms = Box::pin(source.stream.arrival_ms(&version.doc, position)).await;

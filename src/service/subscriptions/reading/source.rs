@@ -22,21 +22,21 @@ use crate::types::name::{ContainerName, StreamName};
 
 /// The active feed of a container, or one incarnation of a stream.
 #[derive(Clone)]
-pub(super) struct Source {
-    pub(super) subscriptions: Subscriptions,
-    pub(super) topic: Topic,
-    pub(super) feed: Option<Arc<Feed>>,
+pub(crate) struct Source {
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) topic: Topic,
+    pub(crate) feed: Option<Arc<Feed>>,
     /// The stream with the events.
-    pub(super) stream: Arc<Stream>,
-    pub(super) id: Incarnation,
+    pub(crate) stream: Arc<Stream>,
+    pub(crate) id: Incarnation,
     /// Why the feed lacks acknowledged changes after [`Source::collected`].
-    pub(super) failure: Option<ServiceError>,
+    pub(crate) failure: Option<ServiceError>,
     /// When the last successful load of the stream began. Clones share this time.
     loaded_at_ms: Arc<AtomicU64>,
 }
 
 impl Source {
-    pub(super) async fn open(subscriptions: &Subscriptions, topic: &Topic) -> Result<Option<Self>> {
+    pub(crate) async fn open(subscriptions: &Subscriptions, topic: &Topic) -> Result<Option<Self>> {
         let began_ms = subscriptions.context.now_ms();
         let new = |stream, id, feed| Self {
             subscriptions: subscriptions.clone(),
@@ -65,7 +65,7 @@ impl Source {
     }
 
     /// Whether an error only means that a client has deleted this incarnation of the feed or stream since it was opened.
-    pub(super) async fn is_deletion(&self, error: &Error) -> bool {
+    pub(crate) async fn is_deletion(&self, error: &Error) -> bool {
         if !error.is_missing_source() {
             return false;
         }
@@ -74,12 +74,12 @@ impl Source {
     }
 
     /// Makes all acknowledged changes readable, by collecting the feed or loading the stream. Returns the tail.
-    pub(super) async fn collect(&self) -> Result<u64> {
+    pub(crate) async fn collect(&self) -> Result<u64> {
         self.collect_within(Duration::ZERO).await
     }
 
     /// Like [`Source::collect`], but waits about this much longer for a slow collection.
-    pub(super) async fn collect_within(&self, time: Duration) -> Result<u64> {
+    pub(crate) async fn collect_within(&self, time: Duration) -> Result<u64> {
         let Some(feed) = &self.feed else {
             return self.refresh().await;
         };
@@ -93,7 +93,7 @@ impl Source {
     }
 
     /// Tries to add all acknowledged changes to a feed that was just opened, for a request that can do with the stored events.
-    pub(super) async fn collected(self) -> Result<Self> {
+    pub(crate) async fn collected(self) -> Result<Self> {
         let Some(feed) = &self.feed else {
             return Ok(self);
         };
@@ -103,14 +103,14 @@ impl Source {
 
     /// Fails if [`Source::collected`] could not add all changes, for a request that needs the true end of the feed
     /// after all.
-    pub(super) fn check_is_complete(&self) -> Result<()> {
+    pub(crate) fn check_is_complete(&self) -> Result<()> {
         self.failure
             .clone()
             .map_or(Ok(()), |failure| Err(failure.into()))
     }
 
     /// Loads the current manifest, without collecting. Returns the tail.
-    pub(super) async fn refresh(&self) -> Result<u64> {
+    pub(crate) async fn refresh(&self) -> Result<u64> {
         let began_ms = self.subscriptions.context.now_ms();
         let loaded = self.stream.refresh().await;
         loaded.map_err(|error| self.failed(error))?;
@@ -119,7 +119,7 @@ impl Source {
     }
 
     /// A time before which every acknowledged append to the followed stream lies below [`Source::tail`].
-    pub(super) fn loaded_at_ms(&self) -> u64 {
+    pub(crate) fn loaded_at_ms(&self) -> u64 {
         self.loaded_at_ms.load(Ordering::Acquire)
     }
 
@@ -127,7 +127,7 @@ impl Source {
     /// taken.
     ///
     /// Appends under that name no longer reach the stream. Deliveries do not ask this, because it costs a request.
-    pub(super) async fn is_of_lost_basin(&self) -> Result<bool> {
+    pub(crate) async fn is_of_lost_basin(&self) -> Result<bool> {
         let (ContainerName::Basin(name), None) = (&self.topic.container, &self.feed) else {
             return Ok(false);
         };
@@ -137,7 +137,7 @@ impl Source {
     }
 
     /// Fails if the subscriptions of this source get no new events, because of [`Source::is_of_lost_basin`].
-    pub(super) async fn check_basin(&self) -> Result<()> {
+    pub(crate) async fn check_basin(&self) -> Result<()> {
         if !Box::pin(self.is_of_lost_basin()).await? {
             return Ok(());
         }
@@ -149,11 +149,11 @@ impl Source {
     }
 
     /// The tail, as far as this process knows.
-    pub(super) fn tail(&self) -> Result<u64> {
+    pub(crate) fn tail(&self) -> Result<u64> {
         Ok(self.version()?.doc.log.next_seq_num)
     }
 
-    pub(super) fn version(&self) -> Result<Arc<ManifestVersion>> {
+    pub(crate) fn version(&self) -> Result<Arc<ManifestVersion>> {
         let known = match &self.feed {
             Some(feed) => feed.known().ok(),
             None => self
@@ -166,17 +166,17 @@ impl Source {
     }
 
     /// A counter in the manifest that grows whenever events are erased. It is 0 if the feed or stream has ended.
-    pub(super) fn collection_epoch(&self) -> u64 {
+    pub(crate) fn collection_epoch(&self) -> u64 {
         self.version()
             .map_or(0, |version| version.doc.collection_epoch)
     }
 
     /// Seconds after which events expire.
-    pub(super) fn retention_secs(&self) -> Result<Option<u64>> {
+    pub(crate) fn retention_secs(&self) -> Result<Option<u64>> {
         Ok(self.version()?.doc.config.retention_policy.age_secs())
     }
 
-    pub(super) fn failed(&self, error: engine::Error) -> Error {
+    pub(crate) fn failed(&self, error: engine::Error) -> Error {
         match error {
             engine::Error::NoStream if self.feed.is_some() => {
                 Error::NoFeed(self.topic.container.clone())

@@ -13,8 +13,8 @@ use std::ops::Range;
 use crate::engine::{Limit, StreamEvents};
 use crate::runtime::telemetry::SUBSCRIPTION_EXPIRED;
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::reader::SourceReader;
-use crate::service::subscriptions::source::Source;
+use crate::service::subscriptions::reading::reader::SourceReader;
+use crate::service::subscriptions::reading::source::Source;
 use crate::storage::format::subscription::{Entry, Settings, Subscription};
 use crate::types::feed::FeedEvent;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -25,7 +25,7 @@ use crate::types::record::SequencedRecord;
 const SEARCHES_MAX: usize = 32;
 
 /// Number of the events in the gap at a subscription's position, or 0 if that gap is harmless.
-pub(super) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u64> {
+pub(crate) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u64> {
     let from = doc.progress.position;
     if from >= source.tail()? {
         return Ok(0);
@@ -37,7 +37,7 @@ pub(super) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u
 }
 
 /// Whether a subscription with these settings may have had to deliver an event of a gap.
-pub(super) async fn may_select(
+pub(crate) async fn may_select(
     source: &Source,
     settings: &Settings,
     gap: Range<u64>,
@@ -53,7 +53,7 @@ pub(super) async fn may_select(
 }
 
 /// Whether a range of trimmed or expired records has a needed match of the pattern, or can no longer be tested.
-pub(super) async fn may_contain(
+pub(crate) async fn may_contain(
     source: &Source,
     mut gone: Range<u64>,
     pattern: Pattern<'_>,
@@ -91,7 +91,7 @@ pub(super) async fn may_contain(
 }
 
 /// Logs and counts the expired events that a commit has added to the status of a subscription.
-pub(super) fn report_commit(base: &Subscription, next: &Subscription) {
+pub(crate) fn report_commit(base: &Subscription, next: &Subscription) {
     let known = base.progress.expired_events;
     let events = next.progress.expired_events.saturating_sub(known);
     if events > 0 {
@@ -101,6 +101,6 @@ pub(super) fn report_commit(base: &Subscription, next: &Subscription) {
 }
 
 /// Logs a loss. The templates for AWS derive a metric from the field `lost_events`.
-pub(super) fn log(entry: &Entry, lost_events: u64) {
+pub(crate) fn log(entry: &Entry, lost_events: u64) {
     tracing::warn!(container = %entry.container, subscription = %entry.name, lost_events, "a subscription has lost events");
 }
