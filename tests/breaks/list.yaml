@@ -1506,7 +1506,7 @@
   description: A batch that begins with a due event also has the later ones, whose delay is not over.
   test: &subscriptions simulation::seeds_pass_with::subscriptions
   edits:
-    - file: src/service/subscriptions/attempt.rs
+    - file: src/service/subscriptions/sending/attempt.rs
       old: progress.position..end
       new: progress.position..end.max(u64::MAX)
 
@@ -1623,7 +1623,7 @@
   description: A batch of arrivals has timers that are not due.
   test: *subscriptions
   edits:
-    - file: src/service/subscriptions/attempt.rs
+    - file: src/service/subscriptions/sending/attempt.rs
       old: 'timers.is_sent_on_arrival(record)'
       new: 'true'
 

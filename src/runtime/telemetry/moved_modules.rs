@@ -47,12 +47,28 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::service::feed::evidence",
     ),
     (
+        "leat::service::subscriptions::handler_checks",
+        "leat::service::subscriptions::sending::handler_checks",
+    ),
+    (
         "leat::service::subscriptions::local_handler",
         "leat::service::subscriptions::receivers::local_handler",
     ),
     (
         "leat::service::subscriptions::losses",
         "leat::service::subscriptions::reading::losses",
+    ),
+    (
+        "leat::service::subscriptions::scheduler",
+        "leat::service::subscriptions::sending::scheduler",
+    ),
+    (
+        "leat::service::subscriptions::sender",
+        "leat::service::subscriptions::sending::sender",
+    ),
+    (
+        "leat::service::subscriptions::server",
+        "leat::service::subscriptions::sending::server",
     ),
     (
         "leat::service::subscriptions::signing",

@@ -25,37 +25,24 @@
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
 //! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
-//! | `sender`, `decisions`, `lease`, `attempt` | delivers one subscription: when, and what |
-//! | `handler_checks` | expired leases of local handlers, and events that their process has not subscribed to |
-//! | `scheduler` | runs the senders of one feed or stream |
-//! | `idle_scans` | keeps the scans of idle senders between the invocations of a function |
-//! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
-//! | `announcements` | collects the appends for which a function must ask for a delivery |
 //! | `sweep`, `swept_container` | finds work that is left, and subscriptions without a feed |
 //! | `worst` | names the subscriptions with the highest lag, and the most parked or lost events |
 //! | `receivers/` | the kinds of receivers, what they are sent, and what their responses mean |
 //! | `reading/` | reads the feed or stream that a subscription follows |
+//! | `sending/` | runs deliveries: schedulers, senders, leases and attempts |
 
-mod announcements;
-mod attempt;
 mod change;
-mod decisions;
 mod documents;
 mod error;
-mod handler_checks;
 mod history;
-mod idle_scans;
 mod lag;
-mod lease;
 mod manage;
 mod overlooked_answers;
 mod parking;
 mod reading;
 mod receivers;
 mod scan;
-mod scheduler;
-mod sender;
-mod server;
+mod sending;
 mod status;
 mod sweep;
 mod swept_container;
@@ -80,9 +67,11 @@ pub(crate) use receivers::local_handler::{LocalHandler, Reactions};
 pub(crate) use receivers::payload::{listed_streams, woken_streams};
 pub(crate) use receivers::signing::{Keys, PublishedKey, Ticket};
 pub use receivers::webhooks::{Answer, Call, CallError, Webhooks};
-pub use scheduler::Remaining;
-pub(crate) use scheduler::{deliver, deliver_topic};
-pub(crate) use server::{hand_over_deliveries, run_deliveries, run_handler, take_over_deliveries};
+pub use sending::scheduler::Remaining;
+pub(crate) use sending::scheduler::{deliver, deliver_topic};
+pub(crate) use sending::server::{
+    hand_over_deliveries, run_deliveries, run_handler, take_over_deliveries,
+};
 pub(crate) use status::Status;
 pub(crate) use workers::{Lease, Report};
 
@@ -94,14 +83,14 @@ use crate::service::error::Result as ServiceResult;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
-use crate::service::subscriptions::announcements::Announcements;
 use crate::service::subscriptions::documents::{Documents, Listing};
-use crate::service::subscriptions::idle_scans::IdleScans;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
 use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::secrets::Secrets;
 use crate::service::subscriptions::receivers::signing::{FormerKeys, SigningSeed};
+use crate::service::subscriptions::sending::announcements::Announcements;
+use crate::service::subscriptions::sending::idle_scans::IdleScans;
 use crate::service::subscriptions::workers::Workers;
 use crate::service::subscriptions::worst::WorstSubscriptions;
 use crate::storage::format::basin::BasinRecord;

@@ -20,7 +20,7 @@ use crate::types::id::Incarnation;
 
 /// Fewest subscriptions of a topic for which a function keeps scans. Loading fewer documents costs little, and shows a
 /// change even if its announcement was lost.
-pub(super) const SUBSCRIPTIONS_MIN: usize = 5;
+pub(crate) const SUBSCRIPTIONS_MIN: usize = 5;
 /// The scans take at most one in this many bytes of the memory budget.
 const BUDGET_PART: usize = 4;
 /// The number of scans for which the cache sizes its tables. Its limit is in bytes.
@@ -28,17 +28,17 @@ const SCANS_USUAL: usize = 128;
 
 /// A scan without work that a sender keeps in memory. Only a matching event, a due time or a client can give the
 /// subscription work, so other events need no request for its document.
-pub(super) struct IdleScan {
+pub(crate) struct IdleScan {
     /// The ETag of the document when it was loaded.
-    pub(super) etag: ETag,
+    pub(crate) etag: ETag,
     /// The progress in that version of the document.
-    pub(super) stored: Progress,
+    pub(crate) stored: Progress,
     /// The copy of the document that scans have advanced since it was loaded.
-    pub(super) scanned: Subscription,
+    pub(crate) scanned: Subscription,
 }
 
 impl IdleScan {
-    pub(super) fn new(base: &SubscriptionVersion, scanned: Subscription) -> Self {
+    pub(crate) fn new(base: &SubscriptionVersion, scanned: Subscription) -> Self {
         Self {
             etag: base.etag.clone(),
             stored: base.doc.progress.clone(),
@@ -65,13 +65,13 @@ impl Weighter<Incarnation, Arc<KeptScan>> for ByBytes {
 
 /// The idle scans that no sender has at the moment, by the incarnations of their subscriptions.
 #[derive(Debug)]
-pub(super) struct IdleScans {
+pub(crate) struct IdleScans {
     cache: Cache<Incarnation, Arc<KeptScan>, ByBytes>,
     memory: Share,
 }
 
 impl IdleScans {
-    pub(super) fn new(budget: &Budget) -> Self {
+    pub(crate) fn new(budget: &Budget) -> Self {
         let bytes_max = (budget.bytes_max() / BUDGET_PART) as u64;
         Self {
             cache: Cache::with_weighter(SCANS_USUAL, bytes_max, ByBytes),
@@ -80,7 +80,7 @@ impl IdleScans {
     }
 
     /// Keeps a scan whose document was loaded after the revision `revised`, unless memory is short.
-    pub(super) fn keep(&self, scan: IdleScan, revised: Option<ETag>) {
+    pub(crate) fn keep(&self, scan: IdleScan, revised: Option<ETag>) {
         let bytes = size_of::<KeptScan>() + scan.scanned.estimated_heap_bytes(&scan.stored);
         if let Some(memory) = self.memory.try_take_spare(bytes) {
             let subscription = scan.scanned.header.incarnation;
@@ -94,7 +94,7 @@ impl IdleScans {
     }
 
     /// Removes the scan of a subscription, and returns it if it is valid for this source and revision.
-    pub(super) fn take(
+    pub(crate) fn take(
         &self,
         subscription: Incarnation,
         source: Incarnation,

@@ -11,7 +11,6 @@
 //! See "Handlers in the process" in `docs/design/subscriptions.md`.
 
 use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
-use crate::service::subscriptions::decisions::{Next, Verdict};
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::parking::report_parked;
@@ -19,23 +18,24 @@ use crate::service::subscriptions::reading::reader::SourceReader;
 use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::local_handler::LocalHandler;
 use crate::service::subscriptions::receivers::payload::Event;
+use crate::service::subscriptions::sending::decisions::{Next, Verdict};
 use crate::service::subscriptions::work::Work;
 use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{EXPIRED_LEASE, FailedBatch, Subscription};
 
 /// A subscription of a local handler that has work, and no running lease or backoff.
-pub(super) struct HandlerChecks<'a> {
-    pub(super) source: &'a Source,
-    pub(super) handler: &'a LocalHandler,
-    pub(super) base: &'a SubscriptionVersion,
+pub(crate) struct HandlerChecks<'a> {
+    pub(crate) source: &'a Source,
+    pub(crate) handler: &'a LocalHandler,
+    pub(crate) base: &'a SubscriptionVersion,
     /// The copy of `base` that a scan has advanced to the next event.
-    pub(super) scanned: &'a Subscription,
-    pub(super) work: Work,
+    pub(crate) scanned: &'a Subscription,
+    pub(crate) work: Work,
 }
 
 impl HandlerChecks<'_> {
     /// Returns when the sender must run again, or `None` if it may take the lease.
-    pub(super) async fn run(self, now_ms: u64) -> Result<Option<Next>> {
+    pub(crate) async fn run(self, now_ms: u64) -> Result<Option<Next>> {
         let progress = &self.scanned.progress;
         if progress.has_unreported_attempt(now_ms) {
             self.store_expired_lease(now_ms).await?;

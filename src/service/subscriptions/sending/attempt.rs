@@ -21,7 +21,6 @@ use crate::runtime::reserve::Loan;
 use crate::service::durable::{Append, DurableRef};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::lease::{AttemptLease, PROBE_TIMEOUT_MS, is_alone};
 use crate::service::subscriptions::reading::delay::Delay;
 use crate::service::subscriptions::reading::reader::SourceReader;
 use crate::service::subscriptions::reading::source::Source;
@@ -32,6 +31,7 @@ use crate::service::subscriptions::receivers::payload::{self, Batch, Event, Labe
 use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::receivers::signing::sign_standard;
 use crate::service::subscriptions::receivers::webhooks::{Answer, Call, CallError};
+use crate::service::subscriptions::sending::lease::{AttemptLease, PROBE_TIMEOUT_MS, is_alone};
 use crate::service::subscriptions::timers::{DueTimers, Steps};
 use crate::service::subscriptions::{ProcessState, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription, Warnings};
@@ -58,7 +58,7 @@ fn probes_first(doc: &Subscription) -> bool {
 }
 
 /// The events that an attempt may send, unless it resends a parked one.
-pub(super) enum DueEvents {
+pub(crate) enum DueEvents {
     /// The events from the subscription's position up to this position, exclusively.
     Before(u64),
     Timers(DueTimers),
@@ -67,7 +67,7 @@ pub(super) enum DueEvents {
 impl DueEvents {
     /// Determines the events for an attempt, after a scan has found work. This may record the due times of new timers
     /// in `doc`, so the lease must be committed with that same document.
-    pub(super) async fn find(source: &Source, doc: &mut Subscription) -> Result<Self> {
+    pub(crate) async fn find(source: &Source, doc: &mut Subscription) -> Result<Self> {
         if doc.progress.next_timer().is_some() {
             return Ok(Self::Timers(Steps::new(source, doc)?.due_timers().await?));
         }
@@ -82,7 +82,7 @@ impl DueEvents {
 
     /// The position at which a batch has drained the backlog of a followed stream with this tail. `None` for a feed, and
     /// for a batch that does not move the position.
-    pub(super) fn backlog_end(&self, doc: &Subscription, tail: u64) -> Option<u64> {
+    pub(crate) fn backlog_end(&self, doc: &Subscription, tail: u64) -> Option<u64> {
         match self {
             Self::Timers(_) => None,
             Self::Before(_) if doc.stream.is_none() => None,
@@ -94,7 +94,7 @@ impl DueEvents {
 }
 
 /// A running delivery attempt, whose lease is committed in `doc`.
-pub(super) struct Attempt<'a> {
+pub(crate) struct Attempt<'a> {
     source: &'a Source,
     doc: &'a Subscription,
     due: &'a DueEvents,
@@ -134,7 +134,7 @@ struct Body {
 impl<'a> Attempt<'a> {
     /// Makes the attempt, and returns its outcome with any warnings about its events. It ends by `process_end`, the deadline of a
     /// function or of a server that stops.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         source: &'a Source,
         doc: &'a Subscription,
         due: &'a DueEvents,

@@ -23,7 +23,7 @@ type FollowedStream = (Incarnation, StreamHash);
 
 /// Collects appends, and announces each of their streams once per round.
 #[derive(Debug)]
-pub(super) struct Announcements {
+pub(crate) struct Announcements {
     /// Number of calls of [`Self::announce`] so far.
     calls: AtomicU64,
     /// Locked during a round.
@@ -38,7 +38,7 @@ struct Rounds {
 }
 
 impl Announcements {
-    pub(super) fn new(appends: Receiver<FollowedStream>) -> Self {
+    pub(crate) fn new(appends: Receiver<FollowedStream>) -> Self {
         let rounds = Rounds {
             appends,
             calls_served: 0,
@@ -50,7 +50,7 @@ impl Announcements {
     }
 
     /// Calls `send` for each stream with appends from before this call, or waits for a concurrent call that does so.
-    pub(super) async fn announce<F: Future<Output = ()>>(
+    pub(crate) async fn announce<F: Future<Output = ()>>(
         &self,
         send: impl Fn(FollowedStream) -> F,
     ) {

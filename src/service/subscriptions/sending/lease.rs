@@ -12,18 +12,18 @@ use crate::storage::format::subscription::{Progress, Settings, Subscription};
 use crate::types::time::{Clock, Deadline};
 
 /// Timeout of the empty batch that tells a bad event from an outage.
-pub(super) const PROBE_TIMEOUT_MS: u64 = 3_000;
+pub(crate) const PROBE_TIMEOUT_MS: u64 = 3_000;
 /// Requests end this long before their lease, so that the outcome can be stored before another sender takes over.
 const OUTCOME_TIME: Duration = Duration::from_millis(250);
 
 /// Whether the next batch can have only one event.
-pub(super) fn is_alone(settings: &Settings, progress: &Progress) -> bool {
+pub(crate) fn is_alone(settings: &Settings, progress: &Progress) -> bool {
     progress.batches.events_max(settings.batch_events) == 1
         || progress.batches.to_resend().is_some()
 }
 
 /// The lease of one attempt, as its holder measures it.
-pub(super) struct AttemptLease {
+pub(crate) struct AttemptLease {
     clock: Clock,
     start_ms: u64,
     end_ms: u64,
@@ -34,7 +34,7 @@ pub(super) struct AttemptLease {
 impl AttemptLease {
     /// Begins a lease in `doc`, which the caller must commit. `last_commit_ms` is how long that took for the previous
     /// lease. A slow store gets a longer lease, because it would otherwise leave no attempt its timeout.
-    pub(super) fn start(context: &Context, doc: &mut Subscription, last_commit_ms: u64) -> Self {
+    pub(crate) fn start(context: &Context, doc: &mut Subscription, last_commit_ms: u64) -> Self {
         let Subscription {
             settings, progress, ..
         } = doc;
@@ -63,12 +63,12 @@ impl AttemptLease {
         }
     }
 
-    pub(super) fn age_ms(&self) -> u64 {
+    pub(crate) fn age_ms(&self) -> u64 {
         self.clock.now_ms().saturating_sub(self.start_ms)
     }
 
     /// The time within which all requests to the receiver must end.
-    pub(super) fn time_left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         let by_clock = Duration::from_millis(self.end_ms.saturating_sub(self.clock.now_ms()));
         let remaining = by_clock.min(self.end.remaining());
         remaining.saturating_sub(OUTCOME_TIME)

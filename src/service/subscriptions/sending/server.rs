@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::runtime::priority::Priority;
-use crate::service::subscriptions::scheduler::Scheduler;
+use crate::service::subscriptions::sending::scheduler::Scheduler;
 use crate::service::subscriptions::{DeliveryQueue, LocalHandler, Subscriptions};
 use crate::storage::format::subscription::{ENTRIES, Entry, HANDED_OVER, Topic};
 use crate::store::{self, ETag, list_all};

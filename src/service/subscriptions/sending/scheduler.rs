@@ -18,12 +18,12 @@ use tokio_util::sync::CancellationToken;
 use crate::runtime::priority::Priority;
 use crate::service::error::durable;
 use crate::service::subscriptions::Subscriptions;
-use crate::service::subscriptions::decisions::Next;
 use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::idle_scans;
 use crate::service::subscriptions::reading::source::Source;
-use crate::service::subscriptions::sender::Sender;
+use crate::service::subscriptions::sending::decisions::Next;
+use crate::service::subscriptions::sending::idle_scans;
+use crate::service::subscriptions::sending::sender::Sender;
 use crate::storage::format::subscription::{Entry, Topic, retry_pause_ms};
 use crate::store::ETag;
 use crate::types::time::{Deadline, monotonic};
@@ -68,7 +68,7 @@ struct SenderRun {
 }
 
 /// Scheduler of one feed or stream. Each sender has its own task, so a slow receiver delays no other.
-pub(super) struct Scheduler {
+pub(crate) struct Scheduler {
     subscriptions: Subscriptions,
     topic: Topic,
     source: Option<Source>,
@@ -168,7 +168,7 @@ pub(crate) async fn deliver_topic(
 }
 
 impl Scheduler {
-    pub(super) fn new(subscriptions: Subscriptions, topic: Topic) -> Self {
+    pub(crate) fn new(subscriptions: Subscriptions, topic: Topic) -> Self {
         Self {
             subscriptions,
             topic,
@@ -185,7 +185,7 @@ impl Scheduler {
     }
 
     /// Makes a round now and after each signal, until the channel is closed.
-    pub(super) async fn serve(mut self, mut signals: mpsc::Receiver<()>) {
+    pub(crate) async fn serve(mut self, mut signals: mpsc::Receiver<()>) {
         let mut earliest_round = monotonic();
         let mut errors = 0_u32;
         loop {

@@ -26,12 +26,12 @@ const SHORT_RETENTION_SECS: u64 = 24 * 60 * 60;
 /// Pause in which the events of a busy stream gather for the next batch.
 const BATCH_PAUSE: Duration = Duration::from_millis(250);
 /// Bounds of the backoff after which a process checks again whether it may send to a receiver.
-pub(super) const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// When the sender of a subscription must run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// After this time, or earlier if the feed or stream gets new events.
     After(Duration),
     /// After this time, even if new events arrive: the last attempt has failed, or the next event is delayed.
@@ -43,12 +43,12 @@ pub(super) enum Next {
 }
 
 impl Next {
-    pub(super) const AT_ONCE: Self = Self::After(Duration::ZERO);
+    pub(crate) const AT_ONCE: Self = Self::After(Duration::ZERO);
 }
 
 /// How long every sender must wait according to the stored progress: the subscription is paused, a wake waits for a
 /// worker to take it, or a lease or backoff is running. `None` means that the sender may scan for work.
-pub(super) fn wait_before_scan(stored: &Progress, now_ms: u64) -> Option<Next> {
+pub(crate) fn wait_before_scan(stored: &Progress, now_ms: u64) -> Option<Next> {
     if stored.is_paused {
         return Some(Next::OnChange);
     }
@@ -64,27 +64,27 @@ pub(super) fn wait_before_scan(stored: &Progress, now_ms: u64) -> Option<Next> {
 }
 
 /// Whether a scan has found something due, or a client has asked to resend a parked event.
-pub(super) fn has_work(scanned: &Progress, work: Work) -> bool {
+pub(crate) fn has_work(scanned: &Progress, work: Work) -> bool {
     work.since_ms().is_some() || scanned.batches.to_resend().is_some()
 }
 
 /// A scan that has found nothing to send now, with the state of the followed feed or stream after it.
 #[derive(Clone, Copy)]
-pub(super) struct EmptyScan<'a> {
-    pub(super) stored: &'a Progress,
+pub(crate) struct EmptyScan<'a> {
+    pub(crate) stored: &'a Progress,
     /// The copy of `stored` that the scan has advanced.
-    pub(super) scanned: &'a Progress,
-    pub(super) work: Work,
-    pub(super) tail: u64,
-    pub(super) retention_secs: Option<u64>,
+    pub(crate) scanned: &'a Progress,
+    pub(crate) work: Work,
+    pub(crate) tail: u64,
+    pub(crate) retention_secs: Option<u64>,
     /// The trim point once all trims have taken effect. A sweep may then remove the records below it.
-    pub(super) trim_point: u64,
-    pub(super) now_ms: u64,
+    pub(crate) trim_point: u64,
+    pub(crate) now_ms: u64,
 }
 
 /// What a sender does with an [`EmptyScan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum IdleAction {
+pub(crate) enum IdleAction {
     /// Keep the scan in memory, so that the next run can continue it without loading the document.
     Keep(Next),
     /// Commit the scan, and go on at once.
@@ -92,7 +92,7 @@ pub(super) enum IdleAction {
 }
 
 impl EmptyScan<'_> {
-    pub(super) fn action(self) -> IdleAction {
+    pub(crate) fn action(self) -> IdleAction {
         if self.is_worth_storing() {
             return IdleAction::Commit;
         }
@@ -111,7 +111,7 @@ impl EmptyScan<'_> {
 
     /// How long a sender that has continued a scan from memory may wait. `None` means that it must load the document
     /// and the tail now.
-    pub(super) fn wait_without_loading(self) -> Option<Next> {
+    pub(crate) fn wait_without_loading(self) -> Option<Next> {
         match self.action() {
             // A timer that is due needs the current tail, because another process may have appended an earlier one.
             IdleAction::Keep(next) if next != Next::AT_ONCE => Some(next),
@@ -143,7 +143,7 @@ impl EmptyScan<'_> {
 ///
 /// The backoff is the age of the stored error. So it doubles without any state in the sender, which a function creates
 /// anew for each invocation.
-pub(super) fn wait_before_check(stored: &Progress, message: &str, now_ms: u64) -> Option<Next> {
+pub(crate) fn wait_before_check(stored: &Progress, message: &str, now_ms: u64) -> Option<Next> {
     let error = stored.last_error.as_ref()?;
     let is_shown = stored.failures > 0 && error.message == message;
     let backoff = time_between(error.at_ms, now_ms).clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
@@ -152,7 +152,7 @@ pub(super) fn wait_before_check(stored: &Progress, message: &str, now_ms: u64) -
 
 /// What a sender knows about the backlog from its previous step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Backlog {
+pub(crate) enum Backlog {
     #[default]
     Unknown,
     /// The step has delivered all that was due in a followed stream, so any further events are new.
@@ -162,7 +162,7 @@ pub(super) enum Backlog {
 /// How long a sender with work waits before it begins an attempt. `None` means that it begins now.
 ///
 /// `shutdown_in` is the time that is left for requests to receivers, if the server is stopping.
-pub(super) fn wait_before_attempt(
+pub(crate) fn wait_before_attempt(
     scanned: &Progress,
     backlog: Backlog,
     shutdown_in: Option<Duration>,
@@ -177,7 +177,7 @@ pub(super) fn wait_before_attempt(
 
 /// Why the next event may have to be parked (dead-lettered).
 #[derive(Clone, Copy)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// An attempt has failed, and the event may be the cause.
     Failed,
     /// The receiver has said that it will never accept the event at this position.
@@ -188,7 +188,7 @@ impl Verdict {
     /// The position of the event to park, if any.
     ///
     /// `failed` is the progress in which the failure was stored. Nothing is parked if `current` has moved on since.
-    pub(super) fn event_to_park(
+    pub(crate) fn event_to_park(
         self,
         failed: &Progress,
         current: &Progress,
@@ -207,7 +207,7 @@ impl Verdict {
     }
 
     /// Lists the copy of the next event as parked, and continues after that event.
-    pub(super) fn park(self, progress: &mut Progress, position: u64, copy: ParkedCopy) {
+    pub(crate) fn park(self, progress: &mut Progress, position: u64, copy: ParkedCopy) {
         progress.batches.parked.insert(position, copy);
         if let Self::Failed = self {
             progress.batches.count_parked_in_a_row();

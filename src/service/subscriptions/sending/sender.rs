@@ -15,22 +15,22 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::telemetry::SUBSCRIPTION_DELIVERIES;
-use crate::service::subscriptions::attempt::{Attempt, DueEvents};
-use crate::service::subscriptions::decisions::{
-    self, Backlog, CHECK_PAUSE_MIN, EmptyScan, IdleAction, Next, Verdict,
-};
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::handler_checks::HandlerChecks;
 use crate::service::subscriptions::history::Positions;
-use crate::service::subscriptions::idle_scans::IdleScan;
-use crate::service::subscriptions::lease::AttemptLease;
 use crate::service::subscriptions::parking::report_parked;
 use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::outcome::{AttemptOutcome, Refusal, Span};
 use crate::service::subscriptions::receivers::payload::Label;
 use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::scan::scan;
+use crate::service::subscriptions::sending::attempt::{Attempt, DueEvents};
+use crate::service::subscriptions::sending::decisions::{
+    self, Backlog, CHECK_PAUSE_MIN, EmptyScan, IdleAction, Next, Verdict,
+};
+use crate::service::subscriptions::sending::handler_checks::HandlerChecks;
+use crate::service::subscriptions::sending::idle_scans::IdleScan;
+use crate::service::subscriptions::sending::lease::AttemptLease;
 use crate::service::subscriptions::work::Work;
 use crate::service::subscriptions::{Subscriptions, TIMEOUT_MS_MAX};
 use crate::storage::cas::commit::Outcome;
@@ -47,7 +47,7 @@ const CRASH_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const OUTCOME_PAUSE: Duration = Duration::from_secs(1);
 
 /// Delivers one incarnation of a subscription. It holds only caches, so a new sender can take its place between runs.
-pub(super) struct Sender {
+pub(crate) struct Sender {
     source: Source,
     entry: Entry,
     idle: Option<IdleScan>,
@@ -65,7 +65,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(
+    pub(crate) fn new(
         source: Source,
         entry: Entry,
         idle: Option<IdleScan>,
@@ -87,7 +87,7 @@ impl Sender {
 
     /// Delivers until the subscription must wait, or [`RUN_MAX`] has passed. Errors are logged, and lead to a retry
     /// with backoff.
-    pub(super) async fn run(&mut self) -> Next {
+    pub(crate) async fn run(&mut self) -> Next {
         let deadline = Deadline::after(RUN_MAX);
         loop {
             let next = match Box::pin(self.step()).await {
@@ -108,12 +108,12 @@ impl Sender {
     }
 
     /// For an idle subscription with a delay or timers, the shortest time after which a new event can be due.
-    pub(super) fn idle_delay(&self) -> Option<Duration> {
+    pub(crate) fn idle_delay(&self) -> Option<Duration> {
         let settings = &self.idle.as_ref()?.scanned.settings;
         settings.wait_ms_min().map(Duration::from_millis)
     }
 
-    pub(super) fn into_idle_scan(self) -> Option<IdleScan> {
+    pub(crate) fn into_idle_scan(self) -> Option<IdleScan> {
         self.idle
     }
 
