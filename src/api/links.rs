@@ -9,11 +9,13 @@ use axum::response::Response;
 use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use crate::api::http::access::Access;
+use crate::api::http::body;
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::failure;
-use crate::api::http::link::{Claims, sign};
-use crate::api::http::{auth::bearer, body, respond::json};
+use crate::api::http::respond::json;
+use crate::api::http::security::access::Access;
+use crate::api::http::security::auth::bearer;
+use crate::api::http::security::link::{Claims, sign};
 use crate::api::state::Api;
 use crate::types::access::Operation;
 use crate::types::capped::{ParseFailure, classify_failure};

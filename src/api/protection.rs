@@ -9,7 +9,9 @@ use axum::{Router, response::Response};
 use http::StatusCode;
 use serde::Serialize;
 
-use crate::api::http::{access::Access, audit::Audit, respond::json};
+use crate::api::http::respond::json;
+use crate::api::http::security::access::Access;
+use crate::api::http::security::audit::Audit;
 use crate::api::state::Api;
 use crate::api::v1::error::{Result, from_durable};
 use crate::api::v1::extract::{InPath, Json};

@@ -8,12 +8,13 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::{Semaphore, watch};
 
+use crate::api::http::body::BodyLimits;
 use crate::api::http::forward::Forwarder;
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
+use crate::api::http::security::auth::Auth;
+use crate::api::http::security::browser::BrowserAccess;
+use crate::api::http::security::protected::ProtectedService;
 use crate::api::http::shared_events::SharedEvents;
-use crate::api::http::{
-    auth::Auth, body::BodyLimits, browser::BrowserAccess, protected::ProtectedService,
-};
 use crate::service::Service;
 use crate::types::time::Clock;
 

@@ -5,7 +5,7 @@
 use axum::response::Response;
 use http::header;
 
-use crate::api::http::access::Access;
+use crate::api::http::security::access::Access;
 
 /// Content types of responses that are streamed: server-sent events, and sessions of the S2 API.
 const STREAMED: [&[u8]; 2] = [b"text/event-stream", b"s2s/proto"];

@@ -1293,7 +1293,7 @@
   description: A token with `read_events` gets the states of others.
   test: *permissions
   edits:
-    - file: src/api/http/permitted_events.rs
+    - file: src/api/http/security/permitted_events.rs
       old: read.state = None
       new: ()
 

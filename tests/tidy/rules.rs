@@ -214,7 +214,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
     ("aws_types", &["src/store/*"]),
     ("aws_sdk_s3", &["src/tools/setup/*", "src/store/*"]),
     ("aws_sdk_sqs", &["src/store/queue.rs"]),
-    ("subtle", &["src/api/http/root_token.rs"]),
+    ("subtle", &["src/api/http/security/root_token.rs"]),
     ("md5", &["src/tools/setup/*"]),
     (
         "prost",
@@ -249,7 +249,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/store/local/*",
             "src/service/s2/encryption.rs",
             "src/api/http/forward/mod.rs",
-            "src/api/http/namespace.rs",
+            "src/api/http/security/namespace.rs",
         ],
     ),
     ("aegis", &["src/service/s2/encryption.rs"]),

@@ -11,13 +11,11 @@ use serde::Serialize;
 use crate::api::destructive::Deletion;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{position, respond::ResponseBuilder, stream_path::BucketInPath};
-use crate::api::http::{
-    access::{Access, Visible},
-    audit::Audit,
-    gateway::GatewayLimits,
-    respond::json,
-    uri::Query,
-};
+use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::respond::json;
+use crate::api::http::security::access::{Access, Visible};
+use crate::api::http::security::audit::Audit;
+use crate::api::http::uri::Query;
 use crate::service::durable::StreamPage;
 use crate::types::access::Operation;
 use crate::types::name::NamePart;

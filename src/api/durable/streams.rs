@@ -14,13 +14,11 @@ use crate::api::durable::error::{Error, Result};
 use crate::api::durable::position::{self, Tags};
 use crate::api::durable::stream_path::{self, StreamInPath, authorize, authorize_read};
 use crate::api::durable::{header_names, headers, precondition, respond::ResponseBuilder};
+use crate::api::http::body;
 use crate::api::http::forward::{self, Transfer};
-use crate::api::http::{
-    access::{Access, content},
-    audit::Audit,
-    body,
-    uri::origin,
-};
+use crate::api::http::security::access::{Access, content};
+use crate::api::http::security::audit::Audit;
+use crate::api::http::uri::origin;
 use crate::api::state::Api;
 use crate::service::durable::{Append, Creation, Expected, ForkOf, Outcome};
 use crate::types::access::Operation;

@@ -9,7 +9,9 @@ use http::{StatusCode, Uri};
 
 use crate::api::destructive::{check_query, check_query_in};
 use crate::api::events::input::GivenErase;
-use crate::api::http::{access::Access, audit::Audit, respond::json};
+use crate::api::http::respond::json;
+use crate::api::http::security::access::Access;
+use crate::api::http::security::audit::Audit;
 use crate::api::v1::erasure;
 use crate::api::v1::error::Result;
 use crate::api::v1::extract::{BasinHeader, InPath, Json, stream_name};

@@ -17,7 +17,7 @@ use crate::api::events::after::After;
 use crate::api::events::output::{page_bytes, page_json};
 use crate::api::events::params::Params;
 use crate::api::http::gateway::GatewayLimits;
-use crate::api::http::permitted_events::PermittedEvents;
+use crate::api::http::security::permitted_events::PermittedEvents;
 use crate::api::v1::error::{Error, Result};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};

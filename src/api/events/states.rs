@@ -8,7 +8,9 @@ use http::{StatusCode, request::Parts};
 
 use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::events::{input, params};
-use crate::api::http::{access::Access, audit::Audit, foreign_names::Write};
+use crate::api::http::foreign_names::Write;
+use crate::api::http::security::access::Access;
+use crate::api::http::security::audit::Audit;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Result};
 use crate::api::v1::extract::{BasinHeader, InPath, body_bytes};

@@ -14,8 +14,10 @@ use http::{StatusCode, request::Parts};
 
 use crate::api::destructive::{Deletion, check_query};
 use crate::api::feed::settings::{Feed, FeedSettings};
+use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::respond::{json, json_text};
-use crate::api::http::{access::Access, audit::Audit, gateway::GatewayLimits};
+use crate::api::http::security::access::Access;
+use crate::api::http::security::audit::Audit;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result, from_durable};
 use crate::api::v1::extract::{InPath, OptionalJson};

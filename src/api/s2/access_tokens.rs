@@ -10,11 +10,9 @@ use axum::{extract::State, response::Response};
 use http::StatusCode;
 
 use crate::api::destructive::Deletion;
-use crate::api::http::{
-    access::{Access, Visible},
-    audit::Audit,
-    respond::json,
-};
+use crate::api::http::respond::json;
+use crate::api::http::security::access::{Access, Visible};
+use crate::api::http::security::audit::Audit;
 use crate::api::s2::respond;
 use crate::api::s2::wire::access_tokens::{IssueAccessToken, IssuedAccessToken, ListAccessTokens};
 use crate::api::state::Api;

@@ -18,14 +18,12 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 
-use crate::api::http::{
-    access::{Access, content},
-    audit::Audit,
-    compression::Coding,
-    error::HttpError,
-    failure::{self, Cause, RequestScope},
-    streamed::StreamedBody,
-};
+use crate::api::http::compression::Coding;
+use crate::api::http::error::HttpError;
+use crate::api::http::failure::{self, Cause, RequestScope};
+use crate::api::http::security::access::{Access, content};
+use crate::api::http::security::audit::Audit;
+use crate::api::http::streamed::StreamedBody;
 use crate::api::s2::respond::SESSION;
 use crate::api::s2::wire::{frame, proto, proto::EncodedAppend};
 use crate::api::state::{Api, drained};

@@ -8,12 +8,10 @@ use axum::{Extension, extract::State, response::Response};
 use http::StatusCode;
 
 use crate::api::destructive::Deletion;
+use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::respond::{json, json_text};
-use crate::api::http::{
-    access::{Access, Visible},
-    audit::Audit,
-    gateway::GatewayLimits,
-};
+use crate::api::http::security::access::{Access, Visible};
+use crate::api::http::security::audit::Audit;
 use crate::api::s2::wire::resources::{BasinInfo, CreateBasin, EnsureBasin, ListBasins};
 use crate::api::s2::{locations, respond};
 use crate::api::state::Api;

@@ -7,11 +7,9 @@
 use axum::{extract::State, response::Response};
 use http::{StatusCode, Uri, request::Parts};
 
+use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::respond::{json, json_bytes, to_json};
-use crate::api::http::{
-    access::{Access, Visible},
-    gateway::GatewayLimits,
-};
+use crate::api::http::security::access::{Access, Visible};
 use crate::api::s2::wire::details::{Details, ListBuckets};
 use crate::api::s2::wire::records::ReadBatch;
 use crate::api::s2::{read_params::ReadParams, records::first_batch, wire::Format};

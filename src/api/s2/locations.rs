@@ -6,7 +6,8 @@
 use axum::{body::Body, extract::State, response::Response};
 use http::{HeaderMap, StatusCode};
 
-use crate::api::http::{access::Access, respond::json};
+use crate::api::http::respond::json;
+use crate::api::http::security::access::Access;
 use crate::api::s2::wire::resources::LocationInfo;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};

@@ -17,11 +17,9 @@ use crate::api::http::foreign_names::{Advice, Write};
 use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::respond::{JSON, json, json_bytes, to_json, with_type};
+use crate::api::http::security::access::{Access, content};
+use crate::api::http::security::audit::Audit;
 use crate::api::http::uri::Query;
-use crate::api::http::{
-    access::{Access, content},
-    audit::Audit,
-};
 use crate::api::outage::check_briefly;
 use crate::api::s2::forwarded_session::ForwardedSession;
 use crate::api::s2::read_session::{self, EventsRequest};

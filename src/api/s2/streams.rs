@@ -9,12 +9,10 @@ use http::{StatusCode, Uri};
 
 use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::http::foreign_names::Write;
+use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::respond::{json, json_text};
-use crate::api::http::{
-    access::{Access, Visible},
-    audit::Audit,
-    gateway::GatewayLimits,
-};
+use crate::api::http::security::access::{Access, Visible};
+use crate::api::http::security::audit::Audit;
 use crate::api::s2::respond;
 use crate::api::s2::wire::resources::{CreateStream, ListStreams, StreamInfo};
 use crate::api::v1::config::{StreamConfig, StreamReconfiguration};

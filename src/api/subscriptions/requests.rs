@@ -11,7 +11,7 @@ use http::HeaderName;
 use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
 
-use crate::api::http::subscriptions::within;
+use crate::api::http::security::subscriptions::within;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::service::subscriptions::{
     Change, Delivery, ParkedSelection, Settings, TIMEOUT_MS_MAX, Tuning,

@@ -6,7 +6,8 @@
 use axum::response::Response;
 use http::StatusCode;
 
-use crate::api::http::{audit::Audit, respond::json};
+use crate::api::http::respond::json;
+use crate::api::http::security::audit::Audit;
 use crate::api::v1::error::Result;
 use crate::service::ServiceResult;
 use crate::types::erasure::Erased;

@@ -2,6 +2,16 @@
 
 /// Modules that have moved: the path in an earlier release, and the current path. A filter may name either.
 pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
+    ("leat::api::http::audit", "leat::api::http::security::audit"),
+    ("leat::api::http::auth", "leat::api::http::security::auth"),
+    (
+        "leat::api::http::root_token",
+        "leat::api::http::security::root_token",
+    ),
+    (
+        "leat::api::http::scraper",
+        "leat::api::http::security::scraper",
+    ),
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),

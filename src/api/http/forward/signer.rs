@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::api::http::auth::Auth;
+use crate::api::http::security::auth::Auth;
 use crate::types::id::random_hex;
 
 /// Header of a health check with a random text that the other server must sign. So no other process gets requests with

@@ -20,7 +20,8 @@ use reqwest::{Client, Response, redirect};
 
 pub(crate) use address::{Loopback, Receivers};
 
-use crate::api::http::{auth::Auth, root_token::TokenText};
+use crate::api::http::security::auth::Auth;
+use crate::api::http::security::root_token::TokenText;
 use crate::api::subscriptions::webhooks::address::Reach;
 use crate::runtime::crypto::install_tls_provider;
 use crate::runtime::freeze::RenewableClient;

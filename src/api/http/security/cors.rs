@@ -5,7 +5,7 @@
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::api::http::browser::{Allowed, BrowserAccess};
+use crate::api::http::security::browser::{Allowed, BrowserAccess};
 
 const ANY: HeaderValue = HeaderValue::from_static("*");
 /// Seconds for which browsers may cache the result of a preflight request: a day.

@@ -11,7 +11,7 @@ use http::{HeaderName, HeaderValue};
 pub(crate) const NAMESPACE: HeaderName = HeaderName::from_static("leat-namespace");
 
 /// Adds the header, unless the prefix is empty.
-pub(super) fn add_namespace(response: &mut Response, prefix: &str) {
+pub(crate) fn add_namespace(response: &mut Response, prefix: &str) {
     if prefix.is_empty() {
         return;
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::link::Claims;
+use crate::api::http::security::link::Claims;
 use crate::types::access::{Names, Operation, Resource, Scope, StoredToken};
 use crate::types::name::{ContainerName, StreamName};
 
@@ -21,14 +21,14 @@ const CANNOT_KEEP_TO_QUERY: &str = " here: this request cannot keep to the query
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Client {
     /// Access token of the client or of the signer of its link; `None` if everything is permitted.
-    pub(super) token: Option<Arc<StoredToken>>,
+    pub(crate) token: Option<Arc<StoredToken>>,
     /// What the client's link permits, if it has one.
-    pub(super) link: Option<Claims>,
+    pub(crate) link: Option<Claims>,
 }
 
 /// The query limits that a handler enforces. A right that is limited in any other way does not count in that handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Keeps {
+pub(crate) enum Keeps {
     Nothing,
     /// The `only_events` of the token.
     ToOnlyEvents,
@@ -48,7 +48,7 @@ impl Keeps {
 
 impl Client {
     /// Whether neither the token nor the link leaves out any stream of its basins.
-    pub(super) fn has_all_streams(&self) -> bool {
+    pub(crate) fn has_all_streams(&self) -> bool {
         self.token
             .as_ref()
             .is_none_or(|issued| issued.token.scope.streams == Names::Prefix(String::new()))
@@ -59,7 +59,7 @@ impl Client {
     }
 
     /// Whether a query limits the client in a handler.
-    pub(super) fn is_limited(&self, keeps: Keeps) -> bool {
+    pub(crate) fn is_limited(&self, keeps: Keeps) -> bool {
         let token = self.token.as_deref();
         let has_limited_reads = token.is_some_and(|token| token.read_events.is_some())
             || self.link.as_ref().is_some_and(|link| link.query.is_some());
@@ -69,13 +69,13 @@ impl Client {
 
     /// Whether the client may append records that are marked as lost or erased. One such record concerns every entity
     /// of its stream, like an erasure of all events.
-    pub(super) fn may_mark(&self) -> bool {
+    pub(crate) fn may_mark(&self) -> bool {
         self.token
             .as_ref()
             .is_none_or(|issued| issued.token.scope.operations.may_erase)
     }
 
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         operation: Operation,
         resource: Resource<'_>,
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Checks an erasure in the stream with this stored name.
-    pub(super) fn check_erasure(
+    pub(crate) fn check_erasure(
         &self,
         container: &ContainerName,
         name: &StreamName,
@@ -160,6 +160,6 @@ impl Client {
     }
 }
 
-pub(super) fn denied(why: String) -> HttpError {
+pub(crate) fn denied(why: String) -> HttpError {
     HttpError::new(Code::PermissionDenied, why)
 }

@@ -8,8 +8,9 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Map, Value, json};
 
-use crate::api::http::audit::{Audit, Failure};
-use crate::api::http::{access::Access, error::HttpError};
+use crate::api::http::error::HttpError;
+use crate::api::http::security::access::Access;
+use crate::api::http::security::audit::{Audit, Failure};
 use crate::service::subscriptions::{
     Delivery, Error, Settings, Status, Subscription, listed_streams, wake_stream,
 };

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::rights::{Client, Keeps, denied};
+use crate::api::http::security::rights::{Client, Keeps, denied};
 use crate::types::config::StreamConfigLayer;
 use crate::types::erasure::{Erase, Selector};
 use crate::types::error::Invalid;
@@ -35,7 +35,7 @@ pub(crate) struct PermittedEvents {
 }
 
 impl PermittedEvents {
-    pub(super) fn new(Client { token, link }: &Client, keeps: Keeps) -> Self {
+    pub(crate) fn new(Client { token, link }: &Client, keeps: Keeps) -> Self {
         let token = token.as_deref();
         let for_reads =
             |query: Option<&Query>| query.filter(|_| keeps == Keeps::ToAllQueries).cloned();

@@ -17,14 +17,14 @@ use std::sync::{Arc, OnceLock};
 use axum::extract::FromRequestParts;
 use http::{HeaderValue, request::Parts};
 
-use crate::api::http::access::reading::Reading;
-pub(crate) use crate::api::http::access::visible::Visible;
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::failure::RequestScope;
-use crate::api::http::permitted_events::PermittedEvents;
-use crate::api::http::protected::ProtectedService;
 use crate::api::http::respond::REQUEST_ID;
-use crate::api::http::rights::{Client, Keeps, denied};
+use crate::api::http::security::access::reading::Reading;
+pub(crate) use crate::api::http::security::access::visible::Visible;
+use crate::api::http::security::permitted_events::PermittedEvents;
+use crate::api::http::security::protected::ProtectedService;
+use crate::api::http::security::rights::{Client, Keeps, denied};
 use crate::service::{Denial, Service, Writers, is_parked};
 use crate::types::access::{Mode, Names, Operation, Resource, StoredToken};
 use crate::types::error::Invalid;
@@ -43,7 +43,7 @@ pub(crate) struct Access {
     /// The operation of the request, and its basin or bucket.
     called: Arc<OnceLock<(Operation, Option<ContainerName>)>>,
     /// Id of the request, for the audit log.
-    pub(super) request_id: Option<HeaderValue>,
+    pub(crate) request_id: Option<HeaderValue>,
 }
 
 impl<S: Sync> FromRequestParts<S> for Access {
@@ -63,7 +63,7 @@ impl<S: Sync> FromRequestParts<S> for Access {
 }
 
 impl Access {
-    pub(super) fn new(service: &ProtectedService, client: Client) -> Self {
+    pub(crate) fn new(service: &ProtectedService, client: Client) -> Self {
         if let Some(issued) = &client.token {
             RequestScope::current().note_token(&issued.token.id);
         }

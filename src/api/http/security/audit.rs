@@ -6,7 +6,7 @@
 
 use http::HeaderValue;
 
-use crate::api::http::access::Access;
+use crate::api::http::security::access::Access;
 use crate::runtime::telemetry::AUDIT;
 use crate::service::{DurableError, ServiceError};
 use crate::types::access::Operation;

@@ -4,7 +4,7 @@
 //! names. Each result is then checked again. If the token prefixes stream names automatically, the prefix is added to
 //! the request and removed from the results.
 
-use crate::api::http::access::Access;
+use crate::api::http::security::access::Access;
 use crate::service::{ServiceError, ServiceResult};
 use crate::types::access::{Names, Scope};
 use crate::types::name::{NamePart, StreamName};

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 
-use crate::api::http::access::{Access, Result};
 use crate::api::http::error::HttpError;
-use crate::api::http::rights::denied;
+use crate::api::http::security::access::{Access, Result};
+use crate::api::http::security::rights::denied;
 use crate::runtime::cpu;
 use crate::service::durable::has_placeholder;
 use crate::types::access::{Operation, Resource};

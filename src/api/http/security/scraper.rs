@@ -6,13 +6,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::api::http::protected::ProtectedService;
+use crate::api::http::security::protected::ProtectedService;
 use crate::runtime::{priority::Priority, timeout::within};
 use crate::types::access::StoredToken;
 use crate::types::error::describe;
 use crate::types::secret::{SigningKey, token_id};
 
-pub(super) const METRICS_PATH: &str = "/metrics";
+pub(crate) const METRICS_PATH: &str = "/metrics";
 
 /// How long after its last successful check a token is accepted during an outage.
 const GRACE_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -20,7 +20,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(60 * 60);
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// Checks a token that this process knows already. If the result is `None`, the usual authentication decides.
-pub(super) async fn known_token(
+pub(crate) async fn known_token(
     service: &ProtectedService,
     given: &[u8],
     token_age_max: Duration,

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use http::Uri;
 
-use crate::api::http::access::{Access, Result};
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::failure::RequestScope;
+use crate::api::http::security::access::{Access, Result};
 use crate::api::http::{feed_filter, uri::Query};
 use crate::service::{Selection, Service, ServiceError, View};
 use crate::types::access::{Operation, Resource};

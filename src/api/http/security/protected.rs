@@ -18,9 +18,9 @@ use crate::types::subscription::SubscriptionName;
 /// The few operations of the service that need no permission. It is unrelated to the deletion protection of basins.
 #[derive(Clone, Debug)]
 pub(crate) struct ProtectedService {
-    pub(super) all: Arc<Service>,
+    pub(crate) all: Arc<Service>,
     /// For clients that may not see every stream of a basin.
-    pub(super) without_feeds: Arc<Service>,
+    pub(crate) without_feeds: Arc<Service>,
 }
 
 impl ProtectedService {
@@ -86,17 +86,17 @@ impl ProtectedService {
     }
 
     /// The token that the last lookup of this id has refused as expired.
-    pub(super) fn expired_token(&self, id: &TokenId) -> Option<Arc<StoredToken>> {
+    pub(crate) fn expired_token(&self, id: &TokenId) -> Option<Arc<StoredToken>> {
         self.all.tokens().expired_token(id)
     }
 
     /// Looks a cached token up again if half of `age_max` has passed.
-    pub(super) async fn renew_token_early(&self, id: &TokenId, age_max: Duration) {
+    pub(crate) async fn renew_token_early(&self, id: &TokenId, age_max: Duration) {
         self.all.tokens().renew_early(id, age_max).await;
     }
 
     /// Looks up a token that is neither revoked nor expired. The answer is at most `age_max` old.
-    pub(super) async fn access_token(
+    pub(crate) async fn access_token(
         &self,
         id: &TokenId,
         age_max: Duration,
