@@ -9,10 +9,10 @@ use std::convert::Infallible;
 use axum::extract::{FromRequest, Request};
 use http::{Uri, request::Parts};
 
-use crate::api::http::body;
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::foreign_names::{self, Write};
-use crate::api::http::uri::{Query, echo};
+use crate::api::http::request::body;
+use crate::api::http::request::foreign_names::{self, Write};
+use crate::api::http::request::uri::{Query, echo};
 use crate::api::state::Api;
 use crate::types::name::BasinName;
 

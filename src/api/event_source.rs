@@ -12,8 +12,8 @@ use bytes::Bytes;
 use http::{Method, StatusCode, header};
 
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
+use crate::api::http::request::uri::Query;
 use crate::api::http::security::auth;
-use crate::api::http::uri::Query;
 use crate::api::outage::DURATION_MIN;
 use crate::api::v1::error::{Code, Error};
 use crate::api::v1::headers::{ResponseKind, response_kind};

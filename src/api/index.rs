@@ -7,8 +7,8 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header, request::Parts};
 
 use crate::api::console;
+use crate::api::http::request::uri::origin;
 use crate::api::http::security::auth::Auth;
-use crate::api::http::uri::origin;
 use crate::api::state::Api;
 
 /// Paths of the page: the root, and the prefixes of both APIs.

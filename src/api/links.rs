@@ -9,9 +9,9 @@ use axum::response::Response;
 use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use crate::api::http::body;
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::failure;
+use crate::api::http::request::body;
 use crate::api::http::respond::json;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::auth::bearer;

@@ -23,12 +23,12 @@ use tracing::Instrument;
 
 use crate::api::event_source::EventSource;
 use crate::api::http::compression::accepted_coding;
-use crate::api::http::drain_body::SharedBody;
 use crate::api::http::error::HttpError;
 use crate::api::http::failure::RequestScope;
 use crate::api::http::forward::Addressee;
 use crate::api::http::gateway::{self, GatewayLimits, MalformedRequest};
-use crate::api::http::memory::hold_body;
+use crate::api::http::request::drain_body::SharedBody;
+use crate::api::http::request::memory::hold_body;
 use crate::api::http::request_log::{Audience, RequestLog};
 use crate::api::http::security::access::Access;
 use crate::api::http::security::auth::{self, Auth, Authentication};

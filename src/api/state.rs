@@ -8,9 +8,9 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::{Semaphore, watch};
 
-use crate::api::http::body::BodyLimits;
 use crate::api::http::forward::Forwarder;
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
+use crate::api::http::request::body::BodyLimits;
 use crate::api::http::security::auth::Auth;
 use crate::api::http::security::browser::BrowserAccess;
 use crate::api::http::security::protected::ProtectedService;

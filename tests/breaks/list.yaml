@@ -568,12 +568,12 @@
   description: A request that is reset with NO_ERROR counts as complete, as in hyper 1.12, so half a message is stored.
   test: leaving_clients::streams_agree_with_what_clients_saw
   edits:
-    - file: src/api/http/body.rs
+    - file: src/api/http/request/body.rs
       old: frame.map_err(|error| body_error(&error))?
       new: >-
         match frame { Err(error) if format!("{error:?}").contains("NO_ERROR") => break,
         frame => frame.map_err(|error| body_error(&error))? }
-    - file: src/api/http/body.rs
+    - file: src/api/http/request/body.rs
       old: sent.len() < announced
       new: 'false'
 

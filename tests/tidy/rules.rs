@@ -86,9 +86,12 @@ const PURE_EXCEPTIONS: [(&str, &str); 9] = [
     ("src/api/v1/error.rs", "api::http::failure"),
     // These files map the errors of other layers to responses.
     ("src/api/v1/error.rs", "service"),
-    ("src/api/v1/error.rs", "api::http::body::BodyError"),
+    ("src/api/v1/error.rs", "api::http::request::body::BodyError"),
     ("src/api/durable/error.rs", "service"),
-    ("src/api/durable/error.rs", "api::http::body::BodyError"),
+    (
+        "src/api/durable/error.rs",
+        "api::http::request::body::BodyError",
+    ),
     (
         "src/api/durable/respond.rs",
         "service::durable::StreamProperties",

@@ -12,7 +12,7 @@ use crate::api::durable::header_names::{
     WRITER_SEQ,
 };
 use crate::api::durable::position::{self, Tags};
-use crate::api::http::uri::{decimal, echo};
+use crate::api::http::request::uri::{decimal, echo};
 use crate::types::durable::{Closing, ContentType, Lifetime, Producer, WriterSeq};
 use crate::types::{error::Invalid, time::rfc3339_ms};
 

@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use crate::api::http::uri::decimal;
+use crate::api::http::request::uri::decimal;
 use crate::types::{durable::StateTag, id::Incarnation};
 
 /// The first offset in the format of other servers, which their clients may send.

@@ -8,7 +8,7 @@ use http::{HeaderMap, Uri, header};
 use crate::api::destructive::check_query;
 use crate::api::durable::error::{Error, Result};
 use crate::api::durable::{header_names::INCARNATION, headers};
-use crate::api::http::uri::{Query, echo};
+use crate::api::http::request::uri::{Query, echo};
 use crate::service::durable::Precondition;
 use crate::types::id::Incarnation;
 

@@ -16,11 +16,11 @@ use crate::api::durable::{
     header_names, headers, pages::reach, position, precondition, respond::ResponseBuilder,
     stream_path::SnapshotInPath, stream_path::authorize, stream_path::authorize_read,
 };
-use crate::api::http::body;
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::request::body;
+use crate::api::http::request::uri::Query;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::audit::Audit;
-use crate::api::http::uri::Query;
 use crate::api::state::Api;
 use crate::service::durable::{StreamReader, StreamSnapshot};
 use crate::types::access::Operation;

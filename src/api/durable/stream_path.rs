@@ -9,10 +9,10 @@ use axum::extract::FromRequestParts;
 use http::{Method, Uri, request::Parts};
 
 use crate::api::durable::error::{Error, Result};
-use crate::api::http::foreign_names::{self, Write};
-use crate::api::http::header_spelling;
+use crate::api::http::request::foreign_names::{self, Write};
+use crate::api::http::request::header_spelling;
+use crate::api::http::request::uri::{echo, path_segment, percent_decode};
 use crate::api::http::security::access::Access;
-use crate::api::http::uri::{echo, path_segment, percent_decode};
 use crate::api::{durable::header_names, durable::position, state::Api};
 use crate::service::Service;
 use crate::service::durable::{DurableRef, MissingBucket};

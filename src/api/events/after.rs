@@ -9,7 +9,7 @@ use std::fmt;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::api::http::uri::decimal;
+use crate::api::http::request::uri::decimal;
 
 /// The place after which a read or an append condition begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

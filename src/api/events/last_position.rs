@@ -6,7 +6,7 @@
 use http::HeaderMap;
 
 use crate::api::events::after::After;
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::error::Result;
 use crate::api::v1::headers::{LAST_EVENT_ID, bad, text};
 use crate::types::event::History;

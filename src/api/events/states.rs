@@ -8,7 +8,7 @@ use http::{StatusCode, request::Parts};
 
 use crate::api::destructive::{Deletion, check_query_in};
 use crate::api::events::{input, params};
-use crate::api::http::foreign_names::Write;
+use crate::api::http::request::foreign_names::Write;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::audit::Audit;
 use crate::api::state::Api;

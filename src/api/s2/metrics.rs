@@ -9,9 +9,9 @@ use std::ops::Range;
 use axum::{extract::State, response::Response};
 use http::{StatusCode, Uri};
 
+use crate::api::http::request::uri::{self, echo};
 use crate::api::http::respond::json;
 use crate::api::http::security::access::{Access, Visible};
-use crate::api::http::uri::{self, echo};
 use crate::api::s2::wire::metrics::{Metric, Metrics, Points, Unit};
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::api::http::uri::Query;
+use crate::api::http::request::uri::Query;
 use crate::api::s2::wire::sse::EventId;
 use crate::api::v1::error::{Error, Result};
 use crate::api::v1::max_age::max_age;

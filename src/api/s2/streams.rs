@@ -8,8 +8,8 @@ use axum::{Extension, response::Response};
 use http::{StatusCode, Uri};
 
 use crate::api::destructive::{Deletion, check_query_in};
-use crate::api::http::foreign_names::Write;
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::request::foreign_names::Write;
 use crate::api::http::respond::{json, json_text};
 use crate::api::http::security::access::{Access, Visible};
 use crate::api::http::security::audit::Audit;

@@ -14,11 +14,11 @@ use serde_json::json;
 
 use crate::api::destructive::{Deletion, check_query};
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::request::uri::path_segment;
 use crate::api::http::respond;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::audit::Audit;
 use crate::api::http::security::subscriptions::{audit, authorize, authorize_wakes, describe};
-use crate::api::http::uri::path_segment;
 use crate::api::state::Api;
 use crate::api::subscriptions::requests::{Create, Update, parse_history};
 use crate::api::v1::error::{Code, Error, Result, from_durable};

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::error::{Error, Result};
 use crate::api::v1::mistaken_settings::Configuration;
 use crate::api::v1::object::Object;

@@ -9,12 +9,12 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde::Serialize;
 
-use crate::api::http::body::BodyError;
 pub(crate) use crate::api::http::error::{Code, HttpError};
 use crate::api::http::error::{advise_feed, see_log};
 use crate::api::http::failure;
+use crate::api::http::request::body::BodyError;
+use crate::api::http::request::uri::BadQuery;
 use crate::api::http::respond::{json_bytes, to_json};
-use crate::api::http::uri::BadQuery;
 use crate::service::{DurableError, ServiceError};
 use crate::types::event::Declined;
 use crate::types::record::StreamPosition;

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Uri, header, request::Parts};
 use serde::de::DeserializeOwned;
 
-use crate::api::http::{body, foreign_names::Write, uri};
+use crate::api::http::request::foreign_names::Write;
+use crate::api::http::request::{body, uri};
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::mistaken_settings::{Configuration, parse_configuration};
 use crate::api::v1::object::parse;

@@ -7,11 +7,9 @@ use std::borrow::Cow;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 
 use crate::api::http::accept::{accepted_values, without_parameters};
-use crate::api::http::{
-    foreign_names::{self, Write},
-    header_spelling,
-    uri::echo,
-};
+use crate::api::http::request::foreign_names::{self, Write};
+use crate::api::http::request::header_spelling;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::error::{Code, Error, HttpError, Result};
 use crate::api::v1::{config::StreamConfig, mistaken_settings::parse_configuration};
 use crate::types::config::StreamConfigLayer;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::api::http::uri::Query;
+use crate::api::http::request::uri::Query;
 use crate::api::v1::error::Result;
 
 /// Parses `max_age_ms`, which is 0 by default. It is capped at one hour, beyond which nothing more would be saved.

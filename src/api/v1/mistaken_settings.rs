@@ -11,7 +11,7 @@ use std::fmt;
 use serde::de::{DeserializeOwned, Deserializer as _, Error as _, MapAccess, Visitor};
 use serde_json::{Deserializer, value::RawValue};
 
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::api::v1::object::{RETENTION_FORMS, Strict, parse};
 use crate::types::{spelling::is_one_of, text::without_bom};

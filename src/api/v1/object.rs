@@ -17,7 +17,8 @@ use serde::de::{
 };
 use serde_json::value::RawValue;
 
-use crate::api::http::{foreign_names::Advice, uri::echo};
+use crate::api::http::request::foreign_names::Advice;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::error::{Code, Error, Result};
 use crate::types::capped::{ParseFailure, classify_failure};
 use crate::types::spelling::{correction, is_one_of};

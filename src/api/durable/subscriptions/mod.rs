@@ -21,12 +21,13 @@ use crate::api::destructive::Deletion;
 use crate::api::durable::subscriptions::refusal::Result;
 use crate::api::durable::subscriptions::requests::{Ack, AddStreams, Claim, Create, names_in};
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::foreign_names::{self, Write};
+use crate::api::http::request::body;
+use crate::api::http::request::foreign_names::{self, Write};
+use crate::api::http::request::uri::{origin, path_segment, percent_decode};
+use crate::api::http::respond;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::auth::bearer;
 use crate::api::http::security::subscriptions::{audit, authorize, authorize_wakes, describe};
-use crate::api::http::uri::{origin, path_segment, percent_decode};
-use crate::api::http::{body, respond};
 use crate::api::state::Api;
 use crate::service::Service;
 use crate::service::subscriptions::{

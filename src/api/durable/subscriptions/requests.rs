@@ -13,8 +13,8 @@ use serde::Deserialize;
 
 use crate::api::durable::subscriptions::refusal::{Refusal, Result};
 use crate::api::durable::{position, stream_path::any_path};
+use crate::api::http::request::uri::echo;
 use crate::api::http::security::subscriptions::within;
-use crate::api::http::uri::echo;
 use crate::service::durable::DurableRef;
 use crate::service::subscriptions::{Delivery, Lease, Report, Settings, TIMEOUT_MS_MAX, Ticket};
 use crate::types::capped::List;

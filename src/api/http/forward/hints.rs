@@ -22,12 +22,12 @@ use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::api::http::body::{BodyLimits, announced_length, read_as_sent};
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::forward::peer_error::PeerError;
 use crate::api::http::forward::relay::client_builder;
 use crate::api::http::forward::signer::Signer;
 use crate::api::http::forward::store_check::StoreCheck;
+use crate::api::http::request::body::{BodyLimits, announced_length, read_as_sent};
 use crate::api::http::security::auth::Auth;
 use crate::service::{HintRequest, ReadBack, Service};
 use crate::types::error::describe;

@@ -246,7 +246,7 @@ fn rank(stream: &str, address: &str) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::http::body::BodyLimits;
+    use crate::api::http::request::body::BodyLimits;
     use crate::service::Options;
     use crate::store::memory;
     use crate::types::time::{Clock, monotonic};

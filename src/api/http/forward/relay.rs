@@ -21,12 +21,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::Instrument;
 
-use crate::api::http::body::{BodyLimits, announced_length, read_as_sent};
 use crate::api::http::error::{Code, HttpError, RETRY_AFTER_MS, see_log};
 use crate::api::http::failure::{self, Cause};
 use crate::api::http::forward::peer::{HEALTH_TIMEOUT, Peer};
 use crate::api::http::forward::peer_error::PeerError;
 use crate::api::http::forward::signer::{PROCESS, ProcessId};
+use crate::api::http::request::body::{BodyLimits, announced_length, read_as_sent};
 use crate::runtime::request_memory::RequestMemory;
 use crate::types::error::describe;
 

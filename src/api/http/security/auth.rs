@@ -17,6 +17,7 @@ use http_body::{Body as _, Frame};
 
 use crate::api::http::error::{Code, HttpError, see_log};
 use crate::api::http::failure::{self, Cause, RequestScope};
+use crate::api::http::request::uri::Query;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::link::{Claims, Link};
 use crate::api::http::security::namespace::add_namespace;
@@ -25,7 +26,6 @@ use crate::api::http::security::rights::Client;
 use crate::api::http::security::root_token::{RootToken, TokenText};
 use crate::api::http::security::scraper::{self, METRICS_PATH};
 use crate::api::http::streamed::Revocation;
-use crate::api::http::uri::Query;
 use crate::runtime::task::keep_polling;
 use crate::types::access::StoredToken;
 use crate::types::error::describe;

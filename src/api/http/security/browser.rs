@@ -10,7 +10,7 @@ use axum::extract::Request;
 use http::{HeaderMap, HeaderValue, Method, header, uri::Authority};
 
 use crate::api::http::error::{Code, HttpError};
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 
 /// Hosts or origins that requests may name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

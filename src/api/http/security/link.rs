@@ -16,7 +16,8 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::api::http::{respond::to_json, uri::echo};
+use crate::api::http::request::uri::echo;
+use crate::api::http::respond::to_json;
 use crate::types::name::TokenId;
 use crate::types::query::Query;
 use crate::types::secret::{PublicKey, SigningKey};

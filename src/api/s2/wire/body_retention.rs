@@ -3,7 +3,7 @@
 //! It belongs in the header `s2-stream-config`. The mistake is harmless if the stream exists, or gets that retention
 //! anyway, and such appends must keep working. Only an append that would create its stream with another retention is refused.
 
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::config;
 use crate::api::v1::error::{Code, Error};
 use crate::api::v1::mistaken_settings::{MistakenField, find_retention, split_unit};

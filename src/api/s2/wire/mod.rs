@@ -20,7 +20,7 @@ pub(crate) mod sse;
 
 use http::HeaderMap;
 
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::api::v1::error::Result;
 use crate::api::v1::headers::{FORMAT, bad, text};
 

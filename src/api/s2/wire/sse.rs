@@ -20,8 +20,8 @@ use bytes::Bytes;
 use http::HeaderMap;
 use serde::Serialize;
 
+use crate::api::http::request::uri::{decimal, echo};
 use crate::api::http::respond::{to_json, write_json};
-use crate::api::http::uri::{decimal, echo};
 use crate::api::s2::wire::{Format, records::ReadBatch};
 use crate::api::v1::error::Result;
 use crate::api::v1::headers::{LAST_EVENT_ID, bad, text};

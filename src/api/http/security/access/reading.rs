@@ -11,8 +11,9 @@ use http::Uri;
 
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::failure::RequestScope;
+use crate::api::http::request::feed_filter;
+use crate::api::http::request::uri::Query;
 use crate::api::http::security::access::{Access, Result};
-use crate::api::http::{feed_filter, uri::Query};
 use crate::service::{Selection, Service, ServiceError, View};
 use crate::types::access::{Operation, Resource};
 use crate::types::name::{ContainerName, StreamName};

@@ -16,8 +16,8 @@ use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 use tokio::sync::Semaphore;
 
-use crate::api::http::body::announced_length;
 use crate::api::http::compression::content_encoding;
+use crate::api::http::request::body::announced_length;
 use crate::runtime::memory::{Budget, Held, OutOfMemory, Share};
 use crate::runtime::request_memory::{HandlerMemory, WeakRequestMemory};
 use crate::types::limits::DURABLE_APPEND_BYTES_MAX;

@@ -14,7 +14,7 @@ use http::{HeaderMap, header};
 use http_body_util::BodyExt;
 
 use crate::api::http::compression::{self, Coding, DecompressError};
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::runtime::cpu;
 use crate::runtime::memory::OutOfMemory;
 use crate::runtime::request_memory::RequestMemory;
@@ -73,7 +73,7 @@ pub(crate) async fn read(
 }
 
 /// Reads a body without decompressing it. Fails if the body is shorter than `announced`.
-pub(super) async fn read_as_sent(
+pub(crate) async fn read_as_sent(
     announced: Option<usize>,
     body: Body,
     limits: BodyLimits,
@@ -94,7 +94,7 @@ pub(super) async fn read_as_sent(
 }
 
 /// The value of `content-length`, unless `transfer-encoding` overrides it.
-pub(super) fn announced_length(headers: &HeaderMap) -> Option<usize> {
+pub(crate) fn announced_length(headers: &HeaderMap) -> Option<usize> {
     if headers.contains_key(header::TRANSFER_ENCODING) {
         return None;
     }

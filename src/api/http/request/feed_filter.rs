@@ -4,7 +4,7 @@
 //! error, because the reader would otherwise get other events than it expects. This file only parses:
 //! `access/reading.rs` checks the prefix against the client's rights.
 
-use crate::api::http::uri::Query;
+use crate::api::http::request::uri::Query;
 use crate::types::feed::{EventKind, FeedFilter};
 use crate::types::name::{NamePart, StreamNamePart};
 

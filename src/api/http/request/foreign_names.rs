@@ -5,7 +5,7 @@
 
 use http::{HeaderMap, header};
 
-use crate::api::http::uri::echo;
+use crate::api::http::request::uri::echo;
 use crate::types::{error::Invalid, spelling::is_one_of};
 
 /// Names of the condition of an append.
