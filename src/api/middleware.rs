@@ -30,11 +30,11 @@ use crate::api::http::gateway::{self, GatewayLimits, MalformedRequest};
 use crate::api::http::request::drain_body::SharedBody;
 use crate::api::http::request::memory::hold_body;
 use crate::api::http::request_log::{Audience, RequestLog};
+use crate::api::http::response::{caching, compression};
 use crate::api::http::security::access::Access;
 use crate::api::http::security::auth::{self, Auth, Authentication};
 use crate::api::http::security::browser;
 use crate::api::http::security::cors::Cors;
-use crate::api::http::{caching, response_compression};
 use crate::api::state::Api;
 use crate::api::usage;
 use crate::runtime::priority::Priority;
@@ -238,8 +238,8 @@ impl Middleware {
         if let Some(access) = &access {
             usage::count_request(access, &response);
         }
-        if let Some(coding) = response_compression::negotiate(&method, coding, &mut response) {
-            response = Box::pin(response_compression::compressed(coding, response)).await;
+        if let Some(coding) = compression::negotiate(&method, coding, &mut response) {
+            response = Box::pin(compression::compressed(coding, response)).await;
         }
         response
     }

@@ -57,6 +57,7 @@ pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until
 pub(crate) use crate::api::http::request::memory::Window;
 use crate::api::http::request::uri::echo;
 use crate::api::http::respond::REQUEST_ID;
+pub use crate::api::http::response::streamed::Streamed;
 use crate::api::http::security::access::Access;
 pub use crate::api::http::security::auth::Auth;
 pub(crate) use crate::api::http::security::auth::{Renewal, is_read};
@@ -64,7 +65,6 @@ pub use crate::api::http::security::browser::{Allowed, BrowserAccess};
 use crate::api::http::security::namespace::NAMESPACE;
 pub use crate::api::http::security::root_token::RootToken;
 pub(crate) use crate::api::http::security::root_token::{TokenSource, TokenText, Tokens};
-pub use crate::api::http::streamed::Streamed;
 use crate::api::middleware::RouteRules;
 use crate::api::state::Api;
 pub use crate::api::state::ApiOptions;

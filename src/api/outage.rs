@@ -15,7 +15,7 @@ use futures::{FutureExt, future::BoxFuture};
 use crate::api::http::error::{Code, HttpError};
 use crate::api::http::failure::{self, Cause, RequestScope};
 use crate::api::http::gateway::GatewayLimits;
-use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::response::streamed::{LiveRead, StreamedBody};
 use crate::api::state::Api;
 use crate::runtime::task::keep_polling;
 

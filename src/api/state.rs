@@ -11,10 +11,10 @@ use tokio::sync::{Semaphore, watch};
 use crate::api::http::forward::Forwarder;
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::request::body::BodyLimits;
+use crate::api::http::response::shared_events::SharedEvents;
 use crate::api::http::security::auth::Auth;
 use crate::api::http::security::browser::BrowserAccess;
 use crate::api::http::security::protected::ProtectedService;
-use crate::api::http::shared_events::SharedEvents;
 use crate::service::Service;
 use crate::types::time::Clock;
 

@@ -31,7 +31,7 @@ use crate::api::durable::respond::ResponseBuilder;
 use crate::api::http::compression::Coding;
 use crate::api::http::failure::{self, RequestScope};
 use crate::api::http::gateway::GatewayLimits;
-use crate::api::http::response_compression::update_headers;
+use crate::api::http::response::compression::update_headers;
 use crate::api::http::security::auth::Auth;
 use crate::api::state::Api;
 use crate::service::DurableResult;

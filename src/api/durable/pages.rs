@@ -11,7 +11,7 @@ use http::HeaderMap;
 use crate::api::durable::{position::Reach, respond::body};
 use crate::api::http::compression::{Coding, GzipParts};
 use crate::api::http::gateway::GatewayLimits;
-use crate::api::http::response_compression::is_compressed_type;
+use crate::api::http::response::compression::is_compressed_type;
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, keep_until_sent};
 use crate::service::DurableResult;

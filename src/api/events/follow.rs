@@ -19,7 +19,7 @@ use futures::FutureExt;
 
 use crate::api::events::output::page_event;
 use crate::api::events::pages::{Pages, PagesRequest};
-use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::response::streamed::{LiveRead, StreamedBody};
 use crate::api::http::{error::HttpError, gateway::json_string_bytes};
 use crate::api::outage::{self, OpenOutcome};
 use crate::api::state::Api;

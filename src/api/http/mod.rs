@@ -3,7 +3,6 @@
 //! It imports none of the APIs. `api/middleware.rs` calls the steps that every request passes.
 
 pub(crate) mod accept;
-pub(crate) mod caching;
 pub(crate) mod compression;
 pub(crate) mod error;
 pub(crate) mod failure;
@@ -12,7 +11,5 @@ pub(crate) mod gateway;
 pub(crate) mod request;
 pub(crate) mod request_log;
 pub(crate) mod respond;
-pub(crate) mod response_compression;
+pub(crate) mod response;
 pub(crate) mod security;
-pub(crate) mod shared_events;
-pub(crate) mod streamed;

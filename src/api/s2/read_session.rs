@@ -12,8 +12,10 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use http::StatusCode;
 
 use crate::api::http::gateway::{GatewayLimits, json_string_bytes};
-use crate::api::http::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN, SharedEvents};
-use crate::api::http::streamed::{LiveRead, StreamedBody};
+use crate::api::http::response::shared_events::{
+    Encoding, EventKey, SHARED_BYTES_MIN, SharedEvents,
+};
+use crate::api::http::response::streamed::{LiveRead, StreamedBody};
 use crate::api::http::{compression::Coding, error::HttpError};
 use crate::api::outage::{self, OpenOutcome};
 use crate::api::s2::respond::SESSION;

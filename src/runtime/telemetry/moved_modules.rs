@@ -12,6 +12,10 @@ pub(super) const MOVED_MODULES: &[(&str, &str)] = &[
         "leat::api::http::scraper",
         "leat::api::http::security::scraper",
     ),
+    (
+        "leat::api::http::streamed",
+        "leat::api::http::response::streamed",
+    ),
     ("leat::cpu", "leat::runtime::cpu"),
     ("leat::engine::append::combine", "leat::engine::contention"),
     ("leat::engine::append::inbox", "leat::engine::contention"),
