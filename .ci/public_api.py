@@ -2,7 +2,9 @@
 """Compares the public Rust items of the crate, also the hidden ones, with those of each release.
 
     public_api.py check          fails if a released item is missing or has changed, or a new one would freeze internals
-    public_api.py freeze NAME    writes the listing of a release to tests/compatibility/api/NAME.txt
+    public_api.py freeze NAME    adds the items of a release to tests/compatibility/api/released
+
+That file has each fact once, in a paragraph whose first line names the releases that have it.
 
 A listing has one fact on each line. An item with several paths is described under one of them, and each other path has
 a `use` line. The crate is listed once for each release, with the paths of that release, so an item may move if its old
@@ -337,8 +339,8 @@ class Listing(Syntax):
                     yield from self.item(f"{owner}::{member['name']}", member, f" in {trait}")
 
 
-def write_listing(path: Path, lines: set[str]) -> None:
-    """Writes the lines in the order of their items, with all traits of a type on one line."""
+def format_listing(lines: set[str]) -> str:
+    """Joins the lines in the order of their items, with all traits of a type on one line."""
     traits = defaultdict(list)
     for line in sorted(lines):
         if line.startswith("impl "):
@@ -346,19 +348,44 @@ def write_listing(path: Path, lines: set[str]) -> None:
             traits[owner].append(trait)
     joined = [f"{owner} : {' | '.join(names)}" for owner, names in traits.items()]
     joined += [line for line in lines if not line.startswith("impl ")]
-    path.write_text("".join(f"{line}\n" for line in sorted(joined, key=lambda line: (line.split()[1], line))))
+    return "".join(f"{line}\n" for line in sorted(joined, key=lambda line: (line.split()[1], line)))
 
 
-def read_listing(path: Path) -> set[str]:
+def parse_listing(text: str) -> set[str]:
     """Reads the lines without comments, with one trait on each."""
     lines: set[str] = set()
-    for line in path.read_text().splitlines():
+    for line in text.splitlines():
         if line.startswith("impl "):
             owner, _, traits = line.partition(" : ")
             lines.update(f"{owner} : {trait}" for trait in traits.split(" | "))
         elif line and not line.startswith("#"):
             lines.add(line)
     return lines
+
+
+def write_releases(listings: Path, releases: dict[str, set[str]]) -> None:
+    """Writes each fact once, below the names of the releases that have it."""
+    paragraphs = defaultdict(set)
+    for line in {line for lines in releases.values() for line in lines}:
+        names = " ".join(name for name in sorted(releases) if line in releases[name])
+        paragraphs[names].add(line)
+    texts = [f"# {names}\n{format_listing(paragraphs[names])}" for names in sorted(paragraphs, key=by_age)]
+    (listings / "released").write_text("\n".join(texts))
+
+
+def by_age(names: str) -> tuple[int, str]:
+    """Sorts the facts that most releases have first, so that a new release moves few paragraphs."""
+    return -len(names.split()), names
+
+
+def read_releases(listings: Path) -> dict[str, set[str]]:
+    """Reads the facts of each release."""
+    releases: dict[str, set[str]] = defaultdict(set)
+    for paragraph in (listings / "released").read_text().split("\n\n"):
+        names, _, lines = paragraph.partition("\n")
+        for name in names.removeprefix("#").split():
+            releases[name] |= parse_listing(lines)
+    return releases
 
 
 def subject(line: str) -> str:
@@ -419,7 +446,7 @@ def read_additions(path: Path) -> set[str]:
 
 def check_additions(crate: Crate, listings: Path) -> bool:
     """Prints each new item that is hidden or exhaustive. Returns whether all of them have a reason."""
-    released = {line for path in listings.glob("*.txt") for line in read_listing(path)}
+    released = {line for lines in read_releases(listings).values() for line in lines}
     found = Additions(crate, released).lines()
     accepted = read_additions(listings / "additions")
     refused = sorted(found - accepted)
@@ -439,15 +466,14 @@ def check_additions(crate: Crate, listings: Path) -> bool:
 
 def check_releases(crate: Crate, listings: Path) -> bool:
     """Prints each released line that the crate lacks. Returns whether all of them are exceptions."""
-    exceptions = read_listing(listings / "exceptions")
+    exceptions = parse_listing((listings / "exceptions").read_text())
     all_missing = set()
-    for path in sorted(listings.glob("*.txt")):
-        released = read_listing(path)
+    for name, released in read_releases(listings).items():
         current = Listing(crate, set(map(subject, released))).lines()
         missing = released - current
         all_missing |= missing
         broken = sorted(missing - exceptions)
-        print(f"{path.stem}: {len(released)} facts, {len(broken)} broken, {len(missing & exceptions)} excepted")
+        print(f"{name}: {len(released)} facts, {len(broken)} broken, {len(missing & exceptions)} excepted")
         for line in broken:
             print(f"- {line}")
             for changed in sorted(new for new in current - released if subject(new) == subject(line)):
@@ -475,7 +501,9 @@ def main() -> None:
     arguments = parser.parse_args()
     crate = Crate(json.loads((arguments.json or run_rustdoc()).read_bytes()))
     if arguments.command == "freeze":
-        write_listing(arguments.listings / f"{arguments.name}.txt", Listing(crate, set()).lines())
+        releases = read_releases(arguments.listings)
+        releases[arguments.name] = Listing(crate, set()).lines()
+        write_releases(arguments.listings, releases)
         return
     keeps_releases = check_releases(crate, arguments.listings)
     has_valid_additions = check_additions(crate, arguments.listings)

@@ -33,6 +33,7 @@ class Rules(unittest.TestCase):
         temporary = tempfile.TemporaryDirectory()
         self.addCleanup(temporary.cleanup)
         self.folder = Path(temporary.name)
+        (self.folder / "released").touch()
         (self.folder / "exceptions").touch()
         (self.folder / "additions").touch()
         self.assertEqual(self.run_script(RELEASE, "freeze", "release").returncode, 0)
@@ -57,6 +58,12 @@ class Rules(unittest.TestCase):
 
     def test_the_hidden_and_exhaustive_items_of_a_release_pass(self) -> None:
         self.assert_prints(RELEASE)
+
+    def test_a_further_release_repeats_no_line_and_is_checked_too(self) -> None:
+        self.run_script(RELEASE + "pub fn later() {}", "freeze", "next")
+        lines = (self.folder / "released").read_text().splitlines()
+        self.assertEqual(len(lines), len(set(lines)))
+        self.assert_prints(RELEASE, "- fn later ()")
 
     def test_a_released_exhaustive_struct_cannot_get_a_private_field(self) -> None:
         self.assert_prints(
