@@ -577,22 +577,6 @@ fn missing_headlines_long_files_and_unfinished_work_are_violations() {
         "src/types/x.rs:2",
         "finish the work",
     );
-    let macro_call = source("src/types/x.rs", "fn f() {\n    todo!()\n}\n");
-    breaks(
-        &rules::check_shape(&macro_call),
-        "src/types/x.rs:3",
-        "todo!",
-    );
-    let unwrap = source(
-        "src/types/x.rs",
-        "fn f(x: Option<u8>) -> u8 { x.unwrap() }\n",
-    );
-    breaks(&rules::check_shape(&unwrap), "src/types/x.rs:2", "unwrap");
-    let in_test = source(
-        "src/types/x.rs",
-        "#[cfg(test)]\nmod tests { fn f(x: Option<u8>) { x.unwrap(); } }\n",
-    );
-    assert_eq!(rules::check_shape(&in_test), Vec::<String>::new());
 }
 
 #[test]

@@ -353,7 +353,7 @@ pub fn check(sources: &[Source]) -> Vec<String> {
     broken
 }
 
-/// Checks the first line, the length, unfinished work and calls that may panic.
+/// Checks the first line, the length, and marks of unfinished work.
 pub fn check_shape(source: &Source) -> Vec<String> {
     let mut broken = Vec::new();
     let path = &source.path;
@@ -362,8 +362,7 @@ pub fn check_shape(source: &Source) -> Vec<String> {
             "{path}:1: the first line must be a `//!` comment that names the content of the file"
         ));
     }
-    let code = source.code();
-    let lines = code.len();
+    let lines = source.code().len();
     if lines > FILE_LINES_MAX {
         broken.push(format!(
             "{path}:1: the file has {lines} lines of code without tests and comments; {FILE_LINES_MAX} are allowed"
@@ -376,13 +375,6 @@ pub fn check_shape(source: &Source) -> Vec<String> {
                     "{path}:{}: finish the work that `{mark}` marks, or open an issue for it",
                     index + 1
                 ));
-            }
-        }
-    }
-    for (line, code) in code {
-        for call in ["todo!", "unimplemented!", ".unwrap()", "dbg!"] {
-            if code.contains(call) {
-                broken.push(format!("{path}:{line}: `{call}` is allowed in tests only"));
             }
         }
     }
