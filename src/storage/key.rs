@@ -8,6 +8,10 @@
 //!
 //! | key | content |
 //! |---|---|
+//! | `manifest/<hh>/<hash>` | manifest of a stream |
+//! | `data/<class>/<hh>/<incarnation>/<id>` | chunk: records of a stream |
+//! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
+//! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `meta/store` | store record: id, result of the consistency probe |
 //! | `meta/probe/<id>` | object of a running consistency probe, or a random value that another server must read back |
 //! | `meta/place` | URL of the store, by which a server notices a copy |
@@ -21,14 +25,10 @@
 //! | `basin-catalog/<basin>!<incarnation>` | empty; lists a basin |
 //! | `buckets/<bucket>` | bucket record (Durable Streams) |
 //! | `catalog/<container>/<name>/!<created_at>-<incarnation>-<cipher>` | empty; lists a stream of a basin or bucket |
-//! | `manifest/<hh>/<hash>` | manifest of a stream |
-//! | `data/<class>/<hh>/<incarnation>/<id>` | chunk: records of a stream |
-//! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
 //! | `index/<hh>/<incarnation>/00…0` | empty; the stream is being restored |
 //! | `index/<hh>/<incarnation>/{has-events,history,deleted}` | notes for the case that the manifest is lost |
 //! | `index/<hh>/<incarnation>/events/<id>/<size>/<start>-<level>-<shard>` | segment of an event index: the positions of types, tags and ids |
 //! | `index/<hh>/<incarnation>/events/<a constant id>/<edition>-<hash>` | saved state: the result of a fold by a client |
-//! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `due/<slot>/urgent-<hash>-<incarnation>-<nonce>` | due marker of a stream whose chunks must be copied |
 //! | `due/<slot>/search-<hash>-<incarnation>-<nonce>` | search marker: when the sweeper looks for the orphans of a stream |
 //! | `due/<slot>/basin-<incarnation>-<nonce>` | due marker of a basin that is being deleted |
@@ -67,6 +67,53 @@ use crate::types::name::{
     BasinName, BasinNamePart, BucketName, ContainerName, StreamName, StreamNamePart, TokenId,
     TokenIdPart,
 };
+
+/// Prefix of manifests.
+pub const MANIFESTS: &str = "manifest/";
+
+/// Key of the manifest of a stream.
+#[must_use]
+pub fn manifest(hash: &StreamHash) -> String {
+    format!("{MANIFESTS}{}/{hash}", hash.partition())
+}
+
+/// Key of a chunk.
+#[must_use]
+pub fn chunk(
+    class: DataClass,
+    hash: &StreamHash,
+    incarnation: Incarnation,
+    id: ObjectId,
+) -> String {
+    format!(
+        "data/{}/{}/{incarnation}/{id}",
+        class.as_str(),
+        hash.partition()
+    )
+}
+
+/// Key of an index page.
+#[must_use]
+pub fn page(hash: &StreamHash, incarnation: Incarnation, id: ObjectId) -> String {
+    format!("index/{}/{incarnation}/{id}", hash.partition())
+}
+
+/// Prefix of due markers.
+pub const DUE: &str = "due/";
+
+/// Length of the time slots in the keys of due markers. A marker is due when its slot begins.
+pub const DUE_SLOT_MS: u64 = 5 * 60 * 1_000;
+
+/// Creates a unique key for the due marker of a stream.
+#[must_use]
+pub fn due_stream(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {
+    let nonce = HEXLOWER.encode(&random::<6>());
+    format!(
+        "{DUE}{:010}/{}/{hash}-{incarnation}-{nonce}",
+        at_ms / DUE_SLOT_MS,
+        hash.partition()
+    )
+}
 
 /// First parts of all keys. `leat setup` protects them from the lifecycle rules of other programs.
 pub(crate) const FOLDERS: [&str; 16] = [
@@ -314,15 +361,6 @@ pub fn bucket(name: &BucketName) -> String {
     format!("{BUCKETS}{name}")
 }
 
-/// Prefix of manifests.
-pub const MANIFESTS: &str = "manifest/";
-
-/// Key of the manifest of a stream.
-#[must_use]
-pub fn manifest(hash: &StreamHash) -> String {
-    format!("{MANIFESTS}{}/{hash}", hash.partition())
-}
-
 /// Key in the express store of a document whose pointer is under `key`.
 #[must_use]
 pub fn in_express(key: &str, id: ObjectId) -> String {
@@ -333,27 +371,6 @@ pub fn in_express(key: &str, id: ObjectId) -> String {
 #[must_use]
 pub fn all_in_express(key: &str) -> String {
     format!("{EXPRESS}{key}/")
-}
-
-/// Key of a chunk.
-#[must_use]
-pub fn chunk(
-    class: DataClass,
-    hash: &StreamHash,
-    incarnation: Incarnation,
-    id: ObjectId,
-) -> String {
-    format!(
-        "data/{}/{}/{incarnation}/{id}",
-        class.as_str(),
-        hash.partition()
-    )
-}
-
-/// Key of an index page.
-#[must_use]
-pub fn page(hash: &StreamHash, incarnation: Incarnation, id: ObjectId) -> String {
-    format!("index/{}/{incarnation}/{id}", hash.partition())
 }
 
 /// Object that exists while a whole store is being restored, and prefix of those for basins and buckets.
@@ -390,8 +407,6 @@ fn tagged(tag: [u8; 4]) -> Incarnation {
     Incarnation::from_bytes(id)
 }
 
-/// Prefix of due markers.
-pub const DUE: &str = "due/";
 /// Prefix of catalog markers. They follow all due markers, and versions that do not know them take them for not due.
 pub(crate) const DUE_CATALOGS: &str = "due/catalog/";
 /// Value of `Manifest::due` for a stream that needs no due marker. Earlier releases read it as a visit in the year
@@ -399,20 +414,6 @@ pub(crate) const DUE_CATALOGS: &str = "due/catalog/";
 pub(crate) const NEVER_DUE: &str = "due/0844674335/";
 /// Object that is written to measure the time of the store.
 pub const CLOCK: &str = "meta/clock";
-
-/// Length of the time slots in the keys of due markers. A marker is due when its slot begins.
-pub const DUE_SLOT_MS: u64 = 5 * 60 * 1_000;
-
-/// Creates a unique key for the due marker of a stream.
-#[must_use]
-pub fn due_stream(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {
-    let nonce = HEXLOWER.encode(&random::<6>());
-    format!(
-        "{DUE}{:010}/{}/{hash}-{incarnation}-{nonce}",
-        at_ms / DUE_SLOT_MS,
-        hash.partition()
-    )
-}
 
 /// Creates a unique key for the due marker of a stream whose chunks must be copied before a lifecycle rule deletes them.
 pub(crate) fn due_urgent(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> String {

@@ -8,6 +8,7 @@
 //! 3. **Build** the next version, and upload what it names (`next_version.rs`). On a fast stream, later groups whose chunks
 //!    are uploaded join it (`joined.rs`).
 //! 4. **Compare and swap.** One conditional PUT decides, and is never sent after the group's deadline.
+//!    `versions/attachment.rs` chooses between the journal and the manifest, and `versions/commit.rs` writes there.
 //! 5. **Acknowledge** the batches, if that PUT has succeeded.
 //!
 //! After a lost race nobody is answered, and the uploads that still fit are kept for the next attempt. After an error or an
