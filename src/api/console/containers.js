@@ -1,7 +1,7 @@
 // Pages: basins and buckets, and the streams of one of them.
 
 import { call, defaultRetention, details, inBasin, protection } from "./api.js"
-import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, since, toast, visible } from "./dom.js"
+import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, link, since, toast, visible } from "./dom.js"
 
 // Loaded when they are needed, so that the first page appears at once.
 const forms = () => import("./forms.js")
@@ -14,8 +14,6 @@ export const KINDS = {
   buckets: { one: "Bucket", many: "Buckets", api: "Durable Streams" },
 }
 
-/** Address of a page; a name may contain anything. */
-export const link = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`
 export const linkTo = ({ kind, container, name }) => link(kind, container, "streams", name)
 
 /**

@@ -198,3 +198,6 @@ export function usd(amount) {
   if (amount < 0.01) return "< $0.01"
   return `$${amount.toFixed(2)}`
 }
+
+/** Address of a page; a name may contain anything. */
+export const link = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`

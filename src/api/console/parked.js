@@ -5,8 +5,7 @@
 // subscription follows, and after a restore has changed the positions of the feed.
 
 import { call, isDurable } from "./api.js"
-import { link } from "./containers.js"
-import { h, toast } from "./dom.js"
+import { h, link, toast } from "./dom.js"
 
 /**
  * @import { Stream } from "./scan.js"

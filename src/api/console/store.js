@@ -1,8 +1,7 @@
 // Page of the store: health, requests, costs, conflicts, latency and sweeps, with the figures of `/metrics` and `/v1/metrics`.
 
 import { call, text } from "./api.js"
-import { link } from "./containers.js"
-import { bytes, count, duration, empty, h, select, usd } from "./dom.js"
+import { bytes, count, duration, empty, h, link, select, usd } from "./dom.js"
 import { plot } from "./plot.js"
 
 /** Work waits for the next sweep, which comes about every ten minutes. */

@@ -1,7 +1,7 @@
 // Page of the subscriptions of a basin or bucket: how far each one is, and what an operator can change.
 
 import { call } from "./api.js"
-import { KINDS, crumbs, link, refused, reload, views } from "./containers.js"
+import { KINDS, crumbs, refused, reload, views } from "./containers.js"
 import {
   badge,
   button,
@@ -13,6 +13,7 @@ import {
   empty,
   field,
   h,
+  link,
   plural,
   select,
   since,
