@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::join_all;
 use leat::store::{Error, LocalStore, Object, Store};
-use leat::types::time::{Clock, Deadline, monotonic};
+use leat::types::time::{Clock, Deadline};
 use leat::{service::Service, sweeper::Sweeper};
 
 use crate::{bytes, content, is_refused, list, pages};
@@ -230,43 +230,6 @@ async fn a_killed_process_leaves_complete_objects_and_no_lock() {
     );
 }
 
-#[tokio::test]
-#[ignore = "measures"]
-async fn latencies_of_a_local_folder() {
-    let folder = tempfile::tempdir_in(std::env::current_dir().unwrap()).unwrap();
-    let store = LocalStore::new(folder.path());
-    let content = Bytes::from(vec![7; 16 * 1024]);
-    let mut etag = store.create("m/k", content.clone()).await.unwrap();
-    let mut times: Vec<(Duration, Duration, Duration)> = Vec::new();
-    for at in 0..500 {
-        let begun = monotonic();
-        etag = store.replace("m/k", content.clone(), &etag).await.unwrap();
-        let replaced = begun.elapsed();
-        store.get_if_changed("m/k", &etag).await.unwrap();
-        let looked = begun.elapsed() - replaced;
-        store
-            .put(&format!("data/{}/{at}", at % 64), content.clone())
-            .await
-            .unwrap();
-        times.push((replaced, looked, begun.elapsed() - replaced - looked));
-    }
-    for (name, pick) in [
-        ("replace", 0),
-        ("unchanged get", 1),
-        ("put of a fresh key", 2),
-    ] {
-        let mut some: Vec<Duration> = times
-            .iter()
-            .map(|time| [time.0, time.1, time.2][pick])
-            .collect();
-        some.sort();
-        eprintln!(
-            "{name}: p50 {:?}, p99 {:?}, max {:?}",
-            some[250], some[495], some[499]
-        );
-    }
-}
-
 /// Writes the files of a catalog with this many streams.
 fn write_catalog(folder: &Path, streams: usize) {
     for at in 0..streams {
@@ -297,19 +260,6 @@ async fn changes_of_a_large_folder_are_listed_at_once() {
     assert_eq!(pages(&store, prefix, 100).await.len(), 602);
     store.delete("catalog/c/000300/!1").await.unwrap();
     assert_eq!(pages(&store, prefix, 100).await.len(), 601);
-}
-
-#[tokio::test]
-#[ignore = "measures"]
-async fn time_to_list_many_folders_in_pages() {
-    let folder = tempfile::tempdir_in(std::env::current_dir().unwrap()).unwrap();
-    write_catalog(folder.path(), 20_000);
-    let store = LocalStore::new(folder.path());
-    for limit in [100, 1_000] {
-        let begun = monotonic();
-        assert_eq!(pages(&store, "catalog/c/", limit).await.len(), 20_000);
-        eprintln!("20,000 keys in pages of {limit}: {:?}", begun.elapsed());
-    }
 }
 
 #[tokio::test]

@@ -218,20 +218,6 @@ fn a_burst_of_appends_is_stored_before_the_appends_time_out() {
 }
 
 #[test]
-#[ignore = "prints figures"]
-#[allow(clippy::print_stdout, reason = "prints figures")]
-fn measure_contention_in_bursts() {
-    for writers in [2, 5, 32, 200] {
-        let mut all: Vec<_> = (0..50).flat_map(|_| burst(writers, 2)).collect();
-        all.sort_unstable();
-        println!(
-            "{writers:3} writers: median {:?}, 90 % {:?}, slowest {:?}",
-            all[50], all[90], all[99]
-        );
-    }
-}
-
-#[test]
 fn a_busy_process_commits_for_the_others() {
     let m = measure(Load {
         writers: 4,

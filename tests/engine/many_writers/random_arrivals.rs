@@ -1,6 +1,4 @@
 //! Commands that reach functions at random times: their cost and latency on a simulated S3.
-//!
-//! `cargo test --test engine measure_random_arrivals -- --ignored --nocapture` prints a table.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,10 +28,7 @@ struct Functions {
 #[derive(Debug)]
 struct Measured {
     dollars_per_million: f64,
-    /// PUTs and LISTs of a command.
-    writes: f64,
     p50_ms: u128,
-    p99_ms: u128,
 }
 
 impl Functions {
@@ -104,17 +99,13 @@ fn measure(count: usize, per_sec: f64, commands: usize) -> Measured {
         latencies.sort_unstable();
         assert_eq!(first.tail("s").await.expect("read"), commands as u64 + 1);
         let mut dollars = *functions.dollars.lock();
-        let mut writes = 0;
         for process in functions.idle.lock().iter() {
             let counts = process.meter.counts();
             dollars += OF_COSTS.dollars(counts);
-            writes += counts.put + counts.create + counts.replace + counts.list;
         }
         Measured {
             dollars_per_million: dollars / commands as f64 * 1e6,
-            writes: writes as f64 / commands as f64,
             p50_ms: latencies[commands / 2],
-            p99_ms: latencies[commands * 99 / 100],
         }
     })
 }
@@ -143,29 +134,4 @@ fn the_answer_of_a_busy_function_does_not_wait_for_a_yield_request() {
         }
         assert!(process.faults.count(Operation::Get, "inbox/") >= 3);
     });
-}
-
-#[test]
-#[ignore = "prints a table"]
-#[allow(clippy::print_stdout, reason = "prints a table")]
-fn measure_random_arrivals() {
-    println!("functions  commands/s  p50 / p99 ms  PUT and LIST  $/million");
-    for (count, per_sec) in [
-        (8, 2.0),
-        (8, 5.0),
-        (8, 10.0),
-        (8, 20.0),
-        (32, 20.0),
-        (32, 50.0),
-    ] {
-        let Measured {
-            dollars_per_million,
-            writes,
-            p50_ms,
-            p99_ms,
-        } = measure(count, per_sec, 1_000);
-        println!(
-            "{count:9} {per_sec:11}  {p50_ms:4} / {p99_ms:5} {writes:13.2} {dollars_per_million:10.1}"
-        );
-    }
 }
