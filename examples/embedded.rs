@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{Write, stdout};
 
-use leat::{BasinConfig, EventKind, FeedConfig, FeedFilter, Leat, Record};
+use leat::{BasinConfig, FeedConfig, FeedFilter, Leat, Record, feed::EventKind};
 
 #[tokio::main]
 #[allow(

@@ -143,26 +143,43 @@ pub mod types;
 #[doc(hidden)]
 pub use crate::compat::root::*;
 pub use library::{
-    AppendError, Basin, Builder, CommandInput, Event, Events, Feed, FeedError, Leat, Matches,
-    Model, OpenError, ReadStream, Records, Stream, reactions, testing, typed,
+    AppendError, Basin, Builder, CommandInput, Feed, FeedError, Leat, Matches, Model, OpenError,
+    ReadStream, Records, Stream, reactions, testing, typed,
 };
 #[doc(inline)]
-pub use service::{Error, Result};
+pub use service::{Error, Result, Source};
 #[doc(inline)]
 pub use types::{
-    config::{BasinConfig, RetentionPolicy, StorageClass, StreamConfigLayer, TimestampingMode},
+    config::{
+        BasinConfig, RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer,
+        TimestampingMode,
+    },
     encryption::Cipher,
     erasure::{Erase, Erased},
+    error::Invalid,
     event::{
         Appended, AppendedBatch, Condition, Declined, Direction, EventRead, History, IndexStatus,
         NewEvent, StoredEvent,
     },
-    feed::{EventKind, FeedConfig, FeedEvent, FeedFilter, FeedInfo, FeedState},
+    feed::{FeedConfig, FeedEvent, FeedFilter, FeedInfo, FeedState},
     id::Incarnation,
     name::StreamName,
     query::{Query, QueryItem},
-    record::{AppendAck, Header, Record, SequencedRecord, StreamPosition},
+    record::{AppendAck, Command, Header, Record, SequencedRecord, StreamPosition},
 };
+
+// At the root, these names suggest the events of an application.
+#[doc(hidden)]
+pub use feed::{Event, EventKind, Events};
+
+/// The changes that a [`Feed`] reports, such as an appended record or a deleted stream.
+///
+/// For the events of an application, see [`typed`], or [`NewEvent`] and [`StoredEvent`].
+pub mod feed {
+    pub use crate::library::{Event, Events};
+    #[doc(inline)]
+    pub use crate::types::feed::EventKind;
+}
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/library.md")]

@@ -22,7 +22,7 @@ use crate::types::record::{Header, SequencedRecord};
 /// The changes of all streams of a basin, in one order.
 ///
 /// ```
-/// # use leat::{BasinConfig, EventKind, FeedConfig, FeedFilter, Leat, Record};
+/// # use leat::{BasinConfig, FeedConfig, FeedFilter, Leat, Record, feed::EventKind};
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let basin = Leat::open("memory:").await?.basin("my-orders")?;
 /// # basin.ensure(BasinConfig::event_store()).await?;
