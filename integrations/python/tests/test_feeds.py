@@ -340,6 +340,23 @@ class Deliveries(ServerCase):
             call("PATCH", path, change)
         self.assertEqual(self.receive(), [copy])
 
+    def test_a_reference_to_a_copy_needs_the_same_stream_and_stream_position(self) -> None:
+        self.feed.set_up()
+        ann = self.feed.for_stream("ann")
+        ann.append(paid(1) + paid(2))
+        first, second = self.post("$all", "events/query", {"query": PAID})["events"]
+
+        def receive(**changes: object) -> StoredEvent:
+            events = [first | {"data": None, "reference": True, **changes}]
+            message = json.dumps({"subscription_id": "saga", "basin": self.basin, "events": events})
+            return self.feed.receive_sqs(message, subscription="saga").events[0]
+
+        self.assert_fails("other_history", receive, position=second["position"])
+        self.assert_fails("other_history", receive, stream="bob")
+        self.assertEqual(receive().data, 1)
+        ann.erase(PAID)
+        self.assertTrue(receive().erased)
+
     def test_a_reference_is_delivered_with_a_warning(self) -> None:
         self.enable(bodies=False)
         self.subscribe()
@@ -348,6 +365,30 @@ class Deliveries(ServerCase):
             [event] = self.receive()
         self.assert_warnings(warnings, "only a reference")
         self.assertEqual(self.feed.for_stream(event.stream).last(as_of=event.stream_position).data, 1)
+
+
+class References(InMemory, FeedCase):
+    def check_delivery(self, subscribed: EventStream, other: EventStream) -> None:
+        """Only the subscribed client takes the reference, although all events have the same timestamp."""
+        types = []
+
+        def receive(headers: dict[str, str], body: bytes) -> None:
+            self.assert_fails("other_history", other.receive, headers, body, subscription="saga")
+            types.extend(event.type for event in subscribed.receive(headers, body, subscription="saga").events)
+
+        self.feed.set_up()
+        ann = self.feed.for_stream("ann")
+        ann.set_up()
+        subscribed.subscribe("saga", url="https://receiver.example/", query=[{"types": ["large"]}], batch_bytes=4_096)
+        ann.append([*paid(1), Event("large", data="x" * 5_000), *paid(2)])
+        self.store.deliver("saga", receive)
+        self.assertEqual(types, ["large"])
+
+    def test_the_feed_refuses_the_reference_of_a_stream(self) -> None:
+        self.check_delivery(self.feed.for_stream("ann"), self.feed)
+
+    def test_a_stream_refuses_the_reference_of_the_feed(self) -> None:
+        self.check_delivery(self.feed, self.feed.for_stream("ann"))
 
 
 class Concurrency(InMemory, FeedCase):

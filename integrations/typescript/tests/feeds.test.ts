@@ -424,6 +424,43 @@ for (const bodies of [true, false]) {
   });
 }
 
+test("a handler refuses the reference of another stream, although the timestamps are equal", async () => {
+  for (const [subscribed, other] of [
+    ["a", "$all"],
+    ["$all", "a"],
+  ] as const) {
+    const store = new MemoryStore();
+    const all = store.open({ stream: "$all" });
+    await all.forStream("a").setUp();
+    await all.forStream(subscribed).subscribe("saga", { url: HOOK, query: [{ types: ["large"] }], batchBytes: 4_096 });
+    await all.forStream("a").append([...paid(1), { type: "large", data: "x".repeat(5_000) }, ...paid(2)]);
+    const types: string[] = [];
+    const handlerOf = (name: string) => all.forStream(name).fetchHandler({ saga: ({ type }) => types.push(type) });
+    await store.deliver(async (request) => {
+      const delivery = { headers: request.headers, body: await request.clone().text() };
+      await assert.rejects(all.forStream(other).receive(delivery, { subscription: "saga" }), { code: "other_history" });
+      return handlerOf(subscribed)(request);
+    });
+    assert.deepEqual(types, ["large"]);
+  }
+});
+
+test("a reference to a copy needs the same stream and stream position", async (context) => {
+  const { all, basin } = new Bank(context);
+  await all.setUp();
+  await all.forStream("a").append(paid(1, 2));
+  const [first, second] = (await all.read(PAID)).events;
+  const receive = (changes: object) => {
+    const events = [{ ...first, data: undefined, reference: true, ...changes }];
+    return all.receiveSqs(JSON.stringify({ subscription_id: "saga", basin, events }), { subscription: "saga" });
+  };
+  await assert.rejects(receive({ position: second!.position }), { code: "other_history" });
+  await assert.rejects(receive({ stream: "b" }), { code: "other_history" });
+  assert.deepEqual((await receive({})).events, [first]);
+  await all.forStream("a").erase(PAID);
+  assert.equal((await receive({})).events[0]?.erased, true);
+});
+
 test("the option metadata, commands and batches also drop the names of the feed", async (context) => {
   const bank = new Bank(context);
   await bank.all.setUp();

@@ -62,9 +62,7 @@ def decode_event(found: dict[str, Any]) -> StoredEvent:
     }
     if "stream" in found:
         fields["timestamp"] = original_timestamp(found)
-        origin = origin_of(found)
-        if origin.get("leat-type") in ("record", "reference"):
-            fields["stream_position"] = int(origin["leat-seq-num"])
+        fields["stream_position"] = original_position(found)
     object.__setattr__(event, "__dict__", fields)
     if not has_data(event):
         note_presumed_tag(found["tags"])
@@ -80,6 +78,24 @@ def origin_of(found: dict[str, Any]) -> dict[str, str]:
 def original_timestamp(found: dict[str, Any]) -> int:
     """The time of an event in its own stream. The field `timestamp` of a copy is the time of its collection."""
     return int(origin_of(found).get("leat-timestamp", found["timestamp"]))
+
+
+def original_position(found: dict[str, Any]) -> int | None:
+    """The position that a copy in a feed has in its own stream, or `None` for any other event."""
+    origin = origin_of(found)
+    return int(origin["leat-seq-num"]) if origin.get("leat-type") in ("record", "reference") else None
+
+
+def have_same_origin(one: dict[str, Any], other: dict[str, Any]) -> bool:
+    """Whether two events have the same stream, position and time in their own stream.
+
+    The time alone is not enough, because all events of an append share it.
+    """
+    return (
+        one.get("stream") == other.get("stream")
+        and original_position(one) == original_position(other)
+        and original_timestamp(one) == original_timestamp(other)
+    )
 
 
 def is_reference(found: dict[str, Any]) -> bool:

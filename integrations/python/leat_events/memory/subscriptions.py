@@ -8,6 +8,7 @@ from itertools import takewhile
 from os import urandom
 from typing import NamedTuple
 
+from ..events.event_json import FEED_KEYS, origin_of
 from ..http.api import RECORDS_MAX, Json, compact
 from ..reactions.signatures import needing_cryptography
 from .agenda import Agenda, Item
@@ -179,6 +180,9 @@ def fitting(events: Iterable[Json], room: int) -> list[Json]:
 
 def reference_to(event: Json) -> Json:
     kept = {field: value for field, value in event.items() if field not in ("data", "data_base64", "metadata")}
+    # As in Leat, a reference to a copy keeps the metadata that names the original.
+    if origin := {name: value for name, value in origin_of(event).items() if name in FEED_KEYS}:
+        kept["metadata"] = origin
     return kept | {"reference": True}
 
 

@@ -14,7 +14,7 @@ from ..common.runtime import Runtime
 from ..common.surrogates import mended
 from ..common.types import Cursor, StoredEvent
 from ..errors import LeatError
-from ..events.event_json import original_timestamp
+from ..events.event_json import have_same_origin
 from ..events.routes import ERASED_CHOICES, LOST_CHOICES, Routes
 from ..http.api import Json
 from .subscriptions import check_name
@@ -135,10 +135,10 @@ class Reception:
             if error.code == "events_gone":
                 return gone
             raise
-        # A delivery does not name its stream, so the time must show that this is the same event.
+        # A delivery does not name its stream, so the position could belong to another event.
         # The placeholder of a repair need not have the time of its event.
         for event in page["events"]:
-            if event.get("lost") or original_timestamp(event) == original_timestamp(reference):
+            if event.get("lost") or have_same_origin(event, reference):
                 return dict(event)
         fact = f"The delivery refers to an event that {self._routes.name!r} does not have at position {position}"
         cause = "The subscription follows another stream, or this one was deleted or restored"

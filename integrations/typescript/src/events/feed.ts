@@ -24,6 +24,15 @@ export function withOrigin(event: Found): Found {
   return dated;
 }
 
+/**
+ * Whether two events have the same stream, position and time in their own stream. The time alone is not enough, because
+ * all events of an append share it. The time of collection does not count, because a resent event no longer has it.
+ */
+export function haveSameOrigin(one: Found, other: Found): boolean {
+  const [first, second] = [withOrigin(one), withOrigin(other)];
+  return (["stream", "streamPosition", "timestamp"] as const).every((field) => first[field] === second[field]);
+}
+
 /** Lets a new event take over the metadata of a copy. Leat would refuse the feed's own names. */
 export function withoutFeedKeys(event: NewEvent): NewEvent {
   const given = Object.entries(event.metadata ?? {});

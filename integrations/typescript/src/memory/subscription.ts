@@ -122,8 +122,8 @@ export class Subscription {
     const room = Math.min(batch_bytes, queue ? MESSAGE_BYTES_MAX : Infinity) - ENVELOPE_BYTES;
     const events: Stored[] = [];
     let bytes = 0;
-    for (const { event } of firstBatch(due, queue ? 1 : batch_events)) {
-      const sent = jsonBytes(event) > room ? referenceTo(event) : event;
+    for (const { event, origin } of firstBatch(due, queue ? 1 : batch_events)) {
+      const sent = jsonBytes(event) > room ? referenceTo(event, origin) : event;
       bytes += jsonBytes(sent) + 1;
       if (bytes > room && events.length > 0) break;
       events.push(sent);
@@ -193,8 +193,9 @@ function checked(settings: Settings, { group_by_tag: groupByTag, when }: Fixed, 
   return settings;
 }
 
-function referenceTo(event: Stored): Stored & { reference: true } {
-  return { ...event, data: undefined, data_base64: undefined, metadata: undefined, reference: true };
+/** As in Leat, a reference to a copy keeps the metadata that names the original. */
+function referenceTo(event: Stored, origin: Stored["metadata"]): Stored & { reference: true } {
+  return { ...event, data: undefined, data_base64: undefined, metadata: origin, reference: true };
 }
 
 function jsonBytes(value: unknown): number {

@@ -6,7 +6,7 @@ import type { Warnings } from "../common/warnings.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { withWholeCharacters } from "../events/data.js";
-import { warnAboutReference, withOrigin } from "../events/feed.js";
+import { haveSameOrigin, warnAboutReference, withOrigin } from "../events/feed.js";
 import type { Found } from "../events/found.js";
 import type { Reader } from "../events/pages.js";
 import type { Declarations } from "../events/stored-form.js";
@@ -111,14 +111,13 @@ export class Receiver {
   }
 
   async #read(sent: Sent): Promise<Sent> {
-    // A resent event of a feed no longer has the time of its collection.
     const { position, timestamp } = withOrigin(sent);
     try {
       const event = await this.#reader.at(position);
       // The placeholder of a repair need not have the timestamp of its event.
       if (event?.lost) return event;
       // A message can outlast its stream, and the position then belongs to another event.
-      if (!event || withOrigin(event).timestamp !== timestamp) throw this.#reader.otherHistory();
+      if (!event || !haveSameOrigin(event, sent)) throw this.#reader.otherHistory();
       return event;
     } catch (error) {
       if (hasCode(error, "events_gone")) return { position, timestamp, type: "", tags: [], expired: 1 };
