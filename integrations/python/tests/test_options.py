@@ -118,6 +118,20 @@ class Past(ClientCase):
         self.assertEqual(self.stream.last(A, until=latest), events[-2])
         self.assertRaisesRegex(TypeError, "until must be a datetime", self.stream.read, until=1)
 
+    def test_a_read_that_ends_before_its_cursor_does_not_move_it_back(self) -> None:
+        self.stream.append(add(1, 2, 4, 8))
+        after = self.stream.read(A, limit=3).cursor
+        for bounds in [
+            {"before": 0},
+            {"before": 2},
+            {"before": 3},
+            {"as_of": 0},
+            {"until": time_of(self.stream.last())},
+        ]:
+            for limit in [None, 1]:
+                batch = self.stream.read(A, after=after, limit=limit, **bounds)
+                self.assertEqual((batch.events, batch.cursor), ([], after), bounds)
+
     def test_the_end_of_catch_up_holds_on_later_pages(self) -> None:
         for _ in range(2):
             self.stream.append(add(*range(600)))

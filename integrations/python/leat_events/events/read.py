@@ -80,8 +80,13 @@ class Reader(Generic[D]):
         return list(map(self._decode, islice(self.routes.accepted(page["events"]), count_max)))
 
     async def forwards(self, after: Cursor, before: int | None, limit: int | None) -> Batch[D]:
-        if limit is None:
-            return await self._all(after, before)
+        batch = await (self._all(after, before) if limit is None else self._first(after, before, limit))
+        if before is not None and before < count_up_to(after.position):
+            # The page ends at `before`, and a read from there would repeat the events up to `after`.
+            return Batch(batch.events, Cursor(after.position, batch.cursor.history))
+        return batch
+
+    async def _first(self, after: Cursor, before: int | None, limit: int) -> Batch[D]:
         events: list[StoredEvent[D]] = []
         rest = Span(self.query, after, before)
         while True:
