@@ -29,7 +29,7 @@ from support import (
 )
 from test_subscriptions import Receivers
 
-from leat_events import Event, EventStream, MemoryStore, Model, StoredEvent
+from leat_events import Event, EventStream, LeatError, MemoryStore, Model, StoredEvent
 from leat_events.http.api import FOREVER
 from leat_events.memory.basin import MemoryBasin
 from leat_events.reactions.schedule import predecessors_of
@@ -212,6 +212,26 @@ class SetUp(ServerCase):
 
         with recorded_requests(enable_meanwhile):
             self.assertEqual(self.writes_of_set_up(), ["basins", "index"])
+
+    def test_it_warns_about_a_missing_index_that_the_token_may_not_create(self) -> None:
+        self.create_basin()
+        owner = self.feed
+        self.feed = self.with_token("", "read", "create-stream", "get-basin-config", "reconfigure-basin")
+        with recorded_warnings() as warnings:
+            self.feed.set_up()
+        self.assert_warnings(warnings, "has no index")
+        self.assertIn("does not permit `reconfigure-stream`", warnings[0])
+        owner.set_up()
+        self.feed = self.with_token("", "read", "get-basin-config")
+        self.assertEqual(self.writes_of_set_up(), [])
+
+    def test_it_creates_the_index_although_it_may_not_see_the_settings_of_the_basin(self) -> None:
+        def refuse_settings(sent: Sent) -> None:
+            if sent.method == "GET" and sent.target.endswith(f"/basins/{self.basin}"):
+                raise LeatError("refused", code="permission_denied")
+
+        with recorded_requests(refuse_settings):
+            self.assertEqual(self.writes_of_set_up(), ["basins", "feed", "index"])
 
     def test_a_restricted_token_gets_a_warning_unless_it_can_read_the_feed(self) -> None:
         self.create_basin()

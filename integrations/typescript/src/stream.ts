@@ -110,7 +110,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * For `$all`, it creates a basin that creates streams on append, and an indexed feed with history and infinite
    * retention. It changes no existing setting, and warns about each that differs. A token that may not do this gets a
-   * warning instead of an error, or none if it can read the feed.
+   * warning instead of an error. If it can read the feed, it is warned only about a missing index.
    *
    * @throws {LeatError} `permission_denied` if the token can neither create nor read the stream.
    */

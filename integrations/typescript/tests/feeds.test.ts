@@ -307,6 +307,29 @@ testOfLeat("beside a feed, setUp warns only if a restricted token cannot read it
   await assert.rejects(bank.open({ accessToken: "unknown" }).setUp(), { status: 401 });
 });
 
+testOfLeat("setUp warns about a missing index that the token may not create", async (context) => {
+  const bank = new Bank(context);
+  await bank.call("POST", "basins", { basin: bank.basin, config: { create_stream_on_append: true } });
+  const ops = ["read", "create-stream", "get-basin-config", "reconfigure-basin"];
+  for (const part of ["has no index", "does not permit `reconfigure-stream`"]) {
+    await (await bank.withToken(ops)).setUp();
+    bank.expectWarnings(part);
+  }
+  await bank.all.setUp();
+  await (await bank.withToken(ops)).setUp();
+  bank.expectWarnings();
+});
+
+testOfLeat("setUp creates the index although it may not see the settings of the basin", async (context) => {
+  const bank = new Bank(context);
+  const refusing = (target: string, init: RequestInit) =>
+    target.split("?")[0]!.endsWith(`/basins/${bank.basin}`) ? refuse(403, "permission_denied")() : fetch(target, init);
+  await bank.open({ fetch: refusing }).setUp();
+  await bank.all.setUp();
+  assert.deepEqual(bank.takeWrites(), []);
+  bank.expectWarnings();
+});
+
 testOfLeat("a tenant cannot read the feed", async (context) => {
   const bank = new Bank(context);
   await bank.all.setUp();

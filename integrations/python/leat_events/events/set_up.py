@@ -58,10 +58,21 @@ class SetUp:
         self._check_feed(feed)
         if config := await self._call_unless(Request("GET", self._basin_path), "permission_denied"):
             self._check_basin(config)
+        await self._ensure_index()
+
+    async def _ensure_index(self) -> None:
         page = await self._read(before=0, limit=1)
         # With a prefix in the token, the name means another stream.
-        if "edition" not in (page or {}) and not self._api.namespace:
+        if "edition" in (page or {}) or self._api.namespace:
+            return
+        try:
             await self._call_unless(Request("PUT", f"{self._routes.path}/index", self._in_basin), "stream_not_found")
+        except LeatError as error:
+            # Without a page, the index may well exist.
+            if page is None or error.code != "permission_denied":
+                raise
+            fact = f"The feed {FEED_NAME!r} has no index, and set_up may not create it"
+            self._warn(f"{fact}. Call set_up with a token that may. {error}")
 
     async def _enabled_feed(self) -> Json | None:
         """Returns the settings of the feed, or warns that it cannot have its name."""

@@ -31,8 +31,9 @@ export class FeedSetup {
       const feed = await this.#ensureFeed();
       if (!feed) return;
       this.#checkFeed(feed);
-      this.#checkBasin(await this.#call({ path: this.#basinPath }));
-      if (await this.#mayLackIndex()) await this.#call({ ...this.#ofStream("/index"), method: "PUT" });
+      const basin = await this.#call<Basin>({ path: this.#basinPath }).catch(ignoring("permission_denied"));
+      if (basin) this.#checkBasin(basin);
+      await this.#ensureIndex();
     } catch (error) {
       // A token that may not see the settings of streams learns only now that the name is taken.
       if (hasCode(error, "resource_already_exists")) return this.#warnAboutStream();
@@ -87,15 +88,27 @@ export class FeedSetup {
     return Boolean(await config.catch(ignoring("basin_not_found", "stream_not_found", "permission_denied")));
   }
 
+  async #ensureIndex(): Promise<void> {
+    const need = await this.#needForIndex();
+    if (need === "none") return;
+    try {
+      await this.#call({ ...this.#ofStream("/index"), method: "PUT" });
+    } catch (error) {
+      if (need === "unknown" || !(error instanceof LeatError) || error.code !== "permission_denied") throw error;
+      const fact = `The feed "${FEED_NAME}" has no index, and setUp may not create it.`;
+      this.#warn(`${fact} Call setUp with a token that may. ${error.message}`);
+    }
+  }
+
   /** Only an indexed stream has an edition. With a tenant's token, the name means another stream. */
-  async #mayLackIndex(): Promise<boolean> {
+  async #needForIndex(): Promise<"certain" | "unknown" | "none"> {
     const request = { ...this.#ofStream("/events", { before: 0, limit: 1 }), expects: "events" };
     try {
       const { body, headers } = await this.#client.connection.call<Page>(request);
-      return body.edition === undefined && namespaceOf(headers) === undefined;
+      return body.edition === undefined && namespaceOf(headers) === undefined ? "certain" : "none";
     } catch (error) {
-      if (hasCode(error, "permission_denied")) return true;
-      if (hasCode(error, "stream_not_found")) return false;
+      if (hasCode(error, "permission_denied")) return "unknown";
+      if (hasCode(error, "stream_not_found")) return "none";
       throw error;
     }
   }
