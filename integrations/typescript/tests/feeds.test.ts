@@ -7,7 +7,7 @@ import { test } from "node:test";
 import type { TestContext } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { EventStream } from "leat-events";
-import type { LeatError, Model, NewEvent, Options, ReadEvent } from "leat-events";
+import type { LeatError, Model, NewEvent, Options, Query, ReadEvent } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { accessToken, gate, loseResponse, memory, range, refuse, testOfLeat, url } from "./support.js";
 
@@ -446,6 +446,60 @@ for (const bodies of [true, false]) {
     bank.expectWarnings(...warnings);
   });
 }
+
+test("a query of the feed can name a stream, also for a saved state and an erasure", async (context) => {
+  const bank = new Bank(context);
+  const { all } = bank;
+  await all.setUp();
+  await all.forStream("a").append(paid(...range(1_000).map(() => 1)));
+  await all.forStream("b").append(paid(2));
+  const sumOf = (stream: string) => ({ ...sum, query: [{ types: ["paid"], stream }] });
+  for (const client of [all, bank.open()]) {
+    assert.deepEqual([await client.state(sumOf("a")), await client.state(sumOf("b"))], [1_000, 2]);
+  }
+  assert.equal((await all.matching([{ types: ["paid"], stream: "a" }]).last()).event?.stream, "a");
+  assert.equal((await all.erase([{ stream: "b" }])).events, 1);
+  assert.equal(await all.state(sum), 1_000);
+  bank.expectWarnings("forStream(name).erase");
+});
+
+test("only a query of the feed can name a stream, and that of a link cannot", async (context) => {
+  const { all } = new Bank(context);
+  await all.setUp();
+  const account = all.forStream("a");
+  const query = [{ types: ["paid"], stream: "a" }];
+  await assert.rejects(account.read(query), { code: "stream_not_found" });
+  await account.append(paid(1));
+  const { cursor } = await account.read();
+  for (const call of [
+    () => account.read(query),
+    () => account.append(paid(1), { failIfEventsMatch: query, after: cursor }),
+    () => account.erase(query),
+    () => account.subscribe("saga", { url: "http://127.0.0.1:1/", query }),
+    () => all.link(query),
+  ]) {
+    await assert.rejects(call, { code: "invalid", message: /`stream`/ });
+  }
+});
+
+test("a query with another stream is another query of a subscription", async (context) => {
+  const bank = new Bank(context);
+  await bank.all.setUp();
+  const subscribe = (query: Query, changeQuery?: true) =>
+    bank.all.subscribe("saga", { url: "http://127.0.0.1:1/", query, changeQuery });
+  const patches = () => bank.takeWrites().filter((request) => request.startsWith("PATCH")).length;
+  await subscribe([{ types: ["paid"], stream: "a" }]);
+  await subscribe([{ stream: "a", types: ["paid"] }]);
+  await assert.rejects(subscribe([{ types: ["paid"], stream: "b" }]), { code: "other_subscription" });
+  assert.equal(patches(), 0);
+  await subscribe([{ types: ["paid"], stream: "b" }], true);
+  await subscribe([{ stream: "b" }], true);
+  assert.equal(patches(), 2);
+  bank.expectWarnings();
+  await subscribe([], true);
+  bank.expectWarnings("loses its query");
+  await bank.all.unsubscribe("saga");
+});
 
 test("a handler refuses the reference of another stream, although the timestamps are equal", async () => {
   for (const [subscribed, other] of [

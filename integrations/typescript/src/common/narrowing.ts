@@ -21,7 +21,11 @@ export type OfType<E extends AnyEvent, Type extends E["type"]> = E extends { typ
     : E & { type: Type };
 
 /** A query in which each item names its types. */
-export type TypedQuery<Type extends string = string> = readonly { types: readonly Type[]; tags?: readonly string[] }[];
+export type TypedQuery<Type extends string = string> = readonly {
+  types: readonly Type[];
+  tags?: readonly string[];
+  stream?: string;
+}[];
 
 /**
  * A model that applies only some of the events of a stream. Unlike `Model`, it refuses a query item without `types`,

@@ -74,7 +74,12 @@ export type ReadEvent<E extends AnyEvent = AnyEvent, OnErased extends "deliver" 
 export type Query<Type extends string = string> = readonly QueryItem<Type>[];
 
 /** Matches the events that have one of the `types` and all `tags`. */
-export type QueryItem<Type extends string = string> = { types?: readonly Type[]; tags?: readonly string[] };
+export type QueryItem<Type extends string = string> = {
+  types?: readonly Type[];
+  tags?: readonly string[];
+  /** In a feed, the stream from which the event comes. */
+  stream?: string;
+};
 
 /**
  * Folds the events of the type `E` that match a query into a `State`.

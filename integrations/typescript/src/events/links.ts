@@ -3,7 +3,7 @@
 import type { Link, LinkOptions, Query } from "../common/types.js";
 import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, LeatError } from "../errors.js";
 import type { Client } from "./client.js";
-import { matchesEverything, queryOfLink } from "./queries.js";
+import { matchesWholeStream, queryOfLink } from "./queries.js";
 
 export async function createLink(client: Client, query: Query, options: LinkOptions): Promise<Link> {
   const { connection, declarations } = client;
@@ -11,7 +11,7 @@ export async function createLink(client: Client, query: Query, options: LinkOpti
   checkOptions("link", options, ["expiresIn", "signal"]);
   // JSON turns NaN into null, which would mean an hour.
   checkWholeNumber("expiresIn", options.expiresIn, 0);
-  if (matchesEverything(query)) {
+  if (matchesWholeStream(query)) {
     throw new TypeError("Each item in the query of a link needs a type or a tag, or the link would read all events.");
   }
   const { url, basin, stream } = client.options;

@@ -6,18 +6,31 @@ import { claimsOf } from "../http/link.js";
 /** An item of a condition, which fails if more than `tolerate` events match it. */
 export type ConditionItem = QueryItem & { tolerate?: number };
 
-export function matches({ types, tags }: QueryItem, event: NewEvent): boolean {
+/** Only an event of a feed has a `stream`. */
+type Candidate = NewEvent & { stream?: string };
+
+export function matches({ types, tags, stream }: QueryItem, event: Candidate): boolean {
+  if (stream && stream !== event.stream) return false;
   const hasType = !types?.length || types.includes(event.type);
   return hasType && (tags ?? []).every((tag) => event.tags?.includes(tag));
 }
 
-export function matchesQuery(query: Query, event: NewEvent): boolean {
+export function matchesQuery(query: Query, event: Candidate): boolean {
   return itemsOf(query).some((item) => matches(item, event));
 }
 
 /** Whether no event can fail to match. */
 export function matchesEverything(query: Query): boolean {
-  return itemsOf(query).some((item) => !item?.types?.length && !item?.tags?.length);
+  return itemsOf(query).some((item) => lacksTypesAndTags(item) && !item?.stream);
+}
+
+/** Whether the query matches all events of at least one stream. */
+export function matchesWholeStream(query: Query): boolean {
+  return itemsOf(query).some(lacksTypesAndTags);
+}
+
+function lacksTypesAndTags(item: QueryItem): boolean {
+  return !item?.types?.length && !item?.tags?.length;
 }
 
 /** A text that is equal for queries that differ only in order and repeats. */
@@ -45,12 +58,12 @@ export function isSameItem(one: QueryItem, other: QueryItem): boolean {
   return canonicalItem(one) === canonicalItem(other);
 }
 
-function canonicalItem({ types, tags }: QueryItem): string {
-  return JSON.stringify([types, tags].map((terms) => [...new Set(terms)].sort()));
+function canonicalItem({ types, tags, stream }: QueryItem): string {
+  return JSON.stringify([[...new Set(types)].sort(), [...new Set(tags)].sort(), stream ?? null]);
 }
 
 /** The query in the claims of a link, if it has one. Releases that cannot enforce it refuse such claims. */
 export function queryOfLink(link: string): Query | undefined {
   const query = claimsOf(link)?.events?.query;
-  return Array.isArray(query) && !matchesEverything(query) ? query : undefined;
+  return Array.isArray(query) && !matchesWholeStream(query) ? query : undefined;
 }

@@ -1,7 +1,8 @@
 // The streams, the feed and the subscriptions of one basin in memory.
 
+import type { Query } from "../common/types.js";
 import { FEED_NAME } from "../events/feed.js";
-import { checkName, Refusal, taken } from "./checks.js";
+import { checkName, namesStream, Refusal, taken } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { Log } from "./log.js";
 import type { Subscription } from "./subscription.js";
@@ -45,9 +46,9 @@ export class Basin {
     return log;
   }
 
-  /** A stream that an append would create counts as empty, except for one with the name of the feed. */
-  logForRead(name: string): Log {
-    if (this.has(name) || !this.createsOnAppend || name === FEED_NAME) return this.log(name);
+  /** A stream that an append would create counts as empty, unless its name or the query asks for a feed. */
+  logForRead(name: string, query: Query): Log {
+    if (this.has(name) || !this.createsOnAppend || name === FEED_NAME || namesStream(query)) return this.log(name);
     const log = this.#awaited.get(name) ?? new Log(name, this.#feed);
     this.#awaited.set(name, log);
     return log;

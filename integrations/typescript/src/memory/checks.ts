@@ -1,7 +1,7 @@
 // Parses requests, and refuses them with the statuses and codes of Leat.
 
 import { fromBase64, toBase64, utf8 } from "../common/bytes.js";
-import type { NewEvent } from "../common/types.js";
+import type { NewEvent, Query } from "../common/types.js";
 import { faultOfDueTime, roundedUp } from "../events/due-time.js";
 import type { StoredDueTime } from "../events/due-time.js";
 import type { ConditionItem } from "../events/queries.js";
@@ -104,7 +104,9 @@ export function parseQuery(given: unknown[] | undefined): ConditionItem[] {
 }
 
 export function parseCondition(given: unknown[] = []): ConditionItem[] {
-  const items = given.map((item) => fieldsOf(item, { types: "texts", tags: "texts", tolerate: "number" }));
+  const items = given.map((item) =>
+    fieldsOf(item, { types: "texts", tags: "texts", stream: "text", tolerate: "number" }),
+  );
   const names = items.flatMap(({ types = [], tags = [] }) => [...types, ...tags]);
   for (const name of names) checkName("a type or tag in a query", name);
   checkRange("the items of a query", items.length, 0, QUERY_ITEMS_MAX);
@@ -112,6 +114,10 @@ export function parseCondition(given: unknown[] = []): ConditionItem[] {
   checkRange("the bytes of a query", utf8(names.join("")).length, 0, QUERY_BYTES_MAX);
   checkRange("the events that a condition tolerates", sum(items.map(({ tolerate = 0 }) => tolerate)), 0, TOLERATED_MAX);
   return items;
+}
+
+export function namesStream(query: Query): boolean {
+  return query.some(({ stream }) => stream !== undefined);
 }
 
 export function parseEvents(given: unknown[]): Event[] {

@@ -2,7 +2,7 @@
 
 import { toBase64Url, utf8 } from "../common/bytes.js";
 import type { Query, QueryItem } from "../common/types.js";
-import { checkRange, fieldsOf, parseQuery, Refusal, required } from "./checks.js";
+import { checkRange, fieldsOf, invalid, namesStream, parseQuery, Refusal, required } from "./checks.js";
 import { randomId } from "./log.js";
 
 const LIFETIME_SECS = 3_600;
@@ -29,6 +29,7 @@ export class Links {
       ...(prefix === undefined ? { stream: required(stream, "stream") } : { prefix }),
       query: parseQuery(required(query, "query")),
     };
+    if (namesStream(events.query)) throw invalid("the items in the query of a link cannot name a `stream`");
     const claims = { events, exp: Math.floor(nowMs / 1_000) + (expires_in ?? LIFETIME_SECS) };
     const link = `memory.${toBase64Url(utf8(JSON.stringify(claims)))}.${randomId()}`;
     this.#issued.set(link, claims);

@@ -8,7 +8,7 @@ import type { Page } from "../events/pages.js";
 import { matchesEverything, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
 import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
-import { parseCondition, parseEvents, parseQuery, Refusal, required, START } from "./checks.js";
+import { namesStream, parseCondition, parseEvents, parseQuery, Refusal, required, START } from "./checks.js";
 import type { Event } from "./checks.js";
 import type { Clock } from "./clock.js";
 import { Marks } from "./marks.js";
@@ -96,6 +96,7 @@ export class Log {
       return this.#appendNew(events, clock);
     }
     const items = parseCondition(condition.fail_if_events_match);
+    this.checkQuery(items);
     const id = events[0]?.id;
     if (id === undefined && items.some(({ tolerate }) => tolerate)) {
       throw invalid("with `tolerate`, the first event needs an `id`");
@@ -153,6 +154,7 @@ export class Log {
     if (this.isFeed && (read.fromTime ?? read.until) !== undefined) {
       throw invalid("a feed cannot be read by time: read its streams, or use `after` and `before`");
     }
+    this.checkQuery(read.query);
     const isSlice = read.limit !== undefined && read.history === undefined && read.waitSecs === undefined;
     this.checkCursor(isSlice ? undefined : read.after, read.history);
     const deadline = performance.now() + 1_000 * (read.waitSecs ?? 0);
@@ -178,6 +180,7 @@ export class Log {
     const query = parseQuery(required(given.query, "query"));
     const position = required(given.position, "position");
     const data = required(given.data, "data");
+    this.checkQuery(query);
     checkName("the name of a state", name);
     checkRange("the bytes of a state", utf8(JSON.stringify(data)).length, 0, STATE_BYTES_MAX);
     if (checkedId("edition", required(given.edition, "edition")) !== this.#edition) {
@@ -191,6 +194,7 @@ export class Log {
     const given = fieldsOf(body, { query: "list", dry_run: "flag", confirm_all: "flag" });
     if (!given.query) throw invalid("an erasure in memory needs a `query`");
     const query = parseQuery(given.query);
+    this.checkQuery(query);
     if (matchesEverything(query) && !given.confirm_all && !given.dry_run) {
       throw invalid('this query matches every event: to erase all of them, add `"confirm_all":true`');
     }
@@ -276,6 +280,10 @@ export class Log {
     return this.#entries.find(({ event }) => event.timestamp >= timestamp)?.event.position ?? this.tail;
   }
 
+  checkQuery(query: Query): void {
+    if (!this.isFeed && namesStream(query)) throw invalid("only a query for a feed can name a `stream`: leave it out");
+  }
+
   checkCursor(after: number | undefined, history: string | undefined): void {
     if (history !== undefined && checkedId("history", history) !== this.history) {
       throw new Refusal(409, "other_history", "the stream has another `history`: read the events again");
@@ -350,7 +358,7 @@ function checkedId(name: string, id: string): string {
 
 /** As in Leat, the order of items, types and tags is a part of the key. */
 function stateKey(name: string, query: Query): string {
-  return JSON.stringify([name, query.map(({ types = [], tags = [] }) => [types, tags])]);
+  return JSON.stringify([name, query.map(({ types = [], tags = [], stream }) => [types, tags, stream])]);
 }
 
 /** Only a read that has sent -1 gets it back. */

@@ -125,7 +125,7 @@ export class Routes {
       read.checkAccess = permit;
       read.state = undefined;
     }
-    const log = this.#basin(basin).logForRead(stream);
+    const log = this.#basin(basin).logForRead(stream, query);
     if (parameters.has("types") && !log.isFeed) throw invalid("`types` filters a feed, and this stream is none");
     return Response.json(await log.read(read, signal));
   }

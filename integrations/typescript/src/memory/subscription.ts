@@ -63,6 +63,7 @@ export class Subscription {
     this.#basin = basin;
     this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag, when };
     this.#log = logOf(this.#fixed.stream);
+    this.#log.checkQuery(this.#fixed.query);
     this.settings = checked(settings, this.#fixed, this.#log);
     this.#log.checkCursor(undefined, history);
     checkRange("`position`", position, 0, this.#log.tail);
@@ -79,6 +80,7 @@ export class Subscription {
     const { query, ...changes } = fieldsOf(body, { ...CHANGEABLE, query: FIXED.query });
     const removed = Object.entries(body as object).flatMap(([field, value]) => (value === null ? [field] : []));
     const nextQuery = query || removed.includes("query") ? parseQuery(query) : undefined;
+    if (nextQuery) this.#log.checkQuery(nextQuery);
     const isNewUrl = changes.url !== undefined && changes.url !== this.settings.url;
     if (isNewUrl && Object.keys(this.settings.headers ?? {}).length > 0 && !changes.headers) {
       throw invalid("a new `url` needs the `headers` again, or `{}` to remove them");

@@ -5,7 +5,7 @@ import type { AnyEvent, Query } from "../common/types.js";
 import { checkOptions } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { withoutCopiedTag } from "../events/command-tag.js";
-import { isQuery, itemsOf, matchesEverything } from "../events/queries.js";
+import { isQuery, itemsOf, matchesWholeStream } from "../events/queries.js";
 import { DEFAULT_TIMEOUT_MS } from "../http/retries.js";
 import { checkSchema } from "./guards.js";
 import type { ViewDefinition } from "./view.js";
@@ -81,7 +81,7 @@ export function checkDefinition<E extends AnyEvent, Db>(given: ViewDefinition<E,
   }
   checkSchema(schema);
   const items = structuredClone(itemsOf(query).map(withoutCopiedTag));
-  if (matchesEverything(items)) items.push(ALL_EVENTS);
+  if (matchesWholeStream(items)) items.push(ALL_EVENTS);
   return { name, version, query: items, schema, apply, erase, from, badEvents, hashCode, timeoutMs, onProgress };
 }
 
