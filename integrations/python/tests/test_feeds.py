@@ -133,6 +133,23 @@ class Family(FeedCase):
         self.ann.erase(PAID)
         self.assertEqual(column(self.feed), [2])
 
+    def test_an_erasure_in_the_feed_leaves_out_the_creation_of_a_stream(self) -> None:
+        self.ann.append(paid(1))
+        self.bob.append(paid(2))
+        created = [event.position for event in self.feed.read().events if not event.type]
+        self.assertEqual(len(created), 2)
+        with recorded_warnings():
+            self.assertEqual(self.feed.erase(positions=created).events, 0)
+            self.assertEqual(self.feed.erase([{"stream": "ann"}]).events, 1)
+            self.assertEqual(self.feed.erase([{}], confirm_all=True).events, 1)
+        self.assertEqual([event.data for event in self.feed.read().events], [None] * 4)
+        self.assertEqual([event.type for event in self.feed.read().events if event.erased], ["paid"] * 2)
+
+    def test_a_link_and_the_read_of_a_missing_stream_cannot_name_a_stream(self) -> None:
+        query = [{"types": ["paid"], "stream": "ann"}]
+        self.assertIn("`stream`", str(self.assert_fails("invalid", self.feed.link, query)))
+        self.assert_fails("stream_not_found", self.ann.read, query)
+
     def test_each_way_to_append_drops_the_names_of_the_feed(self) -> None:
         self.ann.append([Event("paid", data=1, metadata={"trace": "t"})])
         metadata = self.feed.last(PAID).metadata

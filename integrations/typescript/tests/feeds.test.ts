@@ -190,6 +190,17 @@ test("commands wait for those on their own stream, and for no others", async (co
   assert.deepEqual(saw, [0, 1, 2]);
 });
 
+test("a refused first append creates no stream", async (context) => {
+  const { all } = new Bank(context);
+  await all.setUp();
+  const account = all.forStream("a");
+  await assert.rejects(account.append([{ type: "paid", data: 1, metadata: { tag: "x" } }]), { code: "invalid" });
+  const foreign = { failIfEventsMatch: PAID, after: { position: 0, history: "0123456789abcdef" } };
+  await assert.rejects(account.append(paid(1), foreign), { code: "other_history" });
+  assert.equal((await account.read()).cursor.history, null);
+  assert.deepEqual((await all.read()).events, []);
+});
+
 test("a watch of a missing stream sees its first event", async (context) => {
   const { all } = new Bank(context);
   await all.setUp();

@@ -7,7 +7,7 @@ from ..events.routes import FEED_NAME
 from ..http.api import FOREVER, Json
 from .clock import Clock
 from .feed import MemoryFeed
-from .limits import RefusalError
+from .limits import RefusalError, names_stream
 from .stream import MemoryStream
 
 
@@ -41,7 +41,8 @@ class MemoryBasin:
         return {"name": FEED_NAME, "state": "active", "history": True, "bodies": True, **FOREVER}
 
     def page(self, name: str, query: Query, parameters: Mapping[str, str]) -> Json:
-        if self._awaits_first_append(name):
+        # A query that names a stream needs a feed, which never counts as empty.
+        if self._awaits_first_append(name) and not names_stream(query):
             return MemoryStream().page(query, parameters) | {"history": None}
         return self.stream(name).page(query, parameters)
 

@@ -1,6 +1,6 @@
 """The feed of a basin in memory."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from ..common.types import Query, StoredEvent
@@ -47,6 +47,10 @@ class MemoryFeed(MemoryStream):
         if parameters.keys() & {"from_time", "until"}:
             raise invalid("a feed cannot be read by time: read one of its streams, or use positions")
         return super().page(query, parameters)
+
+    def selected(self, erasure: Json) -> Iterator[StoredEvent]:
+        """The creation of a stream has no content to erase."""
+        return (event for event in super().selected(erasure) if event.metadata["leat-type"] == "record")
 
     def check_query(self, query: Query) -> None:
         check_query(query)

@@ -49,6 +49,10 @@ def check_query(query: Sequence[QueryItem]) -> None:
     check_count(len("".join(names).encode()), 0, QUERY_BYTES_MAX, "the bytes of the types and tags of a query")
 
 
+def names_stream(query: Sequence[QueryItem]) -> bool:
+    return any("stream" in item for item in query)
+
+
 def checked_event(given: Json) -> Event:
     """The event of an append, with its data as a read returns it."""
     metadata = given.get("metadata", {})

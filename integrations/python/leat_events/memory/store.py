@@ -15,7 +15,7 @@ from ..http.api import Json
 from ..http.connections import Message, Response
 from .basin import MemoryBasin
 from .clock import Clock
-from .limits import RefusalError, check_count, check_query
+from .limits import RefusalError, check_count, check_query, invalid, names_stream
 from .receivers import Outcome, Recipient, outcome_of
 from .stream import MemoryStream
 from .subscriptions import Call, MemorySubscription, Signer
@@ -234,6 +234,8 @@ class MemoryStore:
 
     def _link(self, body: Json) -> Json:
         check_query(body["query"])
+        if names_stream(body["query"]):
+            raise invalid("the items in the query of a link cannot name a `stream`")
         check_count(body["expires_in"], 1, LINK_SECONDS_MAX, "`expires_in`")
         expires_at = datetime.fromtimestamp(self._clock.now_ms // 1_000 + body["expires_in"], UTC)
         return {"link": "memory", "expires_at": f"{expires_at:%Y-%m-%dT%H:%M:%SZ}"}

@@ -23,6 +23,7 @@ from .limits import (
     check_query,
     checked_event,
     invalid,
+    names_stream,
     size_of,
 )
 from .selection import select_new
@@ -112,7 +113,7 @@ class MemoryStream:
 
     def check_query(self, query: Query) -> None:
         check_query(query)
-        if any("stream" in item for item in query):
+        if names_stream(query):
             raise invalid("only a query for a feed can name a `stream`: leave it out")
 
     def page(self, query: Query, parameters: Mapping[str, str]) -> Json:

@@ -3,8 +3,9 @@
 import type { Query } from "../common/types.js";
 import { FEED_NAME } from "../events/feed.js";
 import { checkName, namesStream, Refusal, taken } from "./checks.js";
-import type { Clock } from "./clock.js";
+import { Clock } from "./clock.js";
 import { Log } from "./log.js";
+import type { Receipt } from "./log.js";
 import type { Subscription } from "./subscription.js";
 
 export class Basin {
@@ -54,11 +55,15 @@ export class Basin {
     return log;
   }
 
-  logForAppend(name: string): Log {
-    if (this.createsOnAppend && !this.has(name)) this.createStream(name);
+  append(name: string, body: unknown): Receipt {
+    if (this.createsOnAppend && !this.has(name)) {
+      // A refused append must create nothing, so it is first tried on a log that is thrown away.
+      new Log(name, new Log(FEED_NAME)).append(body, new Clock());
+      this.createStream(name);
+    }
     const log = this.log(name);
     if (log.isFeed) throw new Refusal(403, "permission_denied", `stream \`${name}\` is a feed, which can only be read`);
-    return log;
+    return log.append(body, this.#clock);
   }
 
   wakeFollowers(): void {

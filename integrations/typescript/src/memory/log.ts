@@ -22,7 +22,7 @@ const LARGE_PAGE_BYTES_MAX = 4 << 20;
 export type Stored = Event & { position: number; timestamp: number; erased?: true; stream?: string };
 /** `copy` is the event's entry in the feed, and there `origin` is the metadata that the feed has added. */
 export type Entry = { event: Stored; bytes: number; arrivalMs: number; copy?: Entry; origin?: Record<string, string> };
-type Receipt = { first: number; last: number; isRepeat: boolean; warning?: string };
+export type Receipt = { first: number; last: number; isRepeat: boolean; warning?: string };
 
 export type Read = {
   query: Query;

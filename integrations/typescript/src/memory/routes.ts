@@ -96,7 +96,7 @@ export class Routes {
         this.#log(basin, name);
         return Response.json(FOREVER);
       case "POST streams/*/events": {
-        const { isRepeat, ...receipt } = this.#basin(basin).logForAppend(name).append(body, this.#clock);
+        const { isRepeat, ...receipt } = this.#basin(basin).append(name, body);
         return Response.json(receipt, { headers: isRepeat ? { "leat-repeat": "true" } : {} });
       }
       case "PUT streams/*/state":
