@@ -149,8 +149,10 @@ class AsyncEventStream(Handlers):
     def for_stream(self, name: str) -> Self:
         """Returns a client for another stream of the basin. It sends no request, so call it whenever you need one.
 
-        It shares the options, connections, cached states and turns of this client, but not its views. You need not
-        close it, and closing it ends only its own calls. Closing the client that you have constructed closes all.
+        It shares the options, connections, cached states and turns of this client, but opens its own views. So if it
+        has any, either reuse it or close it, which removes their temporary tables. Otherwise you need not close it.
+
+        Closing it ends only its own calls. Closing the client that you have constructed ends the calls of all.
 
         Raises `ValueError` for a wrong name.
 

@@ -1,6 +1,7 @@
 // Views in a process that serves many tenants.
 
 import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
 import { existsSync, readdirSync } from "node:fs";
 import { MemoryStore } from "leat-events/memory";
 import { range } from "../support.js";
@@ -98,4 +99,22 @@ test("two stores that share a folder cause a warning, which names no release of 
   const warnings = warn.mock.calls.map((call) => call.arguments[0]).join("\n");
   assert.match(warnings, /share its tables.*two stores/);
   assert.doesNotMatch(warnings, /Leat \d/);
+});
+
+inEachPlace((place) => {
+  test("each client of forStream has its own view, and its erasure reaches the view of the feed", async () => {
+    const { open, view } = await setUpView(place);
+    const all = open(undefined, { basin: `test-${randomUUID().slice(0, 8)}`, stream: "$all" });
+    await all.setUp();
+    const [first, second] = [all.forStream("first"), all.forStream("second")];
+    const readAll = () => Promise.all([all, first, second].map((client) => names(client, view)));
+    assert.deepEqual(await readAll(), [[], [], []]);
+    await first.append([{ type: "joined", data: "ann" }]);
+    assert.deepEqual(await readAll(), [["ann"], ["ann"], []]);
+    await second.append([{ type: "joined", data: "bob" }]);
+    assert.deepEqual(await readAll(), [["ann", "bob"], ["ann"], ["bob"]]);
+    await all.forStream("first").erase([{ types: ["joined"] }]);
+    assert.deepEqual(await readAll(), [["bob"], [], ["bob"]]);
+    for (const client of [all, first, second]) await client.close();
+  });
 });
