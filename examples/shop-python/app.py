@@ -70,7 +70,7 @@ def explain(error: Exception) -> tuple[int, str]:
     if isinstance(error, RefusalError):
         return 409, str(error)
     if isinstance(error, LeatError) and error.code == "id_in_use":
-        return 409, "there is another order with this id"
+        return 409, "there is another order or announcement with this id"
     if isinstance(error, UnknownOutcomeError) or (isinstance(error, LeatError) and error.is_temporary()):
         return 503, "this may or may not have worked. Reload the page, which does nothing twice"
     return 500, "the shop has failed"

@@ -11,15 +11,21 @@ from models import exists
 APPEND_EVENTS_MAX = 1_000
 
 
-async def announce(shop: AsyncEventStream, show: str, starts_at: datetime) -> None:
-    """Sets or moves the start of a show. The declaration makes this event a timer."""
+async def announce(shop: AsyncEventStream, show: str, starts_at: datetime, request_id: str) -> None:
+    """Sets or moves the start of a show. The declaration makes this event a timer.
+
+    A retry has the same `request_id`, so it stores nothing, and cannot undo a newer move.
+    """
+    data = Announced(show, starts_at.astimezone(UTC))
 
     def decision(is_scheduled: bool) -> list[Event]:
         if not is_scheduled:
             raise RefusalError(f"there is no show {show}")
-        return [SHOP.event(Announced(show, starts_at.astimezone(UTC)))]
+        return [SHOP.event(data)]
 
-    await shop.decide(exists([SCHEDULED.item(f"show:{show}")]), decision)
+    model = exists([SCHEDULED.item(f"show:{show}")])
+    # The prefix keeps this id apart from those of orders, which visitors choose.
+    await shop.decide(model, decision, command_id=f"announce:{request_id}", command_name="announce", input=data)
 
 
 async def list_guests(shop: AsyncEventStream, start: Announced) -> None:

@@ -43,8 +43,8 @@ async def schedule(shop: StaffShop, show: Name, seats: Count, cents: Count) -> R
 
 
 @routes.post("/starts")
-async def set_start(shop: StaffShop, show: Name, start: UtcTime) -> Response:
-    await announce(shop, show, start)
+async def set_start(shop: StaffShop, show: Name, start: UtcTime, announcement: Id) -> Response:
+    await announce(shop, show, start, announcement)
     return redirect("/staff")
 
 

@@ -69,6 +69,24 @@ test("a session of the staff ends with a new password, and after eight hours", a
   assert.equal((await visit(app, "/staff", cookie)).status, 303);
 });
 
+test("a late retry of an announcement stores nothing, and does not move the show back", async () => {
+  const { shop, app } = openSite();
+  await schedule(shop, "jazz", 1, PRICE);
+  const { cookie } = await visit(app, "/staff/login", "", { password: "password" });
+  async function formFor(start: string): Promise<Record<string, string>> {
+    const { text } = await visit(app, "/staff", cookie);
+    return { show: "jazz", start, announcement: /name="announcement" value="(.+?)"/.exec(text)?.[1] ?? "" };
+  }
+  const [first, second] = [await formFor("2040-05-02T20:00"), await formFor("2040-05-09T20:00")];
+  for (const form of [first, first, second, first, await formFor(first.start)]) {
+    assert.equal((await visit(app, "/staff/starts", cookie, form)).status, 303);
+  }
+  const { events } = await shop.matching([{ types: ["announced"] }]).read();
+  const days = events.map(({ data }) => new Date(data.startsAt).getUTCDate());
+  assert.deepEqual(days, [2, 9, 2]);
+  assert.equal((await visit(app, "/staff/starts", cookie, { ...first, start: second.start })).status, 409);
+});
+
 test("the pages of a long list have each show and each order once", async () => {
   const { shop, app } = openSite();
   const { cookie } = await visit(app, "/register", "", { email: "ann@example.com" });

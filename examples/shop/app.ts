@@ -56,7 +56,7 @@ function answerError(error: Error, c: Context): Response | Promise<Response> {
   if (error instanceof HTTPException) return error.res ?? c.html(errorPage(error.message), error.status);
   if (error instanceof Refusal) return c.html(errorPage(error.message), 409);
   if (error instanceof LeatError && error.code === "id_in_use") {
-    return c.html(errorPage("there is another order with this id"), 409);
+    return c.html(errorPage("there is another order or announcement with this id"), 409);
   }
   console.error(error);
   if (error instanceof UnknownOutcomeError || isOutage(error)) {

@@ -100,6 +100,7 @@ export function staffPage(shows: { show: string }[], revenue: Revenue[], best: S
       <h2>Announce its start</h2>
       <p>Guests who have paid by the day before get a reminder.</p>
       <form method="post" action="/staff/starts">
+        <input type="hidden" name="announcement" value="${randomUUID()}" />
         <label
           >Show
           <select name="show" required>

@@ -5,12 +5,21 @@ import type { Shop, Start } from "./events.ts";
 
 const APPEND_EVENTS_MAX = 1_000;
 
-/** Sets or moves the start of a show. The declaration makes this event a timer. */
-export async function announce(shop: Shop, show: string, startsAt: Date): Promise<void> {
-  await shop.decide([{ types: ["scheduled"], tags: [`show:${show}`] }], (events) => {
-    if (events.length === 0) throw new Refusal(`there is no show ${show}`);
-    return [{ type: "announced", data: { show, startsAt: startsAt.toISOString() } }];
-  });
+/**
+ * Sets or moves the start of a show. The declaration makes this event a timer.
+ * A retry has the same `requestId`, so it stores nothing, and cannot undo a newer move.
+ */
+export async function announce(shop: Shop, show: string, startsAt: Date, requestId: string): Promise<void> {
+  const data = { show, startsAt: startsAt.toISOString() };
+  await shop.decide(
+    [{ types: ["scheduled"], tags: [`show:${show}`] }],
+    (events) => {
+      if (events.length === 0) throw new Refusal(`there is no show ${show}`);
+      return [{ type: "announced", data }];
+    },
+    // The prefix keeps this id apart from those of orders, which visitors choose.
+    { commandId: `announce:${requestId}`, commandName: "announce", input: data },
+  );
 }
 
 /** Appends an event for each paid order, so that each mail fails and is repeated alone. */

@@ -33,7 +33,7 @@ async function useShop({ token }: Token): Promise<void> {
   await register(shop, id, `${id}@example.com`, "a key for tests");
   await order(shop, { order: id, show: id, customer: id });
   await pay(shop, id);
-  await announce(shop, id, start);
+  await announce(shop, id, start, id);
   await listGuests(shop, { show: id, startsAt: start.toISOString() });
   assert.equal((await new EventStream(await linkTo(shop, id)).read()).events.length, 3);
   assert.equal((await search(shop, id)).length, 1);

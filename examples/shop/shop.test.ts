@@ -81,7 +81,9 @@ test("a guest is reminded once, on the day before a show that was moved", async 
   const { store, shop, handler, mails } = await openShop(2);
   for (const id of ["o1", "o2"]) await order(shop, { ...TICKET, order: id });
   await pay(shop, "o1");
-  for (const days of [3, 5]) await announce(shop, "jazz", new Date(store.now().getTime() + days * DAY_MS));
+  for (const days of [3, 5]) {
+    await announce(shop, "jazz", new Date(store.now().getTime() + days * DAY_MS), `request-${days}`);
+  }
   store.advance(3.5 * DAY_MS);
   await store.deliver(handler);
   assert.equal(mails.length, 1);
@@ -98,7 +100,7 @@ test("two deliveries of an announcement that overlap list each guest once", asyn
   const start = { show: "jazz", startsAt: "2040-05-02T20:00:00.000Z" };
   await order(shop, TICKET);
   await pay(shop, "o1");
-  await announce(shop, "jazz", new Date(start.startsAt));
+  await announce(shop, "jazz", new Date(start.startsAt), "request-1");
   await Promise.all([listGuests(shop, start), listGuests(shop, start)]);
   assert.equal((await shop.read([{ types: ["reminder-due"] }])).events.length, 1);
 });

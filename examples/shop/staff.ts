@@ -39,8 +39,8 @@ export function staffRoutes(shop: Shop, secrets: Secrets): Hono {
   });
 
   routes.post("/starts", async (c) => {
-    const { show, start } = await formOf(c, { show: Name, start: UtcTime });
-    await announce(shop, show, start);
+    const { show, start, announcement } = await formOf(c, { show: Name, start: UtcTime, announcement: Id });
+    await announce(shop, show, start, announcement);
     return c.redirect("/staff", 303);
   });
 

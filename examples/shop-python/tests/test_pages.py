@@ -119,9 +119,23 @@ class Pages(IsolatedAsyncioTestCase):
         self.expect(await self.ann.get("/"), 200, 'value="&lt;b&gt;&#34;Söhne&#34;"')
 
     async def test_the_start_of_a_show_is_in_utc(self):
-        await self.submit(self.clerk, "/staff/starts", show="jazz", start="2040-05-02T20:00")
+        await self.submit(self.clerk, "/staff/starts", show="jazz", start="2040-05-02T20:00", announcement="a1")
         event = await self.shop.last(ANNOUNCED.query())
         self.assertEqual(event.data.starts_at, datetime(2040, 5, 2, 20, tzinfo=UTC))
+
+    async def test_a_late_retry_of_an_announcement_stores_nothing_and_does_not_move_the_show_back(self):
+        async def form_for(start):
+            page = await self.clerk.get("/staff")
+            ids = re.findall('name="announcement" value="(.+?)"', page.text)
+            return {"show": "jazz", "start": start, "announcement": "".join(ids)}
+
+        first, second = await form_for("2040-05-02T20:00"), await form_for("2040-05-09T20:00")
+        for form in [first, first, second, first, await form_for(first["start"])]:
+            await self.submit(self.clerk, "/staff/starts", **form)
+        batch = await self.shop.read(ANNOUNCED.query())
+        self.assertEqual([event.data.starts_at.day for event in batch.events], [2, 9, 2])
+        changed = first | {"start": second["start"]}
+        self.expect(await self.clerk.post("/staff/starts", data=changed), 409, "or announcement")
 
     async def test_a_bad_field_is_named(self):
         for path, name, value in [

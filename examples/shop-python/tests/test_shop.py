@@ -102,7 +102,7 @@ class Shop(IsolatedAsyncioTestCase):
             await order(shop, ticket(name))
         await pay(shop, "o1")
         for days in [3, 5]:
-            await announce(shop, "jazz", self.store.now() + timedelta(days))
+            await announce(shop, "jazz", self.store.now() + timedelta(days), f"request-{days}")
         for days, mails in [(3.5, 1), (1, 2)]:
             self.store.advance(timedelta(days))
             await self.deliver()
@@ -118,7 +118,7 @@ class Shop(IsolatedAsyncioTestCase):
         start = Announced("jazz", datetime(2040, 5, 2, 20, tzinfo=UTC))
         await order(shop, ticket())
         await pay(shop, "o1")
-        await announce(shop, "jazz", start.starts_at)
+        await announce(shop, "jazz", start.starts_at, "request-1")
         await asyncio.gather(list_guests(shop, start), list_guests(shop, start))
         self.assertEqual(len((await shop.read(REMINDER_DUE.query())).events), 1)
 
