@@ -336,7 +336,7 @@ mod tests {
     fn an_earlier_module_can_enable_the_failures_of_requests_but_not_disable_them() {
         for (text, expected) in [
             ("warn,leat::api::durable::error=off", true),
-            ("off,leat::api::http::security::auth=error", true),
+            ("off,leat::api::http::auth=error", true),
             ("leat::api::v1=warn", true),
             ("warn,leat::api::http::failure=off", false),
             ("warn,leat::api=off", false),
