@@ -6,7 +6,7 @@
 //! in the manifest, and by the pauses of its own writer. A wrong decision costs time and requests, but no correctness.
 //!
 //! The constants were chosen with `cargo test --test engine measure_contention -- --ignored --nocapture`, and with
-//! `measure_random_arrivals` and `measure_few_writers`.
+//! `measure_few_writers`.
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //!
 //! The remainder depends on the [`Form`] of the stream. A copy in a feed keeps the headers that name its original, and
 //! an encrypted record becomes a command without effect. Erasing is idempotent, so an interrupted erasure can run
-//! again. `erasure_rule.rs` decides which records are erased.
+//! again. `rule.rs` decides which records are erased.
 
 use std::collections::BTreeMap;
 
