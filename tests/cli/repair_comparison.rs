@@ -436,7 +436,15 @@ async fn the_files_of_a_file_manager_are_no_damage() {
                 .skip(1)
                 .take_while(|folder| folder.starts_with(root))
             {
-                for name in [".DS_Store", "._copy", "Thumbs.db"] {
+                for name in [
+                    ".DS_Store",
+                    "._copy",
+                    ".nfs0001",
+                    "Thumbs.db",
+                    "Desktop.ini",
+                    "Icon\r",
+                    "a (conflicted copy)",
+                ] {
                     std::fs::write(folder.join(name), [0; 64]).unwrap();
                 }
             }

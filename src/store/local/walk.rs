@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::store::local::file::{content_bytes, means_absent, modified_ms};
 use crate::store::local::{OWN_FOLDER, error::Failure};
-use crate::store::{ListQuery, Listed};
+use crate::store::{ListQuery, Listed, is_key};
 use crate::types::time::{Clock, Deadline};
 
 /// Number of entries from which a folder is remembered. Smaller ones are read quickly.
@@ -158,7 +158,7 @@ fn read(root: &Path, begin: &str) -> io::Result<Vec<String>> {
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
-        if (begin.is_empty() && name == OWN_FOLDER) || is_of_file_manager(&name) {
+        if !may_be_part_of_key(&name) {
             continue;
         }
         // On some file systems, `file_type` is another system call, and the file may have been removed meanwhile.
@@ -176,13 +176,13 @@ fn read(root: &Path, begin: &str) -> io::Result<Vec<String>> {
     Ok(entries)
 }
 
-/// Whether macOS, Windows or KDE leaves a file of this name in a folder that somebody browses or copies. No key of Leat has
-/// such a part.
-fn is_of_file_manager(name: &str) -> bool {
-    matches!(
-        name,
-        ".DS_Store" | ".directory" | "Thumbs.db" | "desktop.ini"
-    ) || name.starts_with("._")
+/// Whether Leat may have given this name to an object or its folder. File managers, sync tools and NFS leave files in any
+/// folder, and those must not count as damage. Their names are hidden, have other characters, or are known from Windows.
+fn may_be_part_of_key(name: &str) -> bool {
+    let is_of_windows = ["desktop.ini", "thumbs.db", "ehthumbs.db"]
+        .iter()
+        .any(|known| name.eq_ignore_ascii_case(known));
+    is_key(name) && !name.starts_with('.') && !is_of_windows
 }
 
 /// Whether a key, or all keys in a folder, come before the first key that the query can match.
