@@ -7,6 +7,8 @@ use leat::storage::format::usage::UsageStream;
 use serde_json::{Value, json};
 
 use crate::support::client::{Client, WITHIN, records};
+use crate::support::s3::S3;
+use crate::support::s3_server::Ignored;
 use crate::support::server::{Server, ServerOptions};
 
 pub(crate) fn leat(folder: &Path, args: &[&str]) -> Output {
@@ -547,4 +549,23 @@ async fn a_server_sweeps_regularly() {
         );
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_object_with_an_invalid_key_does_not_end_a_verification() {
+    let bucket = S3::in_process(Ignored::Nothing);
+    let store = bucket.store("stray");
+    let run = |command: &[&str]| {
+        let args = [command, &["--store", &store]].concat();
+        let output = crate::leat(&args, &bucket.variables());
+        assert!(output.status.success(), "{}", text(&output));
+    };
+    run(&["setup"]);
+    leat::serve::install_crypto();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let key = "stray/subscriptions/documents/demo-basin/a%20b";
+    let put = client.put(format!("http://{}/leat/{key}", bucket.address));
+    let response = put.header("if-none-match", "*").send().await.unwrap();
+    assert_eq!(response.status(), 200);
+    run(&["inspect", "--verify"]);
 }

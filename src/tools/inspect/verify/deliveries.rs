@@ -10,7 +10,7 @@ use futures::{TryStreamExt, future::try_join};
 use crate::runtime::concurrent::each;
 use crate::storage::format::subscription::{DOCUMENTS, ENTRIES, Entry, Subscription};
 use crate::storage::{Error, cas::header::Document, key::ANY_FEED, subscriptions::is_unlisted};
-use crate::store::{Store, list_all};
+use crate::store::{Store, is_key, list_all};
 use crate::tools::inspect::verify::finding::{Damage, Verification};
 
 /// Checks a store in which this number of feeds was found. It needs one request for each deleted subscription.
@@ -23,7 +23,8 @@ pub(super) async fn check_all(store: &dyn Store, feeds: u64) -> Result<Verificat
         .filter_map(|listed| Entry::parse(&listed.key))
         .map(|entry| Subscription::key(&entry.document()))
         .collect();
-    documents.retain(|document| !listed.contains(&document.key));
+    // Another program may have written an object whose key no request can name.
+    documents.retain(|document| is_key(&document.key) && !listed.contains(&document.key));
 
     let mut done = Verification::default();
     let mut checks = each(&documents, |document| lost_entry(store, &document.key));
