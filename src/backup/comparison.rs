@@ -5,8 +5,8 @@
 //! next backup run would make, against the newest complete generation and those that it keeps for lost records (I-29).
 //!
 //! Unlike a run, this comparison accepts what a repair has already told the operator: placeholders, guessed positions,
-//! and streams, basins and buckets that it has given another name. But a repair takes nothing from the backup for a
-//! renamed basin or bucket, so there only the saved records themselves count. Nothing is written here.
+//! and streams that it has given another name. The streams of a renamed basin or bucket count as gone, because the repair
+//! has taken nothing from the backup for them, and no client finds them. Nothing is written here.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -339,20 +339,16 @@ impl Comparer<'_> {
             if place == identity && proves_deletion(&now, &earlier.row, &saved.header, now_ms) {
                 return Ok(None);
             }
-            if !now.doc.header.is_live() {
+            let is_reachable =
+                container.is_some_and(|record| record.header().incarnation == place.container);
+            if !now.doc.header.is_live() || !is_reachable {
                 continue;
             }
-            if container.is_some_and(|record| record.header().incarnation == place.container) {
-                match Box::pin(self.lack_after_repair(&earlier.row, &now.doc)).await? {
-                    harmless @ (None | Some(Lack::TrimmedOrLost { .. })) => return Ok(harmless),
-                    Some(Lack::FeedRebuilt) if has_restored_feed => return Ok(None),
-                    Some(found) if named.as_ref() == Some(place) => lack = found,
-                    Some(_) => {}
-                }
-            } else if self.renamed_container(place).await?.is_some()
-                && Box::pin(self.has_all_records(&earlier.row, &now.doc)).await?
-            {
-                return Ok(None);
+            match Box::pin(self.lack_after_repair(&earlier.row, &now.doc)).await? {
+                harmless @ (None | Some(Lack::TrimmedOrLost { .. })) => return Ok(harmless),
+                Some(Lack::FeedRebuilt) if has_restored_feed => return Ok(None),
+                Some(found) if named.as_ref() == Some(place) => lack = found,
+                Some(_) => {}
             }
         }
         // A repair completes a noted deletion with a tombstone of another lineage.
@@ -368,15 +364,6 @@ impl Comparer<'_> {
         let name = LostContainer(stream.container).new_name(stream.kind);
         let record = Container::load(self.store(), &name).await?;
         Ok(record.map(|_| name))
-    }
-
-    /// Whether a stream has all saved records. A placeholder or a guess does not count.
-    async fn has_all_records(&self, row: &Row, live: &Manifest) -> Result<bool> {
-        let now_ms = self.now_ms();
-        let mut later = StreamState::live(self.archive, self.store(), live, now_ms).await?;
-        let mut saved = StreamState::of_row(self.archive, row)?;
-        let lost = saved.first_lost(&mut later, self.store(), &row.key, now_ms);
-        Ok(lost.await?.is_none())
     }
 
     /// What a stream lacks, apart from the placeholders and guesses that the plan of its repair has named.

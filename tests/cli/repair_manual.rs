@@ -179,6 +179,24 @@ async fn if_a_client_has_taken_the_name_of_the_basin_the_repair_prints_the_resto
 }
 
 #[tokio::test]
+async fn the_intact_streams_of_a_renamed_basin_are_restored_under_its_former_name() {
+    let site = Site::with(&["ledger"]).await;
+    site.save(0);
+    for folder in ["basins", "basin-catalog", "catalog"] {
+        site.lose(folder);
+    }
+    {
+        let (_server, client) = site.serve();
+        client.create_basin(json!({})).await;
+    }
+    let said = site.repair(&[], 1);
+    assert!(said.contains("may have newer records of it"), "{said}");
+    follow_advice(&said);
+    site.repair(&[], 0);
+    assert_eq!(site.read("ledger").await, ["0", "1"]);
+}
+
+#[tokio::test]
 async fn a_plan_says_that_a_feed_may_collect_lost_events_again() {
     let site = Site::with(&[]).await;
     {

@@ -81,7 +81,7 @@ impl Missing {
             words.push("--bucket");
         }
         let mut names = vec![stream.container.as_str()];
-        // The intact streams of a renamed basin or bucket are not listed, but its feed and its clients need them, too.
+        // A renamed basin or bucket is restored as a whole, so that its feed and its subscriptions return, too.
         let is_renamed = stream.lack == Lack::Gone && stream.renamed_container.is_some();
         if stream.lack != Lack::ContainerGone && !is_renamed {
             names.extend(stream.name.as_ref().map(StreamName::as_str));
