@@ -44,6 +44,12 @@ pub(super) fn restore_timestamp(event: &mut StoredEvent) {
     }
 }
 
+/// The time of an event, and in a feed the place of its original. The events of one append all have the same time.
+pub(super) fn origin(event: &StoredEvent) -> (u64, Option<&str>, Option<u64>) {
+    let stream = event.stream.as_deref();
+    (event.timestamp, stream, event.stream_position())
+}
+
 /// Lets a new event take over the metadata of a copy. Leat would refuse the feed's own names.
 pub(super) fn drop_feed_metadata(event: &mut NewEvent) {
     let metadata = &mut event.metadata;

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
 
-use crate::library::copies::{restore_timestamp, warn_of_reference};
+use crate::library::copies::{origin, restore_timestamp, warn_of_reference};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::reactions::envelope::Envelope;
@@ -255,9 +255,7 @@ impl<E: DomainEvent> Reactor<E> {
         };
         match matches.next_with_command().await? {
             // The placeholder of a repair need not have the timestamp of its event.
-            Some(event) if event.is_lost || event.timestamp == received.timestamp => {
-                Ok(Some(event))
-            }
+            Some(event) if event.is_lost || origin(&event) == origin(&received) => Ok(Some(event)),
             None if matches.oldest() > sent.position => Ok(None),
             // A message can outlast its stream, and the position then belongs to another event.
             _ => Err(Declined::OtherHistory.into()),

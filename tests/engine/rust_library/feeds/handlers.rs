@@ -8,6 +8,7 @@ use leat::reactions::{Handler, ReactionError, Subscription};
 use leat::testing::TestClock;
 use leat::{Leat, QueryItem};
 use parking_lot::Mutex;
+use serde_json::json;
 use tower::ServiceExt;
 
 use crate::helpers::captured_log::Log;
@@ -119,4 +120,27 @@ async fn a_large_event_can_be_parked_and_resent() {
         events_of(&shop, QueryItem::of_type("paid")).await,
         [paid(1)]
     );
+}
+
+#[apply(simulated_test!)]
+async fn the_handler_of_the_feed_refuses_a_reference_from_an_ordinary_stream() {
+    let (_, _, feed) = new_feed(Side::Embedded).await;
+    let shop = feed.for_stream("shop").unwrap();
+    shop.append([paid(1)]).await.unwrap();
+    let copy = feed
+        .last(QueryItem::of_type("paid"))
+        .await
+        .unwrap()
+        .unwrap();
+    // A subscription of `shop` sends this for a large event that was appended together with the payment.
+    let reference = json!({"position": copy.position, "timestamp": copy.timestamp, "type": "noted", "tags": [], "reference": true});
+    let body = json!({"basin": BASIN, "subscription_id": "work", "events": [reference]});
+    let batch =
+        json!({"Records": [{"messageId": "0", "body": body.to_string(), "attributes": {}}]});
+
+    let handler = Handler::new(&feed).on("work", async |_, _| Ok(()));
+    let batch = serde_json::from_value(batch).unwrap();
+    let response = handler.handle_sqs(batch, feed.now_ms() + 60_000).await;
+    let error = response.unwrap_err();
+    assert!(error.to_string().contains("`history`"), "{error}");
 }
