@@ -147,8 +147,15 @@ impl FeedSteps for RemoteStream {
             // Only an indexed stream has an edition. With a tenant's token, the name means another stream.
             Ok(page) if page.body.0.edition.is_some() || page.is_for_tenant() => Ok(()),
             Err(failure) if failure.code() == "stream_not_found" => Ok(()),
-            Err(failure) if !is_denied(&failure) => Err(failure),
-            Ok(_) | Err(_) => self.build_index().await.map(drop),
+            Err(failure) if is_denied(&failure) => self.build_index().await.map(drop),
+            Err(failure) => Err(failure),
+            Ok(_) => match self.build_index().await {
+                Err(failure) if is_denied(&failure) => {
+                    tracing::warn!(basin = %self.basin, cause = failure.reason(), "the feed has no index, and this token may not start one: call `set_up` once with a token that may");
+                    Ok(())
+                }
+                built => built.map(drop),
+            },
         }
     }
 }

@@ -235,6 +235,16 @@ async fn a_restricted_token_gets_a_warning_unless_it_finds_the_feed() {
 }
 
 #[tokio::test]
+async fn a_token_that_may_not_index_the_feed_gets_a_warning() {
+    let leat = Leat::open("memory:").await.unwrap();
+    shop_in(&leat).await;
+    let ops = ["read", "get-basin-config", "reconfigure-basin"];
+    let operator = connect(&leat, "", &ops).await;
+    let log = warnings_with_token(&operator).await;
+    assert!(log.contains("no index"), "{log}");
+}
+
+#[tokio::test]
 async fn a_tenant_cannot_read_the_feed() {
     let leat = Leat::open("memory:").await.unwrap();
     assert_eq!(warnings_of_set_up(Side::Embedded, &leat).await, "");
