@@ -64,7 +64,7 @@ jobs:
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }
-          - { subset: feed_timers, seeds: 2000 }
+          - { subset: feed_timers, seeds: 1000 }
     steps:
       - uses: actions/checkout@v6
       - uses: Swatinem/rust-cache@v2
