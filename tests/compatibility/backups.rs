@@ -3,7 +3,9 @@
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
 
 use crate::feeds::assert_busy_feed;
-use crate::fixture::{BASIN, EVENTS_BASIN, HANDLERS_BASIN, Recorded, TIMERS_BASIN, WALLETS_BASIN};
+use crate::fixture::{
+    BASIN, EVENTS_BASIN, HANDLERS_BASIN, Recorded, TIMERS_BASIN, TRIALS_BASIN, WALLETS_BASIN,
+};
 use crate::support::client::records;
 use crate::upgrade::{DAY_MS, Upgraded, assert_contains, in_memory, later_releases};
 
@@ -30,12 +32,12 @@ pub(crate) async fn restore(store: &Upgraded, backup: &Backup) -> Upgraded {
         .await
         .unwrap();
     let report = restore.run(Expired::Remove, Mode::Apply).await.unwrap();
-    // The basin with events has one of each.
+    // The basins with events and with trials have one of each.
     let count_of = |basin: &str| {
         let mut answers = store.fixture.answers.iter();
         u64::from(answers.any(|answer| answer.basin == basin))
     };
-    let count = 3 + count_of(EVENTS_BASIN);
+    let count = 3 + count_of(EVENTS_BASIN) + count_of(TRIALS_BASIN);
     // These basins have a subscription, but no feed.
     let mut without_feed =
         count_of(WALLETS_BASIN) + count_of(TIMERS_BASIN) + count_of(HANDLERS_BASIN);

@@ -37,6 +37,10 @@ pub(crate) const DELAYED: &str = "/v1/basins/wallets-basin/subscriptions/delayed
 pub(crate) const TIMERS_BASIN: &str = "timers-basin";
 /// The subscription of those timers. Its receiver has quoted [`ADDRESS`] before the erasure, when it refused the first timer.
 pub(crate) const RENEWALS: &str = "/v1/basins/timers-basin/subscriptions/renewals";
+/// Basin with a feed, whose streams `trial-2` and `trial-1` have a timer for two days and for one day later.
+pub(crate) const TRIALS_BASIN: &str = "trials-basin";
+/// The subscription of the timers in that feed.
+pub(crate) const TRIAL_ENDS: &str = "/v1/basins/trials-basin/subscriptions/ends";
 /// A subscription that has sent a timer early.
 pub(crate) const HASTY: &str = "/v1/basins/timers-basin/subscriptions/hasty";
 pub(crate) const ADDRESS: &str = "ann@example.com";

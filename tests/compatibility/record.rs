@@ -15,7 +15,9 @@ use crate::fixture::{
     BASIN, BUCKET_URL, BUSY_BASIN, BUSY_RECORDS, BUSY_STREAMS, CIPHERS, ROOT_TOKEN, WAKES,
 };
 use crate::fixture::{Contents, Fixture, Recorded, acknowledge, in_basin, note, produce};
-use crate::fixture::{DELAYED, LARGE_EVENTS, Limited, OWN_BALANCE, WALLETS_BASIN};
+use crate::fixture::{
+    DELAYED, LARGE_EVENTS, Limited, OWN_BALANCE, TRIAL_ENDS, TRIALS_BASIN, WALLETS_BASIN,
+};
 use crate::fixture::{ERASED, EVENTS, EVENTS_BASIN, PARKING};
 use crate::handlers::first_guest;
 use crate::support::client::{Call, Client, WITHIN, eventually, records};
@@ -42,6 +44,8 @@ const WITHOUT_WARNINGS: [&str; 2] = [LAST_WITHOUT_TIMERS, "d4960d93"];
 const WITHOUT_HANDLERS: [&str; 3] = [LAST_WITHOUT_TIMERS, "d4960d93", "ae76cd5e"];
 /// The releases with handlers that leave no notes for repairs.
 const WITHOUT_NOTES: [&str; 2] = ["a63531e8", "5e423c38"];
+/// The releases with notes whose feeds have no timers.
+const WITHOUT_FEED_TIMERS: [&str; 2] = ["38848ca3", "d72cf235"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
@@ -172,6 +176,9 @@ async fn record(release: &str, binary: &Path, kind: Kind) -> Fixture {
                         .await;
                     let mut renew = leat(&["repair", BASIN, "renewed", "--new-history", "--yes"]);
                     assert!(renew.status().unwrap().success());
+                    if !WITHOUT_FEED_TIMERS.contains(&release) {
+                        recorder.write_feed_timers().await;
+                    }
                 }
             }
         }
@@ -611,6 +618,28 @@ impl Recorder {
             let erase = call("POST", "/v1/streams/contracts/erase");
             let erased = send(erase.json(&json!({"positions": [0]}))).await;
             erased.contains(r#""is_complete":true"#)
+        })
+        .await;
+    }
+
+    /// Leaves a waiting timer in each of two streams, and a subscription of their feed that has found both.
+    async fn write_feed_timers(&self) {
+        self.create_basin(TRIALS_BASIN, None).await;
+        let call = |method, path: &str| in_basin(self.client.root(method, path), TRIALS_BASIN);
+        send(call("PUT", &format!("/v1/basins/{TRIALS_BASIN}/feed")).json(&json!({}))).await;
+        send(call("PUT", "/v1/streams/$all/index")).await;
+        let url = "http://127.0.0.1:1/ends";
+        let settings =
+            json!({"url": url, "stream": "$all", "when": "due", "query": [{"types": ["due"]}]});
+        send(call("PUT", TRIAL_ENDS).json(&settings)).await;
+        for days in [2, 1] {
+            let due_at = Clock::system().now_ms() + days * DAY_MS;
+            let body = json!({"events": [{"type": "due", "data": days, "due_at": due_at}]});
+            send(call("POST", &format!("/v1/streams/trial-{days}/events")).json(&body)).await;
+        }
+        eventually("both timers wait", async || {
+            let listed = send(call("GET", &format!("{TRIAL_ENDS}/timers"))).await;
+            listed.contains("trial-1") && listed.contains("trial-2")
         })
         .await;
     }

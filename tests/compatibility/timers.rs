@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 
 use crate::fake_store::timed;
 use crate::feeds::{Receiver, deliver};
-use crate::fixture::{ADDRESS, HASTY, RENEWALS, TIMERS_BASIN, in_basin};
+use crate::fixture::{ADDRESS, HASTY, RENEWALS, TIMERS_BASIN, TRIAL_ENDS, TRIALS_BASIN, in_basin};
 use crate::upgrade::{
-    DAY_MS, Upgraded, releases_with_left_answers, releases_with_timers, releases_with_warnings,
+    DAY_MS, Upgraded, releases_with_feed_timers, releases_with_left_answers, releases_with_timers,
+    releases_with_warnings,
 };
 
 async fn parked_reason(store: &Upgraded) -> Value {
@@ -32,6 +33,25 @@ async fn the_waiting_timers_come_at_their_times_also_after_a_restore() {
         ] {
             assert_eq!(deliver(&store, TIMERS_BASIN).await, expected);
             assert_eq!(deliver(&restored, TIMERS_BASIN).await, expected);
+            store.clock.advance_ms(DAY_MS + 1_000);
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_waiting_timers_of_a_feed_come_at_their_times_also_after_a_restore() {
+    for release in releases_with_feed_timers() {
+        let (store, backup) = crate::backups::open(release).await;
+        let restored = crate::backups::restore(&store, &backup).await;
+        let resume = restored.client().root("PATCH", TRIAL_ENDS);
+        resume.json(&json!({"paused": false})).send().await.is(200);
+        for expected in [vec![], vec![json!(1)], vec![json!(2)]] {
+            for store in [&store, &restored] {
+                let delivered = deliver(store, TRIALS_BASIN).await;
+                let events = delivered.as_array().unwrap();
+                let data: Vec<_> = events.iter().map(|event| event[2].clone()).collect();
+                assert_eq!(data, expected);
+            }
             store.clock.advance_ms(DAY_MS + 1_000);
         }
     }

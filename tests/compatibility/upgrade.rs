@@ -21,7 +21,7 @@ use crate::fixture::{
 use crate::support::client::Client;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 24] = [
+const RELEASES: [&str; 26] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -46,6 +46,8 @@ const RELEASES: [&str; 24] = [
     "38848ca3-folder",
     "d72cf235",
     "d72cf235-folder",
+    "52dd0874",
+    "52dd0874-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -102,6 +104,11 @@ pub(crate) fn releases_with_expired_leases() -> &'static [&'static str] {
 /// The fixtures that also have the notes for repairs: of a new history, and of a deleted stream with a fork.
 fn releases_with_notes() -> &'static [&'static str] {
     &RELEASES[20..]
+}
+
+/// The fixtures that also have waiting timers in a feed.
+pub(crate) fn releases_with_feed_timers() -> &'static [&'static str] {
+    &RELEASES[24..]
 }
 
 /// The store of a fixture, with a clock that begins when it was written.
