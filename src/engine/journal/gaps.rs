@@ -39,11 +39,15 @@ impl<'a> CheckedReader<'a> {
 
     /// Like [`Log::catch_up`], but fails if the first missing number is not the end, because records follow it.
     pub(crate) async fn catch_up(&self) -> Result<()> {
-        for _ in 0..LOOKS_MAX {
+        for look in 0..LOOKS_MAX {
             // List first, then read. The owner writes records only after all earlier entries exist, so listed records
             // that the read does not reach lie behind a lost entry.
             let first = self.log.next();
             let existing = self.log.entries.numbers_from(first, LOOK_AHEAD).await?;
+            // A lost entry does not return. So if the number at which the last look ended exists now, that was the true end.
+            if look > 0 && existing.contains(&first) {
+                break;
+            }
             self.log.catch_up().await?;
             for number in existing
                 .into_iter()

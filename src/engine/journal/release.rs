@@ -66,7 +66,7 @@ impl Release {
     /// Releases the stream, and with it all others for which tasks wait.
     ///
     /// Only the first missing number is the end of the journal. A busy owner often writes it first. Then the release goes
-    /// further ahead, where the owner will meet it.
+    /// further ahead, where the owner will meet it: at least as far as the journal has grown during the lost round.
     async fn write(&self, deadline: Deadline) -> Result<()> {
         if !self.is_done() {
             CheckedReader::new(&self.log)
@@ -76,18 +76,19 @@ impl Release {
         let mut ahead = 0;
         while !self.is_done() {
             let (next, content) = self.next_entry();
-            match self.log.write(next + ahead, content, deadline).await? {
-                Outcome::Committed(_) if ahead > 0 => {
-                    self.wait_for(next + ahead, deadline).await?;
-                    // If the owner has not reached the release, the next rounds fill the entry numbers before it.
-                    ahead = 0;
-                }
-                Outcome::Committed(_) => {}
-                Outcome::Conflict(_) => ahead = (ahead * 2).max(1),
+            let outcome = self.log.write(next + ahead, content, deadline).await?;
+            if ahead > 0 && matches!(outcome, Outcome::Committed(_)) {
+                self.wait_for(next + ahead, deadline).await?;
             }
             if !self.is_done() {
                 self.log.catch_up().await?;
             }
+            let grown = self.log.next().saturating_sub(next);
+            ahead = match outcome {
+                // If the owner has not reached the release, the next rounds fill the entry numbers before it.
+                Outcome::Committed(_) => 0,
+                Outcome::Conflict(_) => (ahead * 2).max(grown).max(1),
+            };
         }
         Ok(())
     }

@@ -1,10 +1,11 @@
-//! Readers of a busy journal whose GETs take longer than its entries.
+//! Processes whose requests take longer than the entries of a busy journal.
 
 use std::time::Duration;
 
 use futures::future::join_all;
+use leat::engine::Options;
 use leat::service::s2::ReadEvent;
-use leat::store::Operation;
+use leat::store::Operation::{self, Create, Get, List, Put, Replace};
 use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::time::monotonic;
 use tokio::time::{interval, sleep, timeout};
@@ -12,7 +13,7 @@ use tokio::time::{interval, sleep, timeout};
 use crate::helpers::cluster::{Cluster, Process, from_seq, target};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::fake_store::latencies::STANDARD;
-use crate::helpers::journals::{append_to_all, streams};
+use crate::helpers::journals::{append_to_all, cluster, streams, with_journal};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, median, simulate};
 use crate::helpers::sweeps::SECOND;
 
@@ -104,5 +105,48 @@ fn slow_followers_keep_up_with_a_busy_journal() {
             median(delays.clone()) <= 2_000 + 3 * 8 * get_ms,
             "{get_ms} ms: {delays:?}"
         );
+    }
+}
+
+#[test]
+fn a_distant_process_takes_streams_from_an_owner_that_writes_without_a_pause() {
+    for (entry_ms, distance_ms) in [(12, 60), (4, 60), (12, 120)] {
+        crate::simulated_time::run_with_seed(1, async {
+            let cluster = cluster();
+            let streams = streams(WATCHED + 1);
+            let owner = with_journal(&cluster, &streams).await;
+            let put = Fault::Delay(Duration::from_millis(entry_ms));
+            let faults = &owner.faults;
+            faults.inject(Operation::Create, "journal/", usize::MAX, put);
+            let lone_writer = async {
+                loop {
+                    owner.append("s0", &["x"]).await.expect("appended");
+                    cluster.clock.advance_ms(entry_ms);
+                }
+            };
+
+            let without_journal = Cluster {
+                store: cluster.store.clone(),
+                clock: cluster.clock.clone(),
+                options: Options::default(),
+            };
+            let distant = without_journal.process();
+            for operation in [Get, List, Put, Create, Replace] {
+                let delay = Fault::Delay(Duration::from_millis(distance_ms));
+                distant.faults.inject(operation, "", usize::MAX, delay);
+            }
+            let takeovers = async {
+                sleep(SECOND).await;
+                for stream in &streams[1..] {
+                    let appended = distant.append(stream, &["taken"]).await;
+                    let case = format!("entries of {entry_ms} ms, {distance_ms} ms away");
+                    assert!(appended.is_ok(), "{case}: {appended:?}");
+                }
+            };
+            tokio::select! {
+                () = lone_writer => {}
+                () = takeovers => {}
+            }
+        });
     }
 }
