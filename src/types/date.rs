@@ -4,19 +4,38 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::types::{error::Invalid, time::parse_rfc3339_ns};
 
-/// Parses the start or end of a period, and rounds it up to milliseconds since 1970. A day means its start in UTC.
-pub(crate) fn parse_time_bound_ms(text: &str) -> Result<u64, Invalid> {
-    let text = text.trim();
-    if let Some(day) = day_in_digits(text) {
-        return Err(Invalid(format!(
-            "a number counts as milliseconds since 1970, but this one looks like a date: write {day}"
-        )));
+/// The start or end of a period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TimeBound {
+    /// Milliseconds since 1970, rounded up.
+    pub(crate) ms: u64,
+    is_number: bool,
+}
+
+impl TimeBound {
+    /// Parses a time, a number of milliseconds, or a day, which means its start in UTC.
+    pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
+        let text = text.trim();
+        let is_year_or_day = text.len() == "2026".len() || text.len() == "20260131".len();
+        if is_year_or_day && let Some(day) = date_in_digits(text) {
+            return Err(Invalid(format!(
+                "a number counts as milliseconds since 1970, but this one looks like a date: write {day}"
+            )));
+        }
+        let number = text.parse().ok();
+        let ms = number
+            .or_else(|| date_ms(text))
+            .or_else(|| start_of_day_ms(text))
+            .ok_or_else(|| Invalid(why_no_time(text).to_owned()))?;
+        let is_number = number.is_some();
+        Ok(Self { ms, is_number })
     }
-    text.parse()
-        .ok()
-        .or_else(|| date_ms(text))
-        .or_else(|| start_of_day_ms(text))
-        .ok_or_else(|| Invalid(why_no_time(text).to_owned()))
+
+    /// The date that the bound spells, if it was given as a number such as `202601`. That number may also be sound,
+    /// because writers can choose small timestamps.
+    pub(crate) fn spelled_date(self) -> Option<String> {
+        date_in_digits(&self.ms.to_string()).filter(|_| self.is_number)
+    }
 }
 
 fn why_no_time(text: &str) -> &'static str {
@@ -28,17 +47,22 @@ fn why_no_time(text: &str) -> &'static str {
     }
 }
 
-/// The day that a number such as `2026` or `20260131` spells. Other numbers are sound, because writers can choose small
-/// timestamps.
-fn day_in_digits(text: &str) -> Option<String> {
-    let (year, rest) = text.split_at_checked(4)?;
-    let (month, day) = match rest {
-        "" => ("01", "01"),
-        _ => rest.split_at_checked(2)?,
-    };
-    let date = format!("{year}-{month}-{day}");
-    let is_date = ("1900"..="2100").contains(&year) && start_of_day_ms(&date).is_some();
-    is_date.then_some(date)
+/// The day or time that digits such as `2026`, `202601` or `202601311200` spell.
+fn date_in_digits(digits: &str) -> Option<String> {
+    const START_OF_YEAR: &str = "YYYY0101000000";
+    const DAY_DIGITS: usize = "YYYYMMDD".len();
+    if digits.len() < "YYYY".len() || !digits.len().is_multiple_of(2) {
+        return None;
+    }
+    let whole = format!("{digits}{}", START_OF_YEAR.get(digits.len()..)?);
+    let pair = |at: usize| whole.get(at..at + 2);
+    let year = whole.get(..4)?;
+    let day = format!("{year}-{}-{}", pair(4)?, pair(6)?);
+    let time = format!("{day}T{}:{}:{}Z", pair(8)?, pair(10)?, pair(12)?);
+    if !("1900"..="2100").contains(&year) || date_ms(&time).is_none() {
+        return None;
+    }
+    Some(if digits.len() > DAY_DIGITS { time } else { day })
 }
 
 fn start_of_day_ms(day: &str) -> Option<u64> {
@@ -104,8 +128,31 @@ mod tests {
             ("1000", 1_000),
             ("20260000", 20_260_000),
         ] {
-            assert_eq!(parse_time_bound_ms(text).unwrap(), expected, "{text}");
+            assert_eq!(TimeBound::parse(text).unwrap().ms, expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_number_that_spells_a_month_or_time_counts_as_milliseconds_but_names_that_date() {
+        for (text, expected) in [
+            ("202601", Some("2026-01-01")),
+            ("2026013112", Some("2026-01-31T12:00:00Z")),
+            ("202601311230", Some("2026-01-31T12:30:00Z")),
+            ("20260131123059", Some("2026-01-31T12:30:59Z")),
+            ("202613", None),
+            ("20260", None),
+            ("1767225600000", None),
+            ("2026013112305", None),
+        ] {
+            let bound = TimeBound::parse(text).unwrap();
+            assert_eq!(bound.ms.to_string(), text);
+            assert_eq!(bound.spelled_date().as_deref(), expected, "{text}");
+        }
+        let same_digits = TimeBound::parse("1970-01-01T00:03:22.601Z").unwrap();
+        assert_eq!(
+            (same_digits.ms, same_digits.spelled_date()),
+            (202_601, None)
+        );
     }
 
     #[test]
@@ -118,7 +165,7 @@ mod tests {
             ("01/02/2026", "must be a day"),
             ("", "must be a day"),
         ] {
-            let Invalid(why) = parse_time_bound_ms(text).unwrap_err();
+            let Invalid(why) = TimeBound::parse(text).unwrap_err();
             assert!(why.contains(advice), "{text}: {why}");
         }
     }

@@ -224,6 +224,13 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
     assert_eq!(user.positions(day), [0, 1, 2, 3]);
     user.fails("read --from-time 20260101", "", "write 2026-01-01");
     user.fails("read --until 2026", "", "write 2026-01-01");
+    for flag in ["--from-time", "--until"] {
+        let month = user.run(&format!("read {flag} 202601"), "");
+        assert!(month.status.success());
+        let warning = format!("warning: {flag} 202601 counts as milliseconds since 1970");
+        assert!(stderr(&month).contains(&warning), "{}", stderr(&month));
+    }
+    assert_eq!(stderr(&user.run(&in_ms, "")), "");
     user.fails("read --from-time 1767225600", "", "like seconds");
     let without_zone = user.run("read --until 2026-01-01T00:00:00", "");
     assert!(stderr(&without_zone).contains("lacks its time zone"));

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use crate::client::Address;
 use crate::config::tools::transfer::{Cursor, parse_cursor};
 use crate::config::{Lookup, check::Checker};
-use crate::types::date::parse_time_bound_ms;
+use crate::types::date::TimeBound;
 use crate::types::due::DueTime;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
@@ -126,12 +126,12 @@ pub(crate) enum After {
 pub(crate) struct TimeArgs {
     /// Only events at or after this time, such as 2030-01-01 (midnight UTC) or 2030-01-01T12:00:00Z, or in milliseconds
     /// since 1970
-    #[arg(long, value_name = "TIME", value_parser = parse_time_bound_ms)]
-    pub(crate) from_time: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = TimeBound::parse)]
+    pub(crate) from_time: Option<TimeBound>,
 
     /// Only events before this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time_bound_ms)]
-    pub(crate) until: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = TimeBound::parse)]
+    pub(crate) until: Option<TimeBound>,
 }
 
 #[derive(Debug, Args)]
