@@ -137,7 +137,9 @@ pub(crate) fn report_service_error(error: &ServiceError) {
     use ServiceError as E;
     let (cause, message) = match error {
         E::Storage { .. } => (Cause::Internal, STORE_FAILED),
-        E::Unavailable { .. } | E::Indefinite { .. } => (Cause::Unavailable, STORE_FAILED),
+        E::Unavailable { .. } => (Cause::Unavailable, STORE_FAILED),
+        // The store may be healthy: a concurrent deletion can also hide the outcome of an append.
+        E::Indefinite { .. } => (Cause::Unavailable, "the outcome of a change is unknown"),
         E::RateLimited(why) if overload::is_slow_store(why) => (Cause::Unavailable, STORE_FAILED),
         E::RateLimited(why) if overload::is_lack_of_memory(why) => (Cause::Memory, NO_MEMORY),
         E::RateLimited(_) | E::Unfinished(_) | E::TransactionConflict(_) => {

@@ -7,4 +7,5 @@ mod expiry_races;
 mod fork_trees;
 mod forks;
 mod listing;
+mod racing_append;
 mod short_streams;
