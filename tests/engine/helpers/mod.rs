@@ -1,6 +1,7 @@
 //! What several files of tests share: stores, a cluster of processes, and the setups and checks of each mechanism.
 
 pub(crate) mod backups;
+pub(crate) mod bad_day;
 pub(crate) mod captured_log;
 pub(crate) mod cluster;
 pub(crate) mod deployments;

@@ -17,5 +17,7 @@ mod model_scenarios;
 mod models;
 mod read_models;
 mod reads;
+mod school_sample;
 mod started_handlers;
 mod subscriptions;
+mod trial_sample;

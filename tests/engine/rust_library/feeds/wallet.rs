@@ -7,7 +7,7 @@ use leat::testing::TestClock;
 use leat::typed::{
     CommandError, DomainEvent, EventDraft, EventError, EventModel, EventStream, RecordedEvent,
 };
-use leat::{CommandInput, Leat, Query, QueryItem};
+use leat::{CommandInput, EventRead, Leat, Query, QueryItem};
 use serde::{Deserialize, Serialize};
 
 type Bank = EventStream<BankEvent>;
@@ -83,8 +83,15 @@ async fn review(event: Event, context: ReactionContext<BankEvent>) -> Result<(),
     let (BankEvent::ReviewDue { id }, Some(stream)) = (event.data?, event.stream) else {
         return Err(ReactionError::unavailable("expected `review-due`"));
     };
-    let decide = |&balance: &i64| Ok::<_, Infallible>(vec![BankEvent::Reviewed { balance }]);
     let sender = context.stream.for_stream(&stream)?;
+    let end = event.stream_position.map(|position| position + 1);
+    let timers = EventRead::from(QueryItem::of_type("review-due")).before(end);
+    let timer = sender.last(timers).await?;
+    let found = timer.map(|timer| (Some(timer.position), timer.due_at));
+    if found != Some((event.stream_position, event.due_at)) {
+        return Ok(()); // the account was deleted
+    }
+    let decide = |&balance: &i64| Ok::<_, Infallible>(vec![BankEvent::Reviewed { balance }]);
     sender
         .decide_once(&format!("review:{id}"), &balance(), decide)
         .await?;
@@ -139,6 +146,7 @@ mod tests {
     use tokio::{net::TcpListener, time::timeout};
 
     use super::*;
+    use crate::helpers::bad_day::{BadDay, assert_is_in_manual, deliver_through_failures, retried};
 
     /// A read model with the balance of each stream, and its checkpoint.
     #[derive(Default)]
@@ -240,9 +248,96 @@ mod tests {
     #[test]
     fn the_sample_runs_as_the_manual_shows_it() {
         main().unwrap();
-        let (_, code) = include_str!("wallet.rs").split_once("\n\n").unwrap();
-        let (sample, _) = code.split_once("\n#[cfg(test)]").unwrap();
-        assert!(include_str!("../../../../docs/library.md").contains(sample));
+        assert_is_in_manual(include_str!("wallet.rs"));
+    }
+
+    #[apply(simulated_test!)]
+    async fn the_money_adds_up_if_each_append_loses_its_response_and_the_subscriptions_start_over()
+    {
+        let clock = TestClock::new();
+        let builder = Leat::builder("memory:").test_clock(&clock);
+        let leat = builder.open().await.unwrap();
+        let bank = Bank::new(&leat, "wallet-bank", "$all").unwrap();
+        set_up(&bank, Subscription::to_handler()).await.unwrap();
+        let day = BadDay::new(&leat, "wallet-bank", "$all");
+        let handler = Handler::new(&bank)
+            .on("credits", day.reaction(credit))
+            .on("reviews", day.reaction(review));
+        let ada = account(&bank, 1).unwrap();
+        let deposit = BankEvent::Received { cents: 100 };
+        ada.append([deposit]).await.unwrap();
+
+        let sender = account(&day.stream, 1).unwrap();
+        // The second transfer empties the account, so only its id lets a retry succeed.
+        for (id, to, cents) in [("t1", 2, 30), ("t2", 3, 70), ("t1", 2, 30)] {
+            let id = id.to_owned();
+            let transfer = Transfer { id, to, cents };
+            let command = async || {
+                clock.advance(Duration::from_secs(1));
+                send(&sender, &transfer, bank.now_ms() + 60_000).await
+            };
+            assert_eq!(retried(command).await, Ok(()));
+        }
+        deliver_through_failures(&clock, Duration::from_secs(60), &handler).await;
+
+        // The reviews come again when the balance has changed.
+        let deliveries = day.deliveries();
+        ada.append([BankEvent::Received { cents: 5 }])
+            .await
+            .unwrap();
+        for name in ["credits", "reviews"] {
+            bank.unsubscribe(name).await.unwrap();
+        }
+        let from_start = Subscription::to_handler().start_at(0);
+        set_up(&bank, from_start).await.unwrap();
+        deliver_through_failures(&clock, Duration::ZERO, &handler).await;
+        assert_eq!(day.deliveries(), deliveries + 4);
+
+        for (id, cents) in [(1, 5), (2, 30), (3, 70)] {
+            let stream = account(&bank, id).unwrap();
+            assert_eq!(stream.state(&balance()).await.unwrap(), cents);
+        }
+        // Each transfer has a debit, a credit and a review.
+        assert_eq!(day.lost_responses(), 6);
+    }
+
+    #[apply(simulated_test!)]
+    async fn the_timer_of_a_deleted_account_reviews_neither_it_nor_its_successor() {
+        let clock = TestClock::new();
+        let builder = Leat::builder("memory:").test_clock(&clock);
+        let leat = builder.open().await.unwrap();
+        let bank = Bank::new(&leat, "wallet-bank", "$all").unwrap();
+        set_up(&bank, Subscription::to_handler()).await.unwrap();
+        let handler = Handler::new(&bank)
+            .on("credits", credit)
+            .on("reviews", review);
+        let open_and_send = async |from: u32, id: &str, review_in_ms: u64| {
+            let sender = account(&bank, from).unwrap();
+            let deposit = BankEvent::Received { cents: 100 };
+            sender.append([deposit]).await.unwrap();
+            let transfer = Transfer {
+                id: id.to_owned(),
+                to: 9,
+                cents: 30,
+            };
+            let review_at = bank.now_ms() + review_in_ms;
+            send(&sender, &transfer, review_at).await.unwrap();
+        };
+        let basin = leat.basin("wallet-bank").unwrap();
+        for (from, id) in [(1, "t1"), (2, "t2")] {
+            open_and_send(from, id, 60_000).await;
+            let stream = basin.stream(&format!("account-{from}")).unwrap();
+            stream.delete().await.unwrap();
+        }
+        // The successor has a later timer at the same position.
+        open_and_send(2, "t3", 120_000).await;
+
+        let minute = Duration::from_secs(60);
+        let reviewed = QueryItem::of_type("reviewed");
+        clock.run_for(minute, &handler).await.unwrap();
+        assert!(bank.last(reviewed.clone()).await.unwrap().is_none());
+        clock.run_for(minute, &handler).await.unwrap();
+        assert!(bank.last(reviewed).await.unwrap().is_some());
     }
 
     #[tokio::test]
