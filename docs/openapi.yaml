@@ -1006,9 +1006,11 @@ paths:
         without that header. An erased record of an encrypted stream becomes a `trim` to 0, because the server has no key to write
         anything else.
 
-        A `query` also covers the copies of trimmed records, and of earlier streams of this name. Encrypted records, the placeholders of
-        a repair and the events `lost` of a feed can be selected only by `positions`; send the `history` with them. The `trim` and
-        `fence` records of the S2 API cannot be erased.
+        A `query` also covers the copies of trimmed records, and of earlier streams of this name, even while the stream is deleted. A
+        restored store has no trace of deleted streams, and responds with 404 although its feed may have copies.
+
+        Encrypted records, the placeholders of a repair and the events `lost` of a feed can be selected only by `positions`; send the
+        `history` with them. The `trim` and `fence` records of the S2 API cannot be erased.
 
         Records that are erased already are not counted, so the retry of a finished erasure reports 0.
 

@@ -497,7 +497,8 @@ impl Stream {
     pub async fn erase(&self, request: Erase) -> Result<Erased> {
         loop {
             let erased = self.backend.erase(&self.target, &request).await;
-            let erased = erased.map_err(EventError::into_untyped)?;
+            let erased = erased.map_err(EventError::into_untyped);
+            let erased = erased.inspect_err(warn_of_copies_of_missing_stream)?;
             if request.is_dry_run {
                 return Ok(erased);
             }
@@ -540,6 +541,17 @@ impl Stream {
     pub async fn build_index(&self) -> Result<IndexStatus> {
         let built = self.backend.build_index(&self.target).await;
         built.map_err(EventError::into_untyped)
+    }
+}
+
+/// The released error has no room for this advice, and would suggest that there is nothing to erase.
+fn warn_of_copies_of_missing_stream(error: &Error) {
+    if let Error::StreamNotFound(stream) = error
+        && stream != FEED_NAME
+    {
+        tracing::warn!(
+            "if `{stream}` was deleted, the feed may still have copies of its events: create the stream again and erase by a query, or call `delete_and_erase`"
+        );
     }
 }
 

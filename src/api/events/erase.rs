@@ -9,15 +9,22 @@ use http::{StatusCode, Uri};
 
 use crate::api::destructive::{check_query, check_query_in};
 use crate::api::events::input::GivenErase;
+use crate::api::http::error::Code;
 use crate::api::http::respond::json;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::audit::Audit;
 use crate::api::v1::erasure;
-use crate::api::v1::error::Result;
+use crate::api::v1::error::{Error, Result};
 use crate::api::v1::extract::{BasinHeader, InPath, Json, stream_name};
 use crate::types::access::{Mode, Operation};
 use crate::types::erasure::Erase;
+use crate::types::feed::FeedConfig;
 use crate::types::name::{BucketName, ContainerName, StreamName};
+
+const COPIES_IN_BASIN: &str = "if it was deleted, the feed may still have copies of its events: create the stream again and erase \
+    by a query, or erase all its copies with `DELETE /v1/streams/{stream}?erase=true`";
+const COPIES_IN_BUCKET: &str = "if it was deleted, the feed may still have copies of its messages: erase in the feed, with a query \
+    that names the `stream`";
 
 /// `POST /v1/streams/{stream}/erase`
 pub(super) async fn in_basin(
@@ -31,7 +38,8 @@ pub(super) async fn in_basin(
     let (access, permitted) = access.for_writing();
     let mut request = Erase::try_from(body)?;
     permitted.limit_erasure(&mut request)?;
-    erase(&access, (&basin).into(), &name, request).await
+    let erased = erase(&access, (&basin).into(), &name, request).await;
+    erased.map_err(|error| advise_on_copies(error, &name, COPIES_IN_BASIN))
 }
 
 /// `POST /v1/buckets/{bucket}/streams/{stream}/erase`, for the feed of a bucket.
@@ -42,13 +50,19 @@ pub(super) async fn in_bucket(
     Json(body): Json<GivenErase>,
 ) -> Result<Response> {
     check_query(&uri, &[])?;
-    erase(
-        &access,
-        (&bucket).into(),
-        &stream_name(&uri)?,
-        body.try_into()?,
-    )
-    .await
+    let name = stream_name(&uri)?;
+    let erased = erase(&access, (&bucket).into(), &name, body.try_into()?).await;
+    erased.map_err(|error| advise_on_copies(error, &name, COPIES_IN_BUCKET))
+}
+
+/// Says how to reach the copies of a missing stream, because its error would suggest that there is nothing to erase.
+fn advise_on_copies(error: Error, name: &StreamName, advice: &str) -> Error {
+    let is_missing = matches!(&error, Error::Coded(error) if error.code == Code::StreamNotFound);
+    if !is_missing || *name == FeedConfig::default().name {
+        return error;
+    }
+    let message = format!("stream `{name}` does not exist; {advice}");
+    Error::new(Code::StreamNotFound, message)
 }
 
 async fn erase(

@@ -6,4 +6,5 @@ mod beside_repairs;
 mod beside_restores;
 mod beside_revivals;
 mod beside_states;
+mod deleted_streams;
 mod in_other_histories;

@@ -336,6 +336,22 @@ async fn the_copies_of_deleted_streams_are_erased() {
 }
 
 #[apply(simulated_test!)]
+async fn an_erasure_in_a_name_without_a_trace_says_how_to_reach_the_copies() {
+    let client = server().await;
+    client.put(FEED).json(&json!({})).send().await.is(200);
+    post(&client, moved("1", "a")).await.is(200);
+    client.delete("/streams/s").send().await.is(202);
+    for dry_run in [true, false] {
+        let request = json!({"query": [{"tags": ["a"]}], "dry_run": dry_run});
+        erase(&client, "restored-without-it", request.clone())
+            .await
+            .refused(404, "stream_not_found", "feed may still have copies");
+        assert_eq!(counts(erase(&client, "s", request).await), json!([0, 1]));
+    }
+    client.get("/streams/s").send().await.is(404);
+}
+
+#[apply(simulated_test!)]
 async fn the_feed_of_a_bucket_drops_the_copies_of_a_stream() {
     let client = server().await;
     client.root("PUT", "/ds/chats").send().await.is(201);

@@ -31,9 +31,12 @@ use crate::storage::format::erasures::erasure::{Erasure, Origin, Part, shown_as}
 use crate::storage::format::erasures::rule::Rule;
 use crate::storage::format::identity::Identity;
 use crate::storage::format::manifest::Manifest;
-use crate::storage::{self, key, key::CatalogEntry};
+use crate::storage::header_fields::feed_role::{is_former_feed, parked_name};
+use crate::storage::key::{CatalogEntry, StreamKind};
+use crate::storage::{self, key};
 use crate::types::erasure::{Erase, Erased, Preview, Selector, TermCounts};
 use crate::types::error::Invalid;
+use crate::types::feed::FeedConfig;
 use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, ContainerName, StreamName};
 use crate::types::query::{Query, QueryItem};
@@ -63,7 +66,8 @@ impl<'a> Erasures<'a> {
         }
     }
 
-    /// Erases records of an S2 stream or of a feed, and their copies. After [`Error::Indefinite`], the erasure may have begun.
+    /// Erases records of an S2 stream or of a feed, and their copies. A query also reaches the copies of a deleted stream.
+    /// After [`Error::Indefinite`], the erasure may have begun.
     pub(crate) async fn erase_records(
         self,
         container: &ContainerName,
@@ -78,7 +82,10 @@ impl<'a> Erasures<'a> {
             .check()
             .map_err(|Invalid(why)| Error::Invalid(why))?;
         self.check_no_restore(container).await?;
-        let erasure = self.plan_in_live_stream(container, name, request).await?;
+        let erasure = self.plan_request(container, name, request).await?;
+        if erasure.origin.is_deleted() {
+            return self.run_in_deleted(erasure).await;
+        }
         Box::pin(self.run(erasure)).await
     }
 
@@ -92,7 +99,7 @@ impl<'a> Erasures<'a> {
         request
             .check()
             .map_err(|Invalid(why)| Error::Invalid(why))?;
-        let mut erasure = self.plan_in_live_stream(container, name, request).await?;
+        let mut erasure = self.plan_request(container, name, request).await?;
         self.add_fingerprints(&mut erasure).await?;
         let deadline = self.context.deadline();
         let mut terms = TermCounts::new(erasure.query().as_ref());
@@ -113,14 +120,19 @@ impl<'a> Erasures<'a> {
     }
 
     /// Checks a request against the current version of its stream, and plans its erasure.
-    async fn plan_in_live_stream(
+    async fn plan_request(
         self,
         container: &ContainerName,
         name: &StreamName,
         request: &Erase,
     ) -> Result<Erasure> {
         let (stream, version) = self.open(container, name, request).await?;
-        let version = version.filter(|found| found.doc.header.is_live());
+        // A name without a manifest is an error, or an erasure with a typo would succeed.
+        let version = version.filter(|found| {
+            found.doc.header.is_live()
+                || self.feeds.view().check(&found.doc).is_ok()
+                    && can_find_copies(&request.selector, &stream.identity, &found.doc)
+        });
         let version = version.ok_or_else(|| Error::StreamNotFound(name.to_string()))?;
         self.feeds.view().check(&version.doc)?;
         let version = Box::pin(self.feeds.caught_up(version)).await?;
@@ -183,10 +195,17 @@ impl<'a> Erasures<'a> {
             &manifest,
             &request.selector,
         );
-        // A stream that was created since the deletion keeps its records.
-        let end = if is_live { 0 } else { u64::MAX };
-        erasure.origin.tail = end;
-        erasure.origin.last_timestamp = end;
+        if is_live {
+            // A stream that was created since the deletion keeps its records.
+            erasure.origin.tail = 0;
+            erasure.origin.last_timestamp = 0;
+        }
+        self.run_in_deleted(erasure).await
+    }
+
+    /// Runs the erasure of a deleted stream, and fails if a repair has brought back a stream of its name meanwhile.
+    async fn run_in_deleted(self, erasure: Erasure) -> Result<Erased> {
+        let stream = self.context.engine.stream(&erasure.own().identity());
         let erased = Box::pin(self.run(erasure.clone())).await?;
         if erased.is_complete {
             let checked = check_not_revived(&stream, &erasure).await;
@@ -380,11 +399,17 @@ fn plan(
     version: &Manifest,
     selector: &Selector,
 ) -> Erasure {
+    // All records of a deleted stream are older than the request, and its tombstone does not say where they ended.
+    let (tail, last_timestamp) = if version.header.is_live() {
+        (version.log.next_seq_num, version.log.last_timestamp)
+    } else {
+        (u64::MAX, u64::MAX)
+    };
     let origin = Origin {
         created_at_ms: version.created_at_ms,
         shown_as: shown_as(version),
-        tail: version.log.next_seq_num,
-        last_timestamp: version.log.last_timestamp,
+        tail,
+        last_timestamp,
         has_copies: Form::of(version).has_copies(),
         is_feed: version.is_feed(),
         history: Some(version.header.history().0),
@@ -438,6 +463,18 @@ async fn check_not_revived(stream: &Stream, erasure: &Erasure) -> Result<()> {
         return Err(Error::TransactionConflict(name.to_string()));
     }
     Ok(())
+}
+
+/// Whether a selector can find the copies of a deleted stream. Only a query can, and only those of a basin's plain events.
+fn can_find_copies(selector: &Selector, stream: &Identity, deleted: &Manifest) -> bool {
+    // A tombstone has no role, so only its name shows that the stream was a feed or held other copies.
+    let name = &stream.name;
+    let had_copies =
+        *name == FeedConfig::default().name || is_former_feed(name) || *name == parked_name();
+    matches!(selector, Selector::Query(_))
+        && stream.kind == StreamKind::S2
+        && Form::of(deleted) == Form::Plain
+        && !had_copies
 }
 
 /// Fails unless a request can be applied to this stream.

@@ -154,6 +154,11 @@ impl Origin {
         }
     }
 
+    /// Whether the stream was already deleted at the time of the request.
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.tail == u64::MAX
+    }
+
     /// Whether other streams may hold copies of the origin's records. Former feeds and parked events are never copied.
     pub(crate) fn is_copied(&self) -> bool {
         self.is_feed || !self.has_copies
@@ -379,7 +384,7 @@ impl Erasure {
         match self.known_history() {
             Some(known) => known != version.header.history(),
             // Only a repair brings back a stream that was deleted at the time of the request.
-            None => self.origin.tail == u64::MAX && version.header.is_live(),
+            None => self.origin.is_deleted() && version.header.is_live(),
         }
     }
 
