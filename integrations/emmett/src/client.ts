@@ -16,7 +16,7 @@ import type { Failure } from "./retries.js";
 export const FOREVER = { retentionPolicy: { infinite: {} } };
 
 export type ClientOptions = {
-  /** Address of a server or function, without `/v1`. */
+  /** Address of a server or function. `/v1` is always added, so only a stage named `v1` ends with that. */
   url: string;
   /** Root token or access token, if Leat requires one. */
   accessToken?: string;

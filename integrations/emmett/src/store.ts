@@ -45,7 +45,7 @@ export type LeatEventStoreOptions = ClientOptions &
 export interface LeatEventStore extends EventStore<LeatEventMetadata> {
   /** Creates both basins and the feed, as far as they are missing. Warns if the feed has a finite retention. */
   setUp(): Promise<void>;
-  /** Creates a consumer of the events of all streams. */
+  /** Creates a consumer of the events of all streams. It takes no options, and warns if it gets any. */
   consumer<EventType extends Event = Event>(): LeatConsumer<EventType>;
 }
 
@@ -74,7 +74,10 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
       process.emitWarning(warning, { code: "LEAT_FEED_RETENTION" });
     },
 
-    consumer: () => new LeatConsumer(new Feed(open, feed, erased), (name) => new Stream(client, checkpointBasin, name)),
+    consumer(unsupported?: object) {
+      warnAboutConsumerOptions(unsupported);
+      return new LeatConsumer(new Feed(open, feed, erased), (name) => new Stream(client, checkpointBasin, name));
+    },
 
     streamExists: async (name) => (await open(name).tail()) > 0,
 
@@ -109,6 +112,16 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
       return { nextExpectedStreamVersion: BigInt(start + events.length), createdNewStream: start === 0 };
     },
   };
+}
+
+/** The consumers of Emmett's other stores take options such as `from`, which ported code may still pass. */
+function warnAboutConsumerOptions(options: object | undefined): void {
+  const names = Object.entries(options ?? {}).flatMap(([name, value]) => (value === undefined ? [] : name));
+  if (names.length === 0) return;
+  const warning =
+    `consumer() takes no options, and ignores ${names.join(", ")}. It delivers the events of all streams. ` +
+    "Add processors with reactor() or projector(), and let them choose streams by metadata.streamName.";
+  process.emitWarning(warning, { code: "LEAT_CONSUMER_OPTIONS" });
 }
 
 /** Returns the sequence number of the first record. */

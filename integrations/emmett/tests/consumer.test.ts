@@ -381,3 +381,21 @@ test(
     assert.deepEqual(await consume(store, { version: 2 }), []);
   },
 );
+
+test("a consumer warns about the options of other stores, and still delivers all streams", async (context) => {
+  const { store } = await setUp(1);
+  await store.appendToStream("b", added(2));
+  const warn = context.mock.method(process, "emitWarning", () => {});
+  const warnings = () => warn.mock.calls.map((call) => String(call.arguments[0]));
+  // The compiler refuses options, but JavaScript does not.
+  const consumerWith = store.consumer as (options?: unknown) => LeatConsumer<Added>;
+  for (const options of [undefined, null, {}, { from: undefined }]) consumerWith(options);
+  assert.deepEqual(warnings(), []);
+
+  const consumer = () => consumerWith({ from: { stream: "a" } });
+  assert.deepEqual(await consume({ ...store, consumer } as LeatEventStore), [1, 2]);
+  consumerWith({ consumerId: "mails", processors: [] });
+  assert.equal(warnings().length, 2);
+  assert.match(warnings()[0]!, /ignores from\..*all streams.*metadata\.streamName/);
+  assert.match(warnings()[1]!, /ignores consumerId, processors\./);
+});

@@ -1,4 +1,4 @@
-// The errors of a platform in front of Leat, as Lambda Web Functions send them.
+// A platform in front of Leat: its addresses, and its errors as Lambda Web Functions send them.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -49,4 +49,11 @@ test("an append has failed after a 409 of the platform, and is indefinite after 
     const appending = store.appendToStream("a", added(1), { expectedStreamVersion: 0n });
     await assert.rejects(appending, (error) => error instanceof UnknownOutcomeError === (status === 503));
   }
+});
+
+test("the address of a stage named v1 is used as it is given", async (context) => {
+  const store = getLeatEventStore({ ...freshOptions(), url: await proxy(context, [], pass, "/v1") });
+  await store.setUp();
+  await store.appendToStream("a", added(1));
+  assert.deepEqual(await numbersOf(store, "a"), [1]);
 });

@@ -43,8 +43,11 @@ export const redirect =
     Response.redirect(url, status);
 export const pass: Fault = (forward) => forward();
 
-/** Starts a proxy that applies one fault to each append, and `others` to all other requests. Returns its address. */
-export async function proxy(test: TestContext, appends: Fault[], others = pass): Promise<string> {
+/**
+ * Starts a proxy that applies one fault to each append, and `others` to all other requests. Returns its address, which
+ * ends with the path `stage`.
+ */
+export async function proxy(test: TestContext, appends: Fault[], others = pass, stage = ""): Promise<string> {
   const left = [...appends];
   const server = createServer(async (request, response) => {
     const { method } = request;
@@ -54,7 +57,7 @@ export async function proxy(test: TestContext, appends: Fault[], others = pass):
     );
     const fault = (method === "POST" && left.shift()) || others;
     const answer = await fault(() =>
-      fetch(url + request.url, { method, body, headers: headers as [string, string][] }),
+      fetch(url + request.url?.slice(stage.length), { method, body, headers: headers as [string, string][] }),
     );
     if (!answer) return void response.destroy();
     const location = answer.headers.has("location") ? { location: request.url } : {};
@@ -66,5 +69,5 @@ export async function proxy(test: TestContext, appends: Fault[], others = pass):
     server.close().closeAllConnections();
     assert.equal(left.length, 0, "a fault was not applied");
   });
-  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}${stage}`;
 }
