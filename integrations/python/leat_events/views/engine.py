@@ -122,7 +122,9 @@ class CatchUp:
                 return None
         after = before.at(count_up_to(page["head"]), page)
         if not page["has_more"]:
-            self._goal = after
+            # A goal that rose with each page could stay ahead of the tables for as long as another process is faster.
+            if self._goal is None or not after.has_erasures_of(self._goal):
+                self._goal = after
             if after == before and status.is_built and now() - status.used_at < NOTE_USE_SECONDS:
                 return await self._finish(after, status)
         step = Step(

@@ -1,18 +1,23 @@
 """The rules of views, in each place."""
 
+import asyncio
 import logging
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from queue import Queue
 from threading import Barrier
 from threading import Event as Flag
+from typing import Any
 from unittest.mock import patch
 
 from places import DAY, SCHEMA, ViewCase, core_of, forget, in_places, join, joined, rows
-from support import URL, WAIT_SECONDS, attempts, call, methods, needs_leat, recorded_requests
+from support import URL, WAIT_SECONDS, OnLoop, attempts, call, methods, needs_leat, recorded_requests
 
 from leat_events import Event, LeatError, Model, event_type
 from leat_events.memory.erasures import Erasures
+from leat_events.views.definition import View
+from leat_events.views.pages import Fetched
 
 
 @dataclass
@@ -480,6 +485,60 @@ class Sharing(ViewCase):
         with recorded_requests(once(lambda _: True, lambda: self.names(view, other))) as requests:
             self.assertEqual(self.counts(view), (2, 0))
         self.assertEqual(len(requests), 2)
+
+    def overtaken_read(self, view: View[Any], interfere: Callable[[], object]) -> tuple[list[str], int]:
+        """Reads while another client commits a shorter page before each of its commits, at most five times.
+
+        Returns the names and the number of pages of the read. `interfere` runs after the first of those commits.
+        """
+        other = self.new_stream()
+        self.stream.append(joined("ann"))
+        self.names(view)
+        held: list[dict[str, Any]] = []
+        pages_read = 0
+
+        def stay_behind() -> None:
+            self.stream.append(joined(f"early {pages_read}"))
+            held.append(self.held_page(view, other))
+            self.stream.append(joined(f"late {pages_read}"))
+
+        def commit_first() -> None:
+            with self.change_pages(lambda _: held.pop()):
+                self.names(view, other)
+            if pages_read == 1:
+                interfere()
+            stay_behind()
+
+        stay_behind()
+        own_pages = self.opened(view)._pages
+        after = own_pages.after
+
+        async def overtaken(*arguments: Any, **options: Any) -> Fetched:
+            nonlocal pages_read
+            fetched = await after(*arguments, **options)
+            pages_read += 1
+            if pages_read <= 5 and self.client is OnLoop:
+                await asyncio.to_thread(commit_first)
+            elif pages_read <= 5:
+                commit_first()
+            return fetched
+
+        with patch.object(own_pages, "after", overtaken):
+            return self.names(view), pages_read
+
+    def test_a_read_keeps_its_first_goal_while_another_client_wins_each_commit(self) -> None:
+        found = self.overtaken_read(self.view(), lambda: None)
+        self.assertEqual(found, (["ann", "early 0", "late 0", "early 1"], 2))
+
+    def test_a_page_of_another_mark_replaces_the_goal(self) -> None:
+        view, eraser = self.view(), self.new_stream()
+        found = self.overtaken_read(view, lambda: eraser.erase(positions=[0], views=[view]))
+        self.assertEqual(found, (["early 0", "late 0", "early 1", "late 1", "early 2"], 3))
+
+    def test_a_page_of_another_build_replaces_the_goal(self) -> None:
+        view, builder = self.view(), self.new_stream()
+        found = self.overtaken_read(view, lambda: builder.rebuild(view))
+        self.assertEqual(found, (["ann", "early 0", "late 0", "early 1", "late 1", "early 2"], 3))
 
     def test_a_read_goes_on_if_another_client_has_reached_its_position_without_its_erasures(self):
         view, slow = self.view(), self.new_stream()

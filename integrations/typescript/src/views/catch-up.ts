@@ -48,7 +48,7 @@ export class CatchUp<Db> {
   readonly #committer: Committer<Db>;
   readonly #read: LongRead;
   #ahead: Requested | undefined;
-  /** The end of the stream, once a page has shown it. */
+  /** The end of the stream, as the first page with this build and mark has shown it. */
   #goal: Reached | undefined;
   #head: number | null = null;
   #mayUseCopy: boolean;
@@ -83,7 +83,7 @@ export class CatchUp<Db> {
     let reason: unknown;
     const first = this.#options.first?.after ?? (await tables.load());
     for (let checkpoint = first; ; checkpoint = await tables.load()) {
-      if (this.#goal && covers(checkpoint, this.#goal.checkpoint)) return this.#goal;
+      if (this.#goal && covers(checkpoint, this.#goal.checkpoint)) return { checkpoint, at: this.#goal.at };
       if ((checkpoint.position ?? -1) >= (this.#options.before ?? Infinity)) return { checkpoint };
       builds.add(checkpoint.id);
       if (builds.size > 1 + RESTARTS_MAX) throw reason ?? eraseNeeded(definition);
@@ -113,7 +113,8 @@ export class CatchUp<Db> {
       this.#ahead = this.#request(to);
       // The request must leave before `apply` takes the processor.
       await setImmediate();
-    } else {
+    } else if (!this.#goal || !hasErasuresOf(to, this.#goal.checkpoint)) {
+      // A goal that rose with each page could stay ahead of the tables for as long as another process is faster.
       this.#goal = { checkpoint: to, at: requested.at };
     }
     if (textOf(from) !== textOf(to) && !(await this.#commit(from, to, page))) return;
@@ -189,4 +190,9 @@ export function eraseNeeded(view: { name: string }): LeatError {
 function covers(checkpoint: Checkpoint, goal: Checkpoint): boolean {
   if (!continues(checkpoint, goal)) return false;
   return goal.position === null || (checkpoint.mark === goal.mark && (checkpoint.position ?? -1) >= goal.position);
+}
+
+/** Whether two checkpoints have the same build and mark. */
+function hasErasuresOf(checkpoint: Checkpoint, other: Checkpoint): boolean {
+  return checkpoint.id === other.id && checkpoint.mark === other.mark;
 }

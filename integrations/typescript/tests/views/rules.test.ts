@@ -471,6 +471,68 @@ inEachPlace(
       assert.deepEqual(applied, ["ann", "bob", "cy"]);
     });
 
+    /** Runs one step after each response, before the client gets that. */
+    const afterEachResponse =
+      (steps: (() => Promise<unknown>)[]): Hook =>
+      async (_url, forward) => {
+        const response = await forward();
+        await steps.shift()?.();
+        return response;
+      };
+
+    test("a read keeps its first goal while another process wins each commit", async () => {
+      const { client, open, view, add, applied } = await setUpView(place);
+      await add("ann");
+      await names(client, view);
+      await add("bob");
+      // The other process is always one event behind the page of the read.
+      const others = range(6).map(() => delayFirst());
+      const step = (number: number) => async () => {
+        const [current, next] = [others[number]!, others[number + 1]!];
+        current.release();
+        await reading;
+        await add(`late ${number}`);
+        reading = names(open(next.hook), view);
+        await next.arrived;
+        await add(`later ${number}`);
+      };
+      let reading = names(open(others[0]!.hook), view);
+      await others[0]!.arrived;
+      await add("cy");
+      const steps = range(5).map(step);
+      const found = await names(open(afterEachResponse(steps)), view);
+      assert.deepEqual(found, ["ann", "bob", "cy", "late 0"]);
+      assert.equal(steps.length, 3);
+      assert.deepEqual(applied, found);
+      others[2]!.release();
+      await reading;
+    });
+
+    test("a page that has more sets no goal", async () => {
+      const { client, open, view, add } = await setUpView(place);
+      await add("ann");
+      await names(client, view);
+      await add("bob", "cy", "dan");
+      assert.deepEqual(await names(open(pagesOf(1)), view), ["ann", "bob", "cy", "dan"]);
+    });
+
+    for (const change of ["mark", "build"]) {
+      test(`a page of another ${change} replaces the goal`, async () => {
+        const { client, open, view, add, forget } = await setUpView(place);
+        await add("ann");
+        await names(client, view);
+        await add("bob");
+        const overtake = async () => {
+          await (change === "mark" ? forget("ann") : client.rebuild(view));
+          await names(client, view);
+        };
+        const endless = new AbortController();
+        const steps = [overtake, async () => {}, async () => endless.abort(new Error("The read does not end."))];
+        const found = await names(open(afterEachResponse(steps)), view, { signal: endless.signal });
+        assert.deepEqual(found, change === "mark" ? ["bob"] : ["ann", "bob"]);
+      });
+    }
+
     test("a read goes on if another process has reached its position, but not its mark", async () => {
       const { client, open, view, add, forget } = await setUpView(place);
       const [earlier, later] = [delayFirst(), delayFirst()];
