@@ -25,7 +25,7 @@ class BaseFactory(InfrastructureFactory[TrackingRecorder]):
         url = self.env.get("LEAT_URL") or ""
         if not re.fullmatch(URL, url):
             # The message leaves out the URL, which may have a password.
-            form = "an address such as http://127.0.0.1:4437, without /v1, a user name, ? or #"
+            form = "an address such as http://127.0.0.1:4437, without a user name, ? or #"
             raise InfrastructureFactoryError(f"LEAT_URL must be {form}")
         timeout = self._setting("LEAT_TIMEOUT", "30", r"[3-9]|[1-9][0-9]+", "a whole number of seconds, at least 3")
         token = (self.env.get("LEAT_TOKEN") or "unused").strip()

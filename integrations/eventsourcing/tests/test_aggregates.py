@@ -71,7 +71,7 @@ class BothModules:
 
     def test_wrong_settings_are_named(self):
         wrong = {"LEAT_URL": "", "LEAT_BASIN": "short", "LEAT_TIMEOUT": "soon", "LEAT_SNAPSHOT_BASIN": self.basin}
-        for key, value in [*wrong.items(), ("LEAT_URL", f"{URL}/v1"), ("LEAT_ERASED", "yes"), ("LEAT_TOKEN", "a\nb")]:
+        for key, value in [*wrong.items(), ("LEAT_URL", f"{URL}?a=b"), ("LEAT_ERASED", "yes"), ("LEAT_TOKEN", "a\nb")]:
             with self.assertRaisesRegex(InfrastructureFactoryError, key):
                 self.new_factory(**{key: value}).aggregate_recorder("snapshots")
         self.assertRaisesRegex(OperationalError, "token", self.new_factory(LEAT_TOKEN="wrong").aggregate_recorder)

@@ -1,9 +1,9 @@
-"""The errors of a platform in front of Leat, as Lambda Web Functions send them."""
+"""A platform in front of Leat: its addresses, and its errors as Lambda Web Functions send them."""
 
 from unittest.mock import patch
 
 from leat_events.http.connections import Connections, Response
-from support import EVENTS, LeatCase, events
+from support import EVENTS, URL, LeatCase, events
 
 
 class Gateways(LeatCase):
@@ -21,3 +21,11 @@ class Gateways(LeatCase):
                 statuses.extend([409, 503])
                 self.assertEqual(recorder.select_events("a"), events(1))
                 self.assertEqual(statuses, [])
+
+    def test_a_final_v1_of_the_address_is_dropped(self) -> None:
+        for module in ("leat_eventsourcing", EVENTS):
+            with self.subTest(module=module):
+                factory = self.new_factory(module.replace(".", "_"), PERSISTENCE_MODULE=module, LEAT_URL=f"{URL}/v1")
+                recorder = factory.application_recorder()
+                recorder.insert_events(events(1))
+                self.assertEqual(recorder.select_events("a"), events(1))

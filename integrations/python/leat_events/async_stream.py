@@ -703,7 +703,7 @@ def check_address(url: str | MemoryStore, basin: str, stream: str) -> None:
     is_address = isinstance(url, str) and re.fullmatch(URL, url)
     if not is_address and not isinstance(url, MemoryStore):
         # The message leaves out the URL, which may have a password or a link.
-        raise ValueError("url must be an address such as http://127.0.0.1:4437, without /v1, a user name, ? or #")
+        raise ValueError("url must be an address such as http://127.0.0.1:4437, without a user name, ? or #")
     check_path_name("basin", basin)
     check_path_name("stream", stream)
 

@@ -268,7 +268,7 @@ class Client(ClientCase):
 
     def test_bad_input_is_named_and_stores_nothing(self):
         for error, text, action in [
-            (ValueError, "without /v1", lambda: self.new_stream(f"{URL}/v1")),
+            (ValueError, "url must be", lambda: self.new_stream(f"{URL}?basin=shop")),
             (ValueError, "name of a stream", lambda: EventStream(URL, self.basin, "..")),
             (ValueError, "erased must be", lambda: self.new_stream(erased="yes")),
             (ValueError, "timeout must be", lambda: self.new_stream(timeout=0)),

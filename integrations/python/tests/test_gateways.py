@@ -1,9 +1,10 @@
-"""The errors of a platform in front of Leat, as Lambda Web Functions send them."""
+"""A platform in front of Leat: its addresses, and its errors as Lambda Web Functions send them."""
 
 from itertools import chain, repeat
 from unittest.mock import patch
 
-from support import ClientCase, attempts, on_both_clients, positions
+import httpx2
+from support import URL, ClientCase, attempts, on_both_clients, positions
 
 from leat_events import Event, UnknownOutcomeError
 from leat_events.http.connections import Connections, Response
@@ -66,3 +67,43 @@ class Gateways(ClientCase):
         ]:
             with attempts(1), platform([response]):
                 self.assertRegex(str(self.assert_fails(code, self.stream.read)), f"^[^<]*{cause}[^<]*$")
+
+
+class Gateway(httpx2.HTTPTransport):
+    """Passes the requests below its root on to Leat, and refuses all others."""
+
+    def __init__(self, root: str) -> None:
+        super().__init__()
+        self._root = root
+
+    def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+        route = str(request.url).removeprefix(self._root)
+        if not route.startswith(("/v1/streams/", "/v1/links")):
+            return httpx2.Response(404, text=str(request.url))
+        request.url = httpx2.URL(URL + route)
+        return super().handle_request(request)
+
+
+class Addresses(ClientCase):
+    def test_a_client_drops_one_final_v1_and_its_links_and_other_streams_drop_no_second_one(self) -> None:
+        self.stream.append([Event("t")])
+        for address, root in {
+            "https://gateway.invalid/v1": "https://gateway.invalid",
+            "https://gateway.invalid/v1/v1": "https://gateway.invalid/v1",
+            "https://gateway.invalid/v1/v1//": "https://gateway.invalid/v1",
+            "https://gateway.invalid/v1/leat": "https://gateway.invalid/v1/leat",
+            "https://gateway.invalid/apiv1": "https://gateway.invalid/apiv1",
+            "http://v1": "http://v1",
+        }.items():
+            with self.subTest(address), httpx2.Client(transport=Gateway(root), trust_env=False) as http:
+                client = self.new_stream(address, http=http)
+                derived = client.for_stream("shop")
+                link = derived.link([{"types": ["t"]}])
+                self.assertEqual(link.url, address.rstrip("/"))
+                for reader in (client, derived, self.new_stream(link.url, http=http)):
+                    self.assertEqual(positions(reader.read()), [0])
+                self.assertEqual(len(http.get(link.events_url).json()["events"]), 1)
+
+    def test_the_connections_of_the_client_itself_drop_a_final_v1(self) -> None:
+        self.new_stream(f"{URL}/v1").append([Event("t")])
+        self.assertEqual(positions(self.stream.read()), [0])

@@ -1,9 +1,11 @@
-// The errors of a platform in front of Leat, as Lambda Web Functions send them.
+// A platform in front of Leat: its addresses, and its errors as Lambda Web Functions send them.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { added, MINE, numbers, range, refuse, setUp } from "./support.js";
-import type { Fault } from "./support.js";
+import { EventStream } from "leat-events";
+import { MemoryStore } from "leat-events/memory";
+import { added, MINE, numbers, range, refuse, setUp, url } from "./support.js";
+import type { Added, Fault } from "./support.js";
 
 const SHORT_TIMEOUT_MS = 50;
 
@@ -67,4 +69,35 @@ test("an error names the cause of a page, without its markup", async () => {
   for (const [fault, message] of causes) {
     await assert.rejects(faulty(always(fault), SHORT_TIMEOUT_MS).read(MINE), { message });
   }
+});
+
+test("a client drops one final /v1 of its address, and its links and other streams drop no second one", async () => {
+  const { stream, options, open } = await setUp();
+  await stream.append(added(1));
+  const roots = {
+    "https://gateway.invalid/v1": "https://gateway.invalid",
+    "https://gateway.invalid/v1/v1": "https://gateway.invalid/v1",
+    "https://gateway.invalid/v1/v1//": "https://gateway.invalid/v1",
+    "https://gateway.invalid/v1/leat": "https://gateway.invalid/v1/leat",
+    "https://gateway.invalid/apiv1": "https://gateway.invalid/apiv1",
+    "http://v1": "http://v1",
+  };
+  for (const [address, root] of Object.entries(roots)) {
+    const gateway = async (target: string, init: RequestInit) => {
+      const isRoute = ["streams/", "links"].some((route) => target.startsWith(`${root}/v1/${route}`));
+      return isRoute ? fetch(url + target.slice(root.length), init) : new Response(target, { status: 404 });
+    };
+    const client = open({ url: address, fetch: gateway });
+    const derived = client.forStream(options.stream);
+    const link = await derived.link(MINE);
+    assert.equal(link.url, address);
+    const linked = new EventStream<Added>({ ...link, fetch: gateway });
+    for (const reader of [client, derived, linked]) assert.deepEqual(numbers(await reader.read(MINE)), [1]);
+  }
+});
+
+test("the store in memory takes the address of a stage named v1", async () => {
+  const client = new MemoryStore().open<Added>({ url: "https://gateway.invalid/v1/v1", stream: "v1" });
+  await client.append(added(1));
+  assert.deepEqual(numbers(await client.read(MINE)), [1]);
 });

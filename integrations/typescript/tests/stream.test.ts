@@ -391,7 +391,7 @@ testOfLeat("a retention causes one warning, unless the first event makes it infi
 test("wrong arguments are named, and store nothing", async () => {
   const { stream, open } = await setUp();
   for (const [name, value] of Object.entries({
-    url: `${url}/v1`,
+    url: `${url}?basin=shop`,
     stream: "..",
     basin: undefined,
     timeoutMs: 0,

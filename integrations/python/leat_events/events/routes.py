@@ -47,6 +47,7 @@ from ..http.api import (
     read_request,
     route_of,
 )
+from ..http.connections import root_of
 from .declared_type import StoredName
 from .event_json import check_keys, decode_event, encode_event, is_reference
 from .queries import BoundQuery
@@ -426,7 +427,7 @@ class Routes:
         # A server without a token ignores links, and would show all events if the address lacked the query.
         parameters = {"basin": self.basin, "query": compact(query) if fits_url(query) else None, "link": answer["link"]}
         url = self.api.url
-        events_url = url + route_of(Request("GET", f"{self.path}/events", parameters))
+        events_url = root_of(url) + route_of(Request("GET", f"{self.path}/events", parameters))
         return Link(url, self.basin, self.name, answer["link"], answer["expires_at"], events_url)
 
     def _without_content(self, found: Json, kind: str, remedy: str) -> LeatError:

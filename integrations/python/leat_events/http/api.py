@@ -41,7 +41,7 @@ log = logging.getLogger("leat_events")
 T = TypeVar("T")
 Json = dict[str, Any]
 
-URL = r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?(/[a-zA-Z0-9_.~$%/-]*)?(?<!/v1)(?<!/v1/)"
+URL = r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:[0-9]{1,5})?(/[a-zA-Z0-9_.~$%/-]*)?"
 FOREVER: Json = {"retention_policy": {"infinite": {}}}
 RECORDS_MAX = 1_000
 NAME_BYTES_MAX = 512

@@ -1,6 +1,7 @@
 """Replaces the connections to Leat when they can no longer be trusted."""
 
 import os
+import re
 import time
 from collections.abc import Callable, Hashable
 from functools import cached_property
@@ -13,11 +14,20 @@ from .pools import IDLE_SECONDS_MAX, CorePool, HttpClient, Message, Response, Se
 if TYPE_CHECKING:
     import ssl
 
-__all__ = ["IDLE_SECONDS_MAX", "Connections", "HttpOption", "Message", "Response", "Sender"]
+__all__ = ["IDLE_SECONDS_MAX", "Connections", "HttpOption", "Message", "Response", "Sender", "root_of"]
 
 HttpOption: TypeAlias = "HttpClient | Callable[[], HttpClient] | None"
 # The id of a process, and the scope of its runtime.
 Owner = tuple[int, Hashable]
+
+
+def root_of(url: str) -> str:
+    """The address to which the routes add `/v1`.
+
+    Only one final `/v1` is dropped, because a gateway's stage can have that name, too. So links and other clients must
+    get the address as it was given.
+    """
+    return re.sub(r"^(https?://.+)/v1$", r"\1", url)
 
 
 class Lease:
@@ -49,11 +59,12 @@ class Connections:
     def __init__(self, url: str, timeout: float, runtime: Runtime, http: HttpOption = None) -> None:
         """A request fails if it is silent for `timeout` seconds."""
         self.url = url.rstrip("/")
+        self._root = root_of(self.url)
         self._timeout = timeout
         self._runtime = runtime
         self._new_client = http if callable(http) else None
         # The user closes this one.
-        self._given = None if http is None or callable(http) else UsersPool(self.url, timeout, runtime, http)
+        self._given = None if http is None or callable(http) else UsersPool(self._root, timeout, runtime, http)
         self._owner_of_given: Owner | None = None
         self._leases: dict[Owner, Lease] = {}
 
@@ -124,8 +135,8 @@ class Connections:
 
     def _new_pool(self) -> Sender:
         if self._new_client:
-            return UsersPool(self.url, self._timeout, self._runtime, self._new_client())
-        return CorePool(self.url, self._timeout, self._runtime, self._tls)
+            return UsersPool(self._root, self._timeout, self._runtime, self._new_client())
+        return CorePool(self._root, self._timeout, self._runtime, self._tls)
 
     @cached_property
     def _tls(self) -> "ssl.SSLContext | None":

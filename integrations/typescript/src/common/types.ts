@@ -255,7 +255,7 @@ export type DecideOptions = {
 
 /** The options of `new EventStream(…)`. */
 export type Options<OnErased extends "deliver" = never> = {
-  /** Address of a server or function, without `/v1`. */
+  /** Address of a server or function. One final `/v1` is dropped, so a stage named `v1` needs `/v1/v1`. */
   url: string;
   basin: string;
   stream: string;

@@ -80,9 +80,9 @@ export class Connection {
 
   constructor(options: Options<"deliver">) {
     const { url, accessToken, timeoutMs = DEFAULT_TIMEOUT_MS, fetch: ownFetch } = options;
-    if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url) || /\/v1\/*$/.test(url)) {
+    if (!/^https?:\/\/[^?#@]+$/.test(url) || !URL.canParse(url)) {
       // The message leaves out the URL, which may have a password or a link.
-      throw new TypeError("url must be an address such as http://127.0.0.1:4437, without /v1, a user name, ? or #.");
+      throw new TypeError("url must be an address such as http://127.0.0.1:4437, without a user name, ? or #.");
     }
     if (!(timeoutMs >= 1 && timeoutMs <= TIMEOUT_MS_MAX) || !Number.isInteger(timeoutMs)) {
       throw new TypeError(`timeoutMs must be a whole number from 1 to ${TIMEOUT_MS_MAX}, but is ${timeoutMs}.`);
@@ -90,7 +90,7 @@ export class Connection {
     this.link = new CurrentLink(options);
     this.tab = Tab.of(options);
     this.#outages = new OutageWarning(timeoutMs, (error) => (isTemporary(error) ? messageOf(error) : undefined));
-    this.#url = url.replace(/\/+$/, "");
+    this.#url = rootOf(url);
     const token = checkedToken(accessToken);
     this.#headers = new Headers(token ? { authorization: `Bearer ${token}` } : {});
     this.#headersOfLargePage = new Headers(this.#headers);
@@ -268,6 +268,14 @@ export class Connection {
     await response.body?.cancel();
     return this.#fetch(url, init);
   }
+}
+
+/**
+ * The address to which the routes add `/v1`. Only one final `/v1` is dropped, because a gateway's stage can have that
+ * name, too. So links and other clients must get the address as it was given.
+ */
+function rootOf(url: string): string {
+  return url.replace(/\/+$/, "").replace(/^(https?:\/\/.+)\/v1$/, "$1");
 }
 
 /** Removes the white space around a token. The error of `Headers` for a second line would quote the token. */

@@ -34,7 +34,7 @@ export class MemoryStore {
     signal?.throwIfAborted();
     const { pathname, searchParams: parameters } = new URL(url);
     const path = pathname
-      .slice(pathname.indexOf("/v1/") + "/v1/".length)
+      .replace(/^.*?(\/v1)+\//, "")
       .split("/")
       .map(decodeURIComponent);
     if (path.join("/") === "stream/__ds/jwks.json") return Response.json({ keys: [await this.#publicKey()] });
