@@ -648,6 +648,7 @@ class AsyncEventStream(Handlers):
 
         Name the `views` that have these events, or new processes must build them again. One that fails is logged.
         In a feed, it erases only the copies, and logs a warning. `for_stream(name).erase` reaches both.
+        That call builds no view: it warns about one that has neither tables nor a copy for this stream.
 
         Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
 

@@ -586,6 +586,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * Name the `views` that have these events, or new processes must build them again. One that fails causes a warning.
    *
    * On a feed, it erases only the copies, and warns. `forStream(name).erase` reaches both the stream and the feed.
+   * That call builds no view: it warns about one that has neither tables nor a copy for this stream.
    *
    * @example
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);

@@ -95,6 +95,8 @@ class Routes:
         self.basin = basin
         self.declarations = declarations
         self.extra_reads = extra_reads
+        self.is_child = False
+        """Whether these routes come from `for_stream`."""
         self._is_ordinary = False
         self._warnings = warnings
         self._warned: set[str] = set()
@@ -108,6 +110,7 @@ class Routes:
         routes = copy(self)
         routes.api = self.api.branch()
         routes.name = name
+        routes.is_child = True
         routes._is_ordinary = False
         return routes
 

@@ -106,12 +106,14 @@ class Copies:
         roots = [first] if has_all else [first, await self._slots.root(1)]
         return await self._install_first(self._slots.copies_in(roots))
 
-    async def load_if_later(self, end: int) -> None:
+    async def find(self) -> list[Copy]:
+        """The copies that may be usable, the newest first."""
+        return self._slots.copies_in(await self._slots.roots()) if self.state_name else []
+
+    async def load_if_later(self, copies: Sequence[Copy], end: int) -> None:
         """Replaces tables that end here with a copy, if that costs less than the events up to it. It needs the turn."""
-        if self.state_name:
-            copies = self._slots.copies_in(await self._slots.roots())
-            later = [copy for copy in copies if end == 0 or copy.end - end >= copy.parts * POSITIONS_PER_PART]
-            await self._install_first(later)
+        later = [copy for copy in copies if end == 0 or copy.end - end >= copy.parts * POSITIONS_PER_PART]
+        await self._install_first(later)
 
     def is_progress_due(self) -> bool:
         """Whether a build that has not ended should call `keep_progress`."""

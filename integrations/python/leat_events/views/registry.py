@@ -84,13 +84,30 @@ class Views:
         yield
         for view, opened in affected:
             try:
-                await opened.after_erasure(view)
+                await self._after_erasure(view, opened)
             except Exception as error:  # noqa: BLE001 (the erasure is complete)
                 fact = f"The events are erased, but the view {view.name!r} is left to its next read"
                 self._routes.warn_once(f"erasure in {view.name}", f"{fact}: {error}")
 
     def close(self) -> None:
         self._scratch.close()
+
+    async def _after_erasure(self, view: View[Any], opened: "OpenView") -> None:
+        """A view does not know its stream, so a client from `for_stream` may have been given a view of the feed.
+
+        Building that for one aggregate would leave personal data in tables that nobody reads, and that no later erasure
+        reaches.
+        """
+        # If the view had a copy, `before_erasure` has made tables of it.
+        if not self._routes.is_child or await opened.has_tables():
+            await opened.after_erasure(view)
+            return
+        self._routes.warn_once(
+            f"no tables of {view.name}",
+            f"The events are erased, but the view {view.name!r} has neither tables nor a copy for the stream "
+            f"{self._routes.name!r}, so it is left to its next read. If it is a view of the feed, leave it out of "
+            "views, and call select on the feed before and after the erasure, which saves its new copy",
+        )
 
 
 class OpenView:
@@ -183,10 +200,18 @@ class OpenView:
             deadline = time.monotonic() + TURN_WAIT_SECONDS
             if await self._turns.take([""], turn, TURN_WAIT_SECONDS) and time.monotonic() >= deadline:
                 return
+            found = await self._copies.find()
+            if not found:
+                return
             status = await self._tables.status()
             if status is None:
                 await self._tables.create()
-            await self._copies.load_if_later(status.checkpoint.end if status else 0)
+            await self._copies.load_if_later(found, status.checkpoint.end if status else 0)
+
+    async def has_tables(self) -> bool:
+        """Whether the real stream has tables. It creates none. Leat must have answered a request of this client."""
+        self._follow_namespace()
+        return await self._tables.status() is not None
 
     async def after_erasure(self, view: View[Any]) -> None:
         """Catches up, and replaces a copy that the erasure has ended."""

@@ -120,15 +120,19 @@ export class Copies {
     return this.#installFirst(slots.copiesIn(roots), empty, signal);
   }
 
-  /** Replaces the tables with a copy, if that costs less than the events up to it. It needs the turn. */
-  async loadIfLater(checkpoint: Checkpoint, signal: Signal): Promise<void> {
-    if (!this.#isTrusted) return;
+  /** Returns the copies that may be usable, the newest first. */
+  async find(signal: Signal): Promise<Copy[]> {
     const { slots } = this.#destination;
+    return this.#isTrusted ? slots.copiesIn(await slots.roots(signal)) : [];
+  }
+
+  /** Replaces the tables with one of these copies, if that costs less than the events up to it. It needs the turn. */
+  async loadIfLater(copies: readonly Copy[], checkpoint: Checkpoint, signal: Signal): Promise<void> {
     const { position, history } = checkpoint;
     const pays = (copy: Copy) =>
       position === null ||
       (copy.page.history === history && (copy.position - position) * BYTES_PER_POSITION >= bytesOf(copy));
-    await this.#installFirst(slots.copiesIn(await slots.roots(signal)).filter(pays), checkpoint, signal);
+    await this.#installFirst(copies.filter(pays), checkpoint, signal);
   }
 
   /** Records that the tables have applied a page, and are now at this checkpoint. */

@@ -17,6 +17,8 @@ export type Place<Db> = {
   /** Commits if the work returns, and rolls back if it throws. */
   transaction<Result>(mode: Mode, work: (session: Session<Db>) => Promise<Result>): Promise<Result>;
   isMissingTable(error: unknown): boolean;
+  /** Any transaction would create a missing file. */
+  isMissingFile?(): boolean;
   /** The other places in the same folder or database whose names have this prefix. */
   neighbours(prefix: string): Promise<Place<Db>[]>;
   /** A new place for a comparison. */

@@ -105,7 +105,14 @@ export class Engine<Db> implements OpenView<Db> {
     const { copies, tables } = this.#home.parts;
     if (!copies) return;
     await untilAborted(within(this.#queue, TURN_WAIT_MS, "The build"), signal);
-    await this.#inTurn(signal, async () => copies.loadIfLater(await tables.load(), signal));
+    await this.#inTurn(signal, async () => {
+      const found = await copies.find(signal);
+      if (found.length > 0) await copies.loadIfLater(found, await tables.load(), signal);
+    });
+  }
+
+  hasTables(signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#track(untilAborted(this.#home.hasTables({ signal }), signal));
   }
 
   async afterErasure(signal: AbortSignal | undefined): Promise<void> {

@@ -66,6 +66,13 @@ export class Home<Db> {
     return this.#source.namespace || isProbe ? undefined : first;
   }
 
+  /** Whether the real stream has tables. Unlike `find`, it creates none. */
+  async hasTables(limits: Limits): Promise<boolean> {
+    if (!this.#isSettled) await this.#source.head(limits).catch((error: unknown) => this.#throwIfUnanswered(error));
+    this.settle();
+    return this.parts.tables.exist();
+  }
+
   /** Moves to the tables of the tenant, if there is one. Leat must have answered a request. */
   settle(): void {
     const { namespace } = this.#source;

@@ -68,6 +68,10 @@ export class SqliteFile implements Place<DatabaseSync> {
     return resultCodeOf(error) !== undefined && messageOf(error).includes("no such table: leat_");
   }
 
+  isMissingFile(): boolean {
+    return statSync(this.#path, { throwIfNoEntry: false }) === undefined;
+  }
+
   async neighbours(prefix: string): Promise<SqliteFile[]> {
     if (this.#isTemporary) return [];
     const folder = dirname(this.#path);

@@ -55,6 +55,11 @@ export class Tables<Db> {
     return this.#inTables("read", statusIn);
   }
 
+  /** Unlike `status`, it leaves no empty file behind. */
+  async exist(): Promise<boolean> {
+    return !this.place.isMissingFile?.() && (await this.status()) !== undefined;
+  }
+
   summary(): Promise<(Status & Pick<ViewStatus, "setAside">) | undefined> {
     return this.#inTables("read", async (session) => {
       const status = await statusIn(session);

@@ -95,6 +95,8 @@ export type OpenView<Db> = {
   rebuild(signal: AbortSignal | undefined): Promise<void>;
   /** Loads the copy, which the erasure may end. It reads no events. */
   beforeErasure(signal: AbortSignal | undefined): Promise<void>;
+  /** Whether the view has tables for this stream. It creates none. */
+  hasTables(signal: AbortSignal | undefined): Promise<boolean>;
   /** Catches up, and replaces a copy that the erasure has ended. */
   afterErasure(signal: AbortSignal | undefined): Promise<void>;
   check(signal: AbortSignal | undefined): Promise<void>;
@@ -157,7 +159,7 @@ export class OpenViews {
     for (const { view } of opened) await view.beforeErasure(options.signal).catch(() => undefined);
     const erasure = await erase(this.#client, query, options);
     for (const { name, view } of opened) {
-      await view.afterErasure(options.signal).catch((error: unknown) => {
+      await this.#afterErasure(name, view, options.signal).catch((error: unknown) => {
         const fact = `The events are erased, but the view ${JSON.stringify(name)} is left to its next read`;
         this.#client.warnings.once(`erasure in ${name}`, `${fact}: ${messageOf(error)}`);
       });
@@ -171,5 +173,21 @@ export class OpenViews {
     const views = [...this.#views.values()];
     this.#views.clear();
     await Promise.all(views.map(({ opened }) => opened.close()));
+  }
+
+  /**
+   * A view does not know its stream, so a client from `forStream` may have been given a view of the feed. Building that
+   * for one aggregate would leave personal data in tables that nobody reads, and that no later erasure reaches.
+   */
+  async #afterErasure(name: string, view: OpenView<unknown>, signal: AbortSignal | undefined): Promise<void> {
+    const { isChild, options, warnings } = this.#client;
+    // If the view had a copy, `beforeErasure` has made tables of it.
+    if (!isChild || (await view.hasTables(signal))) return view.afterErasure(signal);
+    warnings.once(
+      `no tables of ${name}`,
+      `The events are erased, but the view ${JSON.stringify(name)} has neither tables nor a copy for the stream ` +
+        `${JSON.stringify(options.stream)}, so it is left to its next read. If it is a view of the feed, leave it ` +
+        "out of views, and call select on the feed before and after the erasure, which saves its new copy.",
+    );
   }
 }
