@@ -215,7 +215,7 @@ IDLE_SWEEP = function(OPERATIONS["a sweep that finds nothing to do"])
 # Dollars a month for template.yaml without traffic, and what its subscriptions add to that.
 IDLE = {
     "secret with the root token": SECRET,
-    "alarms, on ten metrics": 10 * ALARM,
+    "alarms, on eleven metrics": 11 * ALARM,
     "metric of the sweeper": CUSTOM_METRIC,
     f"{SWEEPS_MONTH:,} sweeps": SWEEPS_MONTH / MILLION * IDLE_SWEEP,
 }

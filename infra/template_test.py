@@ -14,6 +14,7 @@ from transform import transform
 # An update of this release's stack with the defaults changes no resource, apart from those that are named here.
 RELEASE = ROOT / "tests/compatibility/templates/a63531e8.yaml"
 CHANGED_SINCE_RELEASE = {
+    "ApiErrorsAlarm",
     "FailuresAlarm",
     "InternalFailures",
     "InternalFailuresAlarm",
@@ -96,6 +97,19 @@ class Templates(unittest.TestCase):
                 with self.subTest(f"{name} of {path}"):
                     limits = [alarms[name][key] for key in ("Threshold", "DatapointsToAlarm", "EvaluationPeriods")]
                     self.assertEqual(limits, [0, minutes, 60])
+
+    def test_an_alarm_counts_the_errors_of_the_api_with_the_thresholds_for_5xx(self) -> None:
+        errors = {
+            "Namespace": "AWS/Lambda",
+            "MetricName": "Errors",
+            "Dimensions": [{"Name": "FunctionName", "Value": {"Ref": "Api"}}],
+        }
+        for path in ("template.yaml", "examples/shop-rust/template.yaml"):
+            with self.subTest(path):
+                resources = transformed(ROOT / path)["Resources"]
+                alarm, for_5xx = resources["ApiErrorsAlarm"], resources["FailuresAlarm"]
+                own = errors | {"AlarmDescription": alarm["Properties"]["AlarmDescription"]}
+                self.assertEqual(alarm, for_5xx | {"Properties": for_5xx["Properties"] | own})
 
     def test_each_cause_in_the_log_of_a_function_reaches_one_alarm(self) -> None:
         for path in ("template.yaml", "infra/web-function.yaml"):

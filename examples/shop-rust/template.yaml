@@ -121,6 +121,26 @@ Resources:
       AlarmActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
       OKActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
 
+  # Url5xxCount may miss timeouts and crashes.
+  ApiErrorsAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: The function that takes orders cannot start, crashes, runs out of memory or times out
+      Namespace: AWS/Lambda
+      MetricName: Errors
+      Dimensions:
+        - Name: FunctionName
+          Value: !Ref Api
+      Statistic: Sum
+      Period: 60
+      EvaluationPeriods: 60
+      DatapointsToAlarm: 2
+      Threshold: 0
+      ComparisonOperator: GreaterThanThreshold
+      TreatMissingData: notBreaching
+      AlarmActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+      OKActions: [!GetAtt Leat.Outputs.AlarmTopicArn]
+
   ThrottlesAlarm:
     Type: AWS::CloudWatch::Alarm
     Properties:

@@ -61,11 +61,13 @@ class Client:
         if target.token:
             self.headers["authorization"] = f"Bearer {target.token}"
 
-    def send(self, method: str, path: str, status: int, body: object = None, accept: str = "*/*") -> bytes:
+    def send(
+        self, method: str, path: str, status: int, body: object = None, accept: str = "*/*", coding: str = "identity"
+    ) -> bytes:
         path = f"{self.url.path.rstrip('/')}/v1{path}"
         data = None if body is None else json.dumps(body).encode()
         try:
-            self.connection.request(method, path, data, self.headers | {"accept": accept})
+            self.connection.request(method, path, data, self.headers | {"accept": accept, "accept-encoding": coding})
             response = self.connection.getresponse()
             answer = response.read()
         except (OSError, http.client.HTTPException) as error:

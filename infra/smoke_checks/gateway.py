@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gzip
 import re
 import threading
 import time
+import zlib
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from urllib.parse import quote
@@ -86,10 +88,39 @@ class GatewayProbes:
         return "arrive unchanged"
 
     def empty_responses(self) -> str:
-        self.client.call("PUT", "/streams/deleted", 201, {})
-        body = self.client.send("DELETE", "/streams/deleted", 202)
+        """Function URLs reportedly never end an empty streamed body, so Leat avoids one in three ways."""
+        stream = "/streams/deleted"
+        self.client.call("PUT", stream, 201, {})
+        self.client.call("POST", f"{stream}/records", 200, {"records": [{"body": "unread"}]})
+
+        self.client.send("DELETE", f"{stream}/state", 204)
+        self.check_connection_after("the 204")
+
+        self.read_nothing_with_gzip(stream)
+        self.check_connection_after("the empty read with gzip")
+
+        body = self.client.send("DELETE", stream, 202)
         check(not body.strip(), "an empty body", body)
+        self.check_connection_after("the 202")
         return "arrive"
+
+    def read_nothing_with_gzip(self, stream: str) -> None:
+        """In Protobuf, a batch without records has no bytes. Only a function that streams its responses compresses it."""
+        path = f"{stream}/records?seq_num=0&count=0"
+        body = self.client.send("GET", path, 200, accept="application/protobuf", coding="gzip")
+        if self.client.response_headers.get("content-encoding") == "gzip":
+            try:
+                body = gzip.decompress(body)
+            except (OSError, EOFError, zlib.error):
+                raise Failure(f"expected an empty read, but got invalid gzip: {body[:100]!r}") from None
+        check(not body, "an empty read", body)
+
+    def check_connection_after(self, response: str) -> None:
+        """A response can look complete although the gateway has not ended it. Only the next request then hangs."""
+        try:
+            self.client.call("GET", "/streams?limit=1", 200)
+        except Failure as failure:
+            raise Failure(f"the request after {response} has failed: {failure}") from None
 
     def burst(self) -> str:
         """The appends have no condition, so a request that AWS sends twice leaves two records."""

@@ -109,6 +109,7 @@ class Project(Stack):
         outputs = self.deploy_package(1)
         self.find_stack()
         assert "Backup" in self.resources(), "the parameter has not reached the stack"
+        assert "ApiErrorsAlarm" in self.resources(), "the stack lacks an alarm of the template"
         self.run(shlex.join([sys.executable, "leat-aws/infra/smoke", "--stack", self.name, "--idle-seconds", "0"]))
         self.run(example("sh"), ENDPOINT=outputs["Endpoint"], ROOT_TOKEN_ARN=outputs["RootTokenArn"])
         assert self.place_order() == 0

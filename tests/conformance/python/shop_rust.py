@@ -139,7 +139,7 @@ def alarms() -> None:
     [topic] = aws.client("sns").list_topics()["Topics"]
     found = aws.client("cloudwatch").describe_alarms()["MetricAlarms"]
     actions = {alarm["MetricName"]: alarm["AlarmActions"] for alarm in found if alarm.get("Dimensions") == api}
-    assert actions == {"Url5xxCount": [topic["TopicArn"]], "Throttles": [topic["TopicArn"]]}, found
+    assert actions == {metric: [topic["TopicArn"]] for metric in ("Url5xxCount", "Errors", "Throttles")}, found
 
 
 @step("a deployment that cannot subscribe says why, and is rolled back")
