@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Deliveries, typesOf } from "./faults.mjs";
+import { deleteStream, Deliveries, feedOnServer, retried, typesOf } from "./faults.mjs";
 import page from "./page.mjs";
 
 const { store, shop, handler, DAY_MS } = page;
@@ -25,4 +25,23 @@ test("each period is renewed once, and timers without a time or a contract are p
   await pass(65);
   assert.equal((await shop.read([{ types: ["renewed"], tags: ["contract:9"] }])).events.length, 2);
   assert.deepEqual(store.parked("renewals"), [last - 1, last]);
+});
+
+test("in a feed, the timer of a deleted stream renews neither it nor a new contract of its name", async (context) => {
+  const feed = (page.shop = await feedOnServer("contracts"));
+  context.after(() => (page.shop = shop));
+  const sign = (name, days) => {
+    const renewal = { type: "renewal-due", tags: ["contract:1"], dueAt: Date.now() + days * DAY_MS };
+    return feed.forStream(name).append([{ type: "signed" }, renewal]);
+  };
+  for (const name of ["deleted", "reused", "kept"]) await sign(name, 1);
+  const { events: timers } = await feed.read([{ types: ["renewal-due"] }]);
+  await deleteStream("contracts", "deleted");
+  await deleteStream("contracts", "reused");
+  await sign("reused", 30);
+
+  for (const due of [...timers, ...timers]) await retried(() => page.renew(due, {}));
+  assert.deepEqual(await typesOf(feed.forStream("deleted")), []);
+  assert.deepEqual(await typesOf(feed.forStream("reused")), ["signed", "renewal-due"]);
+  assert.deepEqual(await typesOf(feed.forStream("kept")), ["signed", "renewal-due", "renewed", "renewal-due"]);
 });

@@ -1,7 +1,9 @@
 import unittest
+from datetime import UTC, datetime
+from unittest.mock import patch
 
 import page
-from faults import Deliveries, types_of
+from faults import Deliveries, delete_stream, feed_on_server, retried, types_of
 from leat_events import Event
 
 store, shop = page.store, page.shop
@@ -29,6 +31,27 @@ class Renewals(unittest.TestCase):
         let_pass(65)
         self.assertEqual(types_of(shop, "contract:9").count("renewed"), 2)
         self.assertEqual(store.parked("renewals"), [last - 1, last])
+
+    def test_in_a_feed_the_timer_of_a_deleted_stream_renews_neither_it_nor_a_new_contract_of_its_name(self):
+        feed = self.enterContext(feed_on_server("contracts"))
+        self.enterContext(patch.object(page, "shop", feed))
+
+        def sign(name, days):
+            renewal = Event("renewal-due", ["contract:1"], due_at=datetime.now(UTC) + days * page.DAY)
+            feed.for_stream(name).append([Event("signed"), renewal])
+
+        for name in ["deleted", "reused", "kept"]:
+            sign(name, 1)
+        timers = feed.read([{"types": ["renewal-due"]}]).events
+        delete_stream("contracts", "deleted")
+        delete_stream("contracts", "reused")
+        sign("reused", 30)
+
+        for due in 2 * timers:
+            retried(page.renew, due, None)
+        self.assertEqual(types_of(feed.for_stream("deleted")), [])
+        self.assertEqual(types_of(feed.for_stream("reused")), ["signed", "renewal-due"])
+        self.assertEqual(types_of(feed.for_stream("kept")), ["signed", "renewal-due", "renewed", "renewal-due"])
 
 
 unittest.main(buffer=True)

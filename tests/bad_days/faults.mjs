@@ -71,6 +71,18 @@ export class Deliveries {
   }
 }
 
+/** A feed on the program's own Leat, because the store in memory cannot delete streams. */
+export async function feedOnServer(basin, options) {
+  const feed = new EventStream({ url: process.env.LEAT_URL, basin, stream: "$all", ...options });
+  await feed.setUp();
+  return feed;
+}
+
+export async function deleteStream(basin, name) {
+  const response = await fetch(`${process.env.LEAT_URL}/v1/streams/${name}?basin=${basin}`, { method: "DELETE" });
+  assert.equal(response.status, 202);
+}
+
 /** The types of the events that have all these tags. */
 export async function typesOf(stream, ...tags) {
   return (await stream.read([{ tags }])).events.map(({ type }) => type);

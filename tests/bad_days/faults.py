@@ -1,6 +1,7 @@
 """Lost responses and duplicate deliveries, for the programs of the manual."""
 
 import logging
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -74,6 +75,17 @@ class Deliveries:
         if LOST in response.text:
             raise UnknownOutcomeError(LOST)
         return response
+
+
+def feed_on_server(basin: str) -> EventStream:
+    """A feed on the program's own Leat, because the store in memory cannot delete streams."""
+    feed = EventStream(os.environ["LEAT_URL"], basin, "$all")
+    feed.set_up()
+    return feed
+
+
+def delete_stream(basin: str, name: str) -> None:
+    httpx2.delete(f"{os.environ['LEAT_URL']}/v1/streams/{name}?basin={basin}", trust_env=False).raise_for_status()
 
 
 def types_of(stream: EventStream, *tags: str) -> list[str]:
