@@ -5,6 +5,7 @@ import threading
 import unittest
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from itertools import pairwise
 from urllib.parse import urlsplit
 
 from smoke_checks.client import Client, Failure, Target
@@ -19,6 +20,7 @@ class Gateway:
 
     # After this empty response, the next request on the connection gets no response.
     breaks_after: str = ""
+    read_status: int = 200
     read_body: bytes = gzip.compress(b"")
     read_coding: str = "gzip"
     # The kinds of the responses on each connection.
@@ -34,7 +36,7 @@ class Gateway:
         if request.command == "DELETE":
             kind, status, body = ("204", 204, b"") if request.path.endswith("/state") else ("202", 202, b"\n")
         elif (request.headers["accept"], request.headers["accept-encoding"]) == ("application/protobuf", "gzip"):
-            kind, body = "empty read with gzip", self.read_body
+            kind, status, body = "empty read with gzip", self.read_status, self.read_body
         responses.append(kind)
         request.send_response_only(status)
         if kind == "empty read with gzip" and self.read_coding:
@@ -70,7 +72,7 @@ class EmptyResponses(unittest.TestCase):
         self.assertEqual(gateway.probe(), "arrive")
         [responses] = gateway.connections
         for kind in EMPTY_RESPONSES:
-            self.assertIn((kind, "other"), list(zip(responses, responses[1:])))
+            self.assertIn((kind, "other"), list(pairwise(responses)))
 
     def test_a_connection_that_breaks_afterwards_is_reported_with_its_response(self) -> None:
         for kind in EMPTY_RESPONSES:
@@ -79,6 +81,13 @@ class EmptyResponses(unittest.TestCase):
 
     def test_the_read_may_be_uncompressed_as_on_a_server(self) -> None:
         self.assertEqual(Gateway(read_body=b"", read_coding="").probe(), "arrive")
+
+    def test_a_gateway_may_hide_from_the_function_that_gzip_is_accepted(self) -> None:
+        finding = Gateway(read_status=204, read_body=b"", read_coding="").probe()
+        self.assertEqual(finding, "arrive, but gzip is not checked, because the gateway drops `accept-encoding`")
+
+    def test_a_read_with_another_status_fails(self) -> None:
+        self.assertRaisesRegex(Failure, "502 instead of 200", Gateway(read_status=502).probe)
 
     def test_a_read_that_gains_content_or_loses_its_coding_fails(self) -> None:
         for gateway in [

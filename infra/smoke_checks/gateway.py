@@ -96,16 +96,23 @@ class GatewayProbes:
         self.client.send("DELETE", f"{stream}/state", 204)
         self.check_connection_after("the 204")
 
-        self.read_nothing_with_gzip(stream)
+        finding = "arrive"
+        try:
+            self.read_nothing_with_gzip(stream)
+        except UnexpectedStatus as failure:
+            # A function responds with 204 if the request accepts no compression.
+            if failure.status != 204:
+                raise
+            finding += ", but gzip is not checked, because the gateway drops `accept-encoding`"
         self.check_connection_after("the empty read with gzip")
 
         body = self.client.send("DELETE", stream, 202)
         check(not body.strip(), "an empty body", body)
         self.check_connection_after("the 202")
-        return "arrive"
+        return finding
 
     def read_nothing_with_gzip(self, stream: str) -> None:
-        """In Protobuf, a batch without records has no bytes. Only a function that streams its responses compresses it."""
+        """In Protobuf, a batch without records has no bytes. Only a streaming function compresses it."""
         path = f"{stream}/records?seq_num=0&count=0"
         body = self.client.send("GET", path, 200, accept="application/protobuf", coding="gzip")
         if self.client.response_headers.get("content-encoding") == "gzip":

@@ -19,7 +19,7 @@ STREAMS = [f"order-{number}" for number in range(48)]
 TOKEN = secrets.token_hex(24)
 STORE_REGION = "us-east-1"
 # These are in docs/operate.md and docs/run-servers.md.
-MEMORY_MARGIN_MIB = 90
+MEMORY_MARGIN_MIB = 110
 SHUTDOWN_SECONDS_MAX = 40
 
 
