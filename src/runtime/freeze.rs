@@ -17,8 +17,8 @@ use crate::types::time::{Clock, monotonic};
 /// Half the shortest time for which the sweeper leaves the remains of a running operation alone.
 const STEP_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// Total frozen time after which a client is replaced. S3 closes idle connections after about this time, and sessions of
-/// directory buckets are renewed a minute before they end.
+/// Total frozen time after which a client is replaced by default. Sessions of directory buckets are renewed a minute before
+/// they end, and a shorter time would cost more appends the request for a new session.
 const FROZEN_MAX: Duration = Duration::from_secs(20);
 
 /// Measures time by the monotonic and the wall clock.
@@ -36,6 +36,12 @@ impl Stopwatch {
             started: monotonic(),
             started_ms: clock.local_ms(),
         }
+    }
+
+    /// Measures from now on.
+    pub(crate) fn restart(&mut self) {
+        self.started = monotonic();
+        self.started_ms = self.clock.local_ms();
     }
 
     /// Whether a step took so long that a sweeper may have cleaned up after it. Nothing would remove what the next step writes.
@@ -63,6 +69,7 @@ impl Stopwatch {
 pub(crate) struct RenewableClient<T, E> {
     build: Box<dyn Fn() -> Result<T, E> + Send + Sync>,
     clock: Clock,
+    frozen_max: Duration,
     current: Mutex<Option<(Arc<T>, Stopwatch)>>,
 }
 
@@ -75,17 +82,23 @@ impl<T, E> RenewableClient<T, E> {
         let renewed = Self {
             build: Box::new(build),
             clock,
+            frozen_max: FROZEN_MAX,
             current: Mutex::default(),
         };
         renewed.current()?;
         Ok(renewed)
     }
 
+    /// Sets the total frozen time after which a client is replaced.
+    pub(crate) fn with_frozen_max(self, frozen_max: Duration) -> Self {
+        Self { frozen_max, ..self }
+    }
+
     /// The client for the next request.
     pub(crate) fn current(&self) -> Result<Arc<T>, E> {
         let mut current = self.current.lock();
         if let Some((client, age)) = &*current
-            && age.frozen() < FROZEN_MAX
+            && age.frozen() < self.frozen_max
         {
             return Ok(client.clone());
         }

@@ -11,6 +11,7 @@ pub(crate) mod crypto;
 pub(crate) mod freeze;
 pub mod memory;
 pub(crate) mod notice;
+pub(crate) mod pool;
 pub(crate) mod priority;
 pub(crate) mod progress;
 pub(crate) mod proxy;

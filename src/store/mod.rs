@@ -47,6 +47,8 @@ mod secrets;
 mod shared_work;
 #[cfg(test)]
 mod simulated_bucket;
+#[cfg(test)]
+mod simulated_pool;
 mod transport;
 mod url;
 mod wrappers;

@@ -19,6 +19,7 @@ use percent_encoding::percent_decode_str;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::sleep;
 
+use crate::store::simulated_pool::SimulatedPool;
 use crate::store::{Fault, S3Options, Store, s3::s3_over};
 use crate::types::id::random_below;
 use crate::types::time::{monotonic, rfc3339, wall_ms};
@@ -69,6 +70,8 @@ pub(crate) struct Traffic {
     pub(crate) requests: u32,
     pub(crate) refused: u32,
     pub(crate) connection_pools: u32,
+    /// Requests on a closed connection, which are not among `requests`.
+    pub(crate) resets: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,6 +82,8 @@ struct State {
     content: Arc<Mutex<Content>>,
     latencies: Latencies,
     outage: Outage,
+    /// Idle time after which the bucket closes a connection. `None` if it never does.
+    idle_timeout: Option<Duration>,
     /// The time until which the accepted requests have used up a limited rate.
     busy_until: Option<Instant>,
     traffic: Traffic,
@@ -144,6 +149,15 @@ impl SimulatedBucket {
         self.0.lock().outage = outage;
     }
 
+    /// Closes the connections that have been idle for this time. Call it before the bucket has a store.
+    pub(crate) fn close_idle_connections(&self, idle_timeout: Duration) {
+        self.0.lock().idle_timeout = Some(idle_timeout);
+    }
+
+    pub(super) fn count_reset(&self) {
+        self.0.lock().traffic.resets += 1;
+    }
+
     /// Sets the shortest latencies of PUTs and of all other requests.
     pub(crate) fn set_latencies(&self, put_ms: u64, other_ms: u64) {
         self.0.lock().latencies = Latencies { put_ms, other_ms };
@@ -195,8 +209,12 @@ impl SimulatedBucket {
 
 impl HttpConnector for SimulatedBucket {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        self.0.lock().traffic.connection_pools += 1;
-        Ok(HttpClient::new(self.clone()))
+        let mut state = self.0.lock();
+        state.traffic.connection_pools += 1;
+        Ok(match state.idle_timeout {
+            Some(idle_timeout) => HttpClient::new(SimulatedPool::new(self.clone(), idle_timeout)),
+            None => HttpClient::new(self.clone()),
+        })
     }
 }
 

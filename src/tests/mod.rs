@@ -2,4 +2,4 @@
 
 mod fuzz;
 mod recovery;
-mod simulated_time;
+pub(crate) mod simulated_time;

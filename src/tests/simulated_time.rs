@@ -5,7 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "replaces the clock")]
 #![allow(dead_code, unused_macros, reason = "each test binary uses a part")]
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,6 +14,11 @@ use crate::types::machine::{Machine, simulate};
 
 /// A time in 2026.
 const START_MS: u64 = 1_790_000_000_000;
+
+thread_local! {
+    /// Time by which [`freeze`] has put the wall clock of the running test ahead.
+    static FROZEN: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
 
 /// A machine whose wall clock follows the clock of tokio, and whose random numbers are the same in each run.
 struct PausedMachine {
@@ -24,7 +29,7 @@ struct PausedMachine {
 
 impl Machine for PausedMachine {
     fn wall_ms(&self) -> u64 {
-        let elapsed_ms = self.started.elapsed().as_millis();
+        let elapsed_ms = (self.started.elapsed() + FROZEN.get()).as_millis();
         self.started_ms + u64::try_from(elapsed_ms).expect("a test is shorter")
     }
 
@@ -56,7 +61,13 @@ pub(crate) fn run_from<T>(started_ms: u64, seed: u64, test: impl Future<Output =
         started_ms,
         random: Mutex::new(fastrand::Rng::with_seed(seed)),
     };
+    FROZEN.set(Duration::ZERO);
     simulate(Arc::new(machine), || runtime.block_on(test))
+}
+
+/// Lets time pass as for a frozen function whose monotonic clock stops: only the wall clock advances, and no task runs.
+pub(crate) fn freeze(time: Duration) {
+    FROZEN.set(FROZEN.get() + time);
 }
 
 /// Write `#[apply(simulated_test!)]` instead of `#[tokio::test]`.

@@ -50,8 +50,8 @@ pub(crate) const DEFAULT_REGION: &str = "us-east-1";
 /// Timeout of a call, including retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shorter than the idle timeout of S3. If S3 closes a connection during a write, the outcome of the write is unknown.
-pub(super) const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the clients of the SDK keep an idle connection. The store's own client keeps one for less: see `runtime/pool.rs`.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The TLS stack of the whole process.
 const TLS: tls::Provider = tls::Provider::Rustls(tls::rustls_provider::CryptoMode::Ring);
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `harmless`, `hedging` | which requests may be sent twice, and the second attempt beside a silent one |
 //! | `limiter`, `pace` | the order and the rate of requests while S3 throttles |
-//! | `renewing` | new connections and sessions after a freeze |
+//! | `renewing` | new connections and sessions after a freeze, a reset or silence |
 //! | `retry_budget` | limit on the retries of a process while S3 keeps refusing |
 //! | `retrying` | wrapper that waits for the end of short outages |
 //! | `silence` | timeouts for requests that make no progress |

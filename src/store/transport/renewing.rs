@@ -1,8 +1,10 @@
 //! Replaces connections and sessions that may have ended without notice.
 //!
 //! While a function is frozen, its idle connections can be dropped, and the session of a directory bucket can expire. A
-//! request on a dead connection hangs until its timeout, and leaves a write indefinite. So both are rebuilt after a
-//! freeze, and the connections also after a request has gone unanswered while few others got a response.
+//! request on a dead connection is reset or hangs until its timeout, and leaves a write indefinite. So both are rebuilt
+//! after a freeze. The connections are also replaced after a reset (see [`RenewablePool`]), and after a request has gone
+//! unanswered while few others got a response.
+//!
 //! Nothing is retried here.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,6 +16,7 @@ use object_store::client::{
 };
 
 use crate::runtime::freeze::RenewableClient;
+use crate::runtime::pool::{Pool, RenewablePool};
 use crate::runtime::{notice::warn_once, proxy::describe_route};
 use crate::store::{Error, Operation, Result, Store, delegate};
 use crate::types::error::Invalid;
@@ -31,7 +34,7 @@ const SIGNS_OF_LIFE_MIN: u64 = 8;
 /// process must not open hundreds of connections because of one slow request.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    pool: RenewableClient<HttpClient, object_store::Error>,
+    pool: RenewablePool<HttpClient, object_store::Error>,
     responses: AtomicU64,
     /// Whether the connections have seemed dead since the last response.
     is_silent: AtomicBool,
@@ -43,7 +46,7 @@ impl Connections {
         options: ClientOptions,
         clock: Clock,
     ) -> object_store::Result<Self> {
-        let pool = RenewableClient::new(clock, move || network.connect(&options))?;
+        let pool = RenewablePool::new(clock, move || network.connect(&options))?;
         Ok(Self {
             pool,
             responses: AtomicU64::new(0),
@@ -56,13 +59,13 @@ impl Connections {
         &self,
         url: &http::Uri,
     ) -> std::result::Result<PendingRequest<'_>, HttpError> {
-        let client = self
+        let pool = self
             .pool
             .current()
             .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
         Ok(PendingRequest {
             connections: self,
-            client,
+            pool,
             url: url.clone(),
             responses_before: self.responses.load(Ordering::Relaxed),
             response_due: Some(Deadline::after(SILENCE_MAX)),
@@ -73,7 +76,7 @@ impl Connections {
 /// A running request. Its caller gives up by dropping it.
 pub(crate) struct PendingRequest<'a> {
     connections: &'a Connections,
-    client: Arc<HttpClient>,
+    pool: Arc<Pool<HttpClient>>,
     url: http::Uri,
     /// Number of responses that the pool had received when this request was sent.
     responses_before: u64,
@@ -82,16 +85,22 @@ pub(crate) struct PendingRequest<'a> {
 }
 
 impl PendingRequest<'_> {
+    /// Sends the request once. If its connection is reset, later requests may get a new pool.
     pub(crate) async fn send(
         &self,
         request: HttpRequest,
     ) -> std::result::Result<HttpResponse, HttpError> {
-        self.client.execute(request).await
+        let response = self.pool.client.execute(request).await;
+        if response.as_ref().is_err_and(is_reset) {
+            self.connections.pool.discard_after_reset(&self.pool);
+        }
+        response
     }
 
     /// Counts the response as a sign that the connections are alive.
     pub(crate) fn finish(mut self, response: &HttpResponse) {
         self.response_due.take();
+        self.pool.note_response();
         self.connections.responses.fetch_add(1, Ordering::Relaxed);
         self.connections.is_silent.store(false, Ordering::Relaxed);
         // A proxy that cannot reach the store responds like a store that throttles, but without a request id.
@@ -116,7 +125,7 @@ impl PendingRequest<'_> {
         if self.response_due.is_some_and(|due| due.has_passed())
             && signs_of_life < SIGNS_OF_LIFE_MIN
         {
-            pool.discard(&self.client);
+            pool.discard(&self.pool);
             // The caller reports only a timeout, and knows nothing of a proxy.
             if signs_of_life == 0
                 && !is_silent.swap(true, Ordering::Relaxed)
@@ -126,6 +135,14 @@ impl PendingRequest<'_> {
             }
         }
     }
+}
+
+/// Whether an open connection has ended before the response. The library reports an orderly close as `Request`.
+fn is_reset(error: &HttpError) -> bool {
+    matches!(
+        error.kind(),
+        HttpErrorKind::Interrupted | HttpErrorKind::Request
+    )
 }
 
 impl Drop for PendingRequest<'_> {

@@ -23,7 +23,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Layer, ServiceExt};
 
-use crate::store::aws::POOL_IDLE_TIMEOUT;
+use crate::runtime::pool::IDLE_TIMEOUT;
 use crate::store::transport::silence::Upload;
 use crate::types::id::random_below;
 
@@ -57,7 +57,7 @@ impl HttpConnector for Sockets {
             .no_zstd()
             .no_deflate()
             .connect_timeout(CONNECT_TIMEOUT)
-            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(usize::try_from(files_max() / IDLE_PART).unwrap_or(usize::MAX))
             .dns_resolver(Arc::new(RandomOrder))
             .connector_layer(Handshakes(Arc::new(Semaphore::new(HANDSHAKES_MAX))))

@@ -5,6 +5,7 @@
 //! `docs/design/progress-tests.md`.
 
 mod clients;
+mod dead_connections;
 mod feed_obstacles;
 mod fleet;
 mod hot_spots;

@@ -24,7 +24,7 @@ use crate::api::http::security::auth::Auth;
 use crate::api::http::security::root_token::TokenText;
 use crate::api::subscriptions::webhooks::address::Reach;
 use crate::runtime::crypto::install_tls_provider;
-use crate::runtime::freeze::RenewableClient;
+use crate::runtime::pool::{IDLE_TIMEOUT, RenewablePool};
 use crate::service::subscriptions::{Answer, Call, CallError, Webhooks};
 use crate::types::time::{Clock, Deadline, http_date_ms};
 use crate::types::{error::root_cause, secret::SigningKey};
@@ -44,9 +44,8 @@ const ANSWER_BYTES_MAX: usize = 64 * 1_024;
 /// reused only if the body was read.
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an idle connection is kept. Many servers close theirs after 5 s, which would fail a request that is sent
-/// just then.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+type Connections = RenewablePool<Client, reqwest::Error>;
 
 /// Sends webhooks to the allowed receivers.
 #[derive(Debug)]
@@ -55,7 +54,7 @@ pub(crate) struct HttpWebhooks {
     receivers: Receivers,
     /// One HTTP client for each [`Reach`], built on first use. Each connects only to addresses that its resolver has
     /// checked.
-    clients: Mutex<BTreeMap<Reach, RenewableClient<Client, reqwest::Error>>>,
+    clients: Mutex<BTreeMap<Reach, Arc<Connections>>>,
 }
 
 impl HttpWebhooks {
@@ -67,7 +66,7 @@ impl HttpWebhooks {
         }
     }
 
-    fn client(&self, reach: Reach) -> reqwest::Result<Arc<Client>> {
+    fn connections(&self, reach: Reach) -> reqwest::Result<Arc<Connections>> {
         let build = move || {
             install_tls_provider();
             let builder = Client::builder()
@@ -82,10 +81,11 @@ impl HttpWebhooks {
                 .build()
         };
         match self.clients.lock().entry(reach) {
-            Entry::Occupied(client) => client.get().current(),
-            Entry::Vacant(place) => place
-                .insert(RenewableClient::new(Clock::system(), build)?)
-                .current(),
+            Entry::Occupied(known) => Ok(known.get().clone()),
+            Entry::Vacant(place) => {
+                let connections = Connections::new(Clock::system(), build)?;
+                Ok(place.insert(Arc::new(connections)).clone())
+            }
         }
     }
 }
@@ -181,12 +181,13 @@ impl Webhooks for HttpWebhooks {
                 CallError::NoAnswer(why)
             }
         };
-        let request = self
-            .client(reach)
-            .map_err(failed)?
+        let connections = self.connections(reach).map_err(failed)?;
+        let pool = connections.current().map_err(failed)?;
+        let request = pool
+            .client
             .post(url)
             .header(header::CONTENT_TYPE, "application/json");
-        // Building the first client is slow, so the remaining time is measured only now.
+        // Building a client is slow, so the remaining time is measured only now.
         let own = [
             (TIMEOUT, end.map(|end| end.remaining().as_millis())),
             (ATTEMPT, attempt.map(u128::from)),
@@ -205,7 +206,13 @@ impl Webhooks for HttpWebhooks {
             .body(body)
             .send()
             .await
+            .inspect_err(|error| {
+                if !error.is_connect() {
+                    connections.discard_after_reset(&pool);
+                }
+            })
             .map_err(failed)?;
+        pool.note_response();
         let status = response.status();
         let mut body = Vec::new();
         let read = read_start(&mut response, &mut body);
@@ -256,16 +263,60 @@ fn retry_after(response: &Response) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
     use super::*;
-    use crate::runtime::crypto::tests::offered_protocols;
+    use crate::runtime::{crypto::tests::offered_protocols, pool::Pool};
+    use crate::tests::simulated_time;
+
+    fn pool_of(webhooks: &HttpWebhooks) -> Arc<Pool<Client>> {
+        let connections = webhooks.connections(Reach::Loopback).unwrap();
+        connections.current().unwrap()
+    }
 
     #[tokio::test]
     async fn calls_over_https_share_no_connection() {
         let webhooks = HttpWebhooks::new(Auth::Open, Receivers::default());
-        let client = webhooks.client(Reach::Loopback).unwrap();
+        let pool = pool_of(&webhooks);
         let protocols = offered_protocols(async |url| {
-            client.post(url).send().await.unwrap_err();
+            pool.client.post(url).send().await.unwrap_err();
         });
         assert_eq!(protocols.await, ["http/1.1"]);
+    }
+
+    #[test]
+    fn the_pool_is_replaced_once_its_freezes_add_up_to_four_seconds() {
+        simulated_time::run(async {
+            let webhooks = HttpWebhooks::new(Auth::Open, Receivers::default());
+            let first = pool_of(&webhooks);
+            for is_kept in [true, true, true, false] {
+                simulated_time::freeze(Duration::from_secs(1));
+                assert_eq!(Arc::ptr_eq(&first, &pool_of(&webhooks)), is_kept);
+            }
+        });
+    }
+
+    #[tokio::test]
+    async fn a_reset_discards_a_quiet_pool() {
+        let receiver = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", receiver.local_addr().unwrap());
+        let receivers = Receivers {
+            loopback: Loopback::Allowed,
+            ..Receivers::default()
+        };
+        let webhooks = HttpWebhooks::new(Auth::Open, receivers);
+        let first = pool_of(&webhooks);
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(2)).await;
+        tokio::time::resume();
+        let close = async {
+            let (mut socket, _) = receiver.accept().await.unwrap();
+            socket.read_u8().await.unwrap();
+            socket.shutdown().await.unwrap();
+        };
+        let (outcome, ()) = tokio::join!(webhooks.post(&url, "signature", Bytes::new()), close);
+        outcome.unwrap_err();
+        assert!(!Arc::ptr_eq(&first, &pool_of(&webhooks)));
     }
 }
