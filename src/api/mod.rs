@@ -58,6 +58,7 @@ pub(crate) use crate::api::http::request::memory::Window;
 use crate::api::http::request::uri::echo;
 use crate::api::http::respond::REQUEST_ID;
 pub use crate::api::http::response::streamed::Streamed;
+pub(crate) use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::Access;
 pub use crate::api::http::security::auth::Auth;
 pub(crate) use crate::api::http::security::auth::{Renewal, is_read};

@@ -45,7 +45,7 @@ use tokio::sync::Notify;
 use tower::ServiceExt;
 
 use crate::api::{
-    self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, RequestScope, Streamed,
+    self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, RequestScope, Streamed, Throttle,
     sleep_until,
 };
 use crate::config::Responses;
@@ -71,6 +71,8 @@ const TIME_MAX: Duration = Duration::from_secs(15 * 60);
 /// Time limit for responses that are sent as a whole. API Gateway stops waiting after 29 or 30 s.
 const WHOLE_TIME_MAX: Duration = Duration::from_secs(26);
 
+/// Duration from which on a live read writes the usage while it runs. A shorter one may be the read of a command.
+const LONG_READ: Duration = Duration::from_secs(1);
 /// Time to write the usage when AWS ends the environment, which takes at most 500 ms.
 const LAST_WRITE: Duration = Duration::from_millis(450);
 
@@ -171,6 +173,7 @@ struct Function {
 struct Invocation {
     deadlines: Deadlines,
     renewal: Option<Renewal>,
+    is_read: bool,
 }
 
 impl Function {
@@ -179,6 +182,7 @@ impl Function {
         let mut invocation = Invocation {
             deadlines: Deadlines::until(deadline_ms, self.clock.local_ms(), WHOLE_TIME_MAX),
             renewal: None,
+            is_read: false,
         };
         let respond = Box::pin(self.clone().respond(event, deadline_ms, &mut invocation));
         let outcome = AssertUnwindSafe(respond).catch_unwind().await;
@@ -216,8 +220,12 @@ impl Function {
         if gateway == Gateway::HttpApi {
             request.extensions_mut().insert(DecodedPath);
         }
+        if streams {
+            request.extensions_mut().insert(Throttle::default());
+        }
+        invocation.is_read = api::is_read(&request);
         let empty = EmptyBody::for_request(&request);
-        let too_large: TooLargeError = if api::is_read(&request) {
+        let too_large: TooLargeError = if invocation.is_read {
             api::response_too_large
         } else {
             api::write_response_too_large
@@ -268,9 +276,21 @@ impl Function {
     }
 
     /// Does the work that a response does not promise. A freeze or a kill may interrupt it at any point.
-    async fn tidy_up(self, Invocation { deadlines, renewal }: Invocation) {
+    async fn tidy_up(
+        self,
+        Invocation {
+            deadlines,
+            renewal,
+            is_read,
+        }: Invocation,
+    ) {
         // The write begins only now, because it would take the warm connection from the request.
-        self.service.metering().writer().write_usage_if_due();
+        let usage = self.service.metering().writer();
+        if is_read {
+            usage.write_usage_after_read();
+        } else {
+            usage.write_usage_if_due();
+        }
         let renew = OptionFuture::from(renewal.map(Renewal::run));
         let background = async {
             if !self.keeps_running() {
@@ -291,11 +311,14 @@ impl Function {
     /// A body that fails never ends, so that the client does not take it for a complete one.
     fn live(self, body: Body, deadlines: Deadlines) -> Chunks {
         let body = body.into_data_stream();
+        let long_from = Deadline::after(LONG_READ);
         stream::unfold((self, Some(body)), move |(function, body)| async move {
             let mut body: BodyDataStream = body?;
             match AssertUnwindSafe(body.next()).catch_unwind().await {
                 Ok(Some(Ok(chunk))) => {
-                    function.service.metering().writer().write_usage_if_due();
+                    if long_from.has_passed() {
+                        function.service.metering().writer().write_usage_if_due();
+                    }
                     function
                         .options
                         .metrics

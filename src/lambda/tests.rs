@@ -1,5 +1,7 @@
 //! Tests of a function in simulated time: deadlines, freezes and responses that fail.
 
+mod long_reads;
+
 use futures::Stream;
 use serde_json::{Value, json};
 
@@ -50,7 +52,10 @@ fn function() -> Function {
 }
 
 fn function_on(store: Arc<dyn crate::store::Store>) -> Function {
-    let clock = Clock::manual(1_796_000_000_000);
+    function_with(store, Clock::manual(1_796_000_000_000))
+}
+
+fn function_with(store: Arc<dyn crate::store::Store>, clock: Clock) -> Function {
     let service = Service::new(store, clock.clone(), crate::service::Options::default());
     let options = api::ApiOptions {
         clock: clock.clone(),
@@ -412,10 +417,8 @@ async fn readiness_is_checked_again_after_a_freeze() {
     );
 }
 
-#[tokio::test(start_paused = true)]
-async fn usage_is_written_after_a_later_request() {
-    let store = crate::store::memory();
-    let function = with_streams(function_on(store.clone())).await;
+/// The appends to `demo-basin` that a function has written into its usage figures.
+async fn written_appends(function: &Function, store: &Arc<dyn crate::store::Store>) -> f64 {
     let now_secs = function.clock.now_ms() / 1_000;
     let query = format!(
         "set=append-ops&interval=hour&start={}&end={}",
@@ -426,29 +429,70 @@ async fn usage_is_written_after_a_later_request() {
         Gateway::FunctionUrl,
         &format!("/v1/metrics/demo-basin?{query}"),
     );
-    let appends_seen_by_others = async || {
-        let (response, _) = invoke(&function_on(store.clone()), &metric).await;
-        let metric: Value = serde_json::from_str(body(&response)).unwrap();
-        let points = metric["values"][0]["accumulation"]["values"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        points.map(|point| point[1].as_f64().unwrap()).sum::<f64>()
-    };
-    assert_eq!(appends_seen_by_others().await, 0.0, "it is not due yet");
+    let other = function_with(store.clone(), function.clock.clone());
+    let (response, _) = invoke(&other, &metric).await;
+    let metric: Value = serde_json::from_str(body(&response)).unwrap();
+    let points = metric["values"][0]["accumulation"]["values"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    points.map(|point| point[1].as_f64().unwrap()).sum()
+}
+
+async fn wait_until_usage_is_due(function: &Function) {
     function.clock.advance_ms(120_000);
     tokio::time::sleep(Duration::from_secs(120)).await;
-    assert_eq!(
-        appends_seen_by_others().await,
-        0.0,
-        "nothing runs between requests"
-    );
-    invoke(
-        &function,
-        &get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=0"),
-    )
-    .await;
-    assert_eq!(appends_seen_by_others().await, 1.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_function_that_only_reads_writes_its_usage_after_the_second_read() {
+    let store = crate::store::memory();
+    let function = with_streams(function_on(store.clone())).await;
+    let written = async || written_appends(&function, &store).await;
+    assert_eq!(written().await, 0.0, "it is not due yet");
+    wait_until_usage_is_due(&function).await;
+    assert_eq!(written().await, 0.0, "nothing runs between requests");
+    let read = get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=0");
+    for expected in [0.0, 1.0] {
+        invoke(&function, &read).await;
+        assert_eq!(written().await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn usage_is_not_written_between_the_read_and_the_append_of_a_command() {
+    let mut query = get(Gateway::FunctionUrl, "/v1/streams/s/events/query");
+    query["requestContext"]["http"]["method"] = "POST".into();
+    query["headers"]["content-type"] = "application/json".into();
+    query["body"] = json!({ "query": [{ "types": ["paid"] }] })
+        .to_string()
+        .into();
+    for read in [
+        query,
+        get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=0"),
+        follow(Gateway::FunctionUrl, "seq_num=0&count=1"),
+    ] {
+        let store = crate::store::memory();
+        let function = with_streams(function_on(store.clone())).await;
+        for appends in [1.0, 2.0, 3.0] {
+            wait_until_usage_is_due(&function).await;
+            let before = written_appends(&function, &store).await;
+            body(&invoke(&function, &read).await.0);
+            assert_eq!(written_appends(&function, &store).await, before, "{read}");
+            let batch = json!({ "records": [{ "body": "paid" }] });
+            write(&function, "POST", "/v1/streams/s/records", batch).await;
+            assert_eq!(written_appends(&function, &store).await, appends + 1.0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_does_not_postpone_the_usage() {
+    let store = crate::store::memory();
+    let function = with_streams(function_on(store.clone())).await;
+    wait_until_usage_is_due(&function).await;
+    invoke(&function, &follow(Gateway::FunctionUrl, "tail_offset=0")).await;
+    assert_eq!(written_appends(&function, &store).await, 1.0);
 }
 
 #[tokio::test(start_paused = true)]

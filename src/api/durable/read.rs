@@ -19,6 +19,7 @@ use crate::api::http::failure;
 use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::request::foreign_names;
 use crate::api::http::request::uri::{Query, echo};
+use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::Access;
 use crate::api::outage::check_briefly;
 use crate::api::state::Api;
@@ -134,6 +135,7 @@ pub(crate) async fn read(
         api: api.clone(),
         service: service.into_owned(),
         gateway,
+        throttle: Throttle::of(&extensions),
         memory: extensions.get().cloned(),
         from: params.from,
         condition: precondition::of_read(&uri)?,

@@ -25,6 +25,7 @@ use crate::api::durable::{error::Result, header_names, position};
 use crate::api::http::failure;
 use crate::api::http::response::shared_events::{Encoding, EventKey, SHARED_BYTES_MIN};
 use crate::api::http::response::streamed::{LiveRead, StreamedBody};
+use crate::api::http::response::throttle::Throttle;
 use crate::api::http::{error::HttpError, gateway::GatewayLimits, respond::to_json};
 use crate::api::outage::{self, COMMENT, DURATION_MIN, OpenOutcome};
 use crate::api::state::Api;
@@ -40,6 +41,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// One event takes at most this fraction of a buffered response (one eighth), because messages grow when they are
 /// encoded.
 const BUFFERED_EVENTS: usize = 8;
+/// Reserve for the `control` events that follow a `data` event.
+const CONTROL_BYTES: usize = 512;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -93,6 +96,7 @@ enum Phase {
 struct Connection {
     api: Api,
     gateway: Option<GatewayLimits>,
+    throttle: Option<Throttle>,
     reader: StreamReader,
     encoder: EventData,
     bytes_max: u64,
@@ -117,6 +121,7 @@ pub(crate) struct EventsRequest {
     pub(crate) api: Api,
     pub(crate) service: Service,
     pub(crate) gateway: Option<GatewayLimits>,
+    pub(crate) throttle: Option<Throttle>,
     /// Memory of the HTTP connection.
     pub(crate) memory: Option<Share>,
     pub(crate) from: ReadFrom,
@@ -195,6 +200,7 @@ impl EventsRequest {
         let Self {
             api,
             gateway,
+            throttle,
             bytes_max,
             cursor,
             ..
@@ -203,6 +209,7 @@ impl EventsRequest {
         Ok(Connection {
             api,
             gateway,
+            throttle,
             encoder: EventData::new(reader.known_properties()?.content_type),
             reader,
             bytes_max: body_bytes_max.map_or(bytes_max, |body| {
@@ -304,7 +311,7 @@ impl Connection {
             messages => messages?,
         };
         let data = self.data(&messages)?;
-        if !self.has_room_for(&data) {
+        if !self.try_admit(&data) {
             self.reader.return_to(from);
             return self.last();
         }
@@ -332,8 +339,11 @@ impl Connection {
             .filter(|gateway| gateway.buffered_bytes_max.is_some())
     }
 
-    /// Whether a `data` event belongs into this response. The first one always does, because no other has more room.
-    fn has_room_for(&self, data: &[u8]) -> bool {
+    /// Admits a `data` event if this response has room and time for it. No other response has more of either for its first event.
+    fn try_admit(&mut self, data: &[u8]) -> bool {
+        if let (Some(throttle), Some(gateway)) = (&mut self.throttle, &mut self.gateway) {
+            return throttle.admit(data.len() + CONTROL_BYTES, gateway).is_ok();
+        }
         let bytes = self.sent_bytes + data.len() as u64;
         let fits = |gateway: GatewayLimits| bytes <= gateway.binary_bytes_max();
         self.sent_bytes == 0 || self.buffering_gateway().is_none_or(fits)

@@ -125,7 +125,7 @@ impl Follow {
         };
         Self {
             follower,
-            end: EarlyEnd::new(api, request.gateway),
+            end: EarlyEnd::new(api, request.gateway, request.throttle),
             clock: api.options.clock.clone(),
             is_over: false,
         }
@@ -159,7 +159,8 @@ impl Follow {
             has_records,
             is_at_tail: self.follower.pages.is_at_end(),
         };
-        self.end.add(content, || json_string_bytes(&event))?;
+        self.end
+            .add(content, event.len(), || json_string_bytes(&event))?;
         Ok(event)
     }
 }

@@ -40,6 +40,7 @@ use crate::api::http::gateway::GatewayLimits;
 use crate::api::http::request::foreign_names::Write;
 use crate::api::http::request::uri::Query;
 use crate::api::http::respond::json_bytes;
+use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::Access;
 use crate::api::http::security::audit::Audit;
 use crate::api::outage::check_briefly;
@@ -203,6 +204,7 @@ async fn pages_request(
         params: Params::parse(&query)?,
         permitted,
         gateway: GatewayLimits::of(extensions),
+        throttle: Throttle::of(extensions),
         memory: extensions
             .get()
             .cloned()

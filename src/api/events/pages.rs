@@ -17,6 +17,7 @@ use crate::api::events::after::After;
 use crate::api::events::output::{page_bytes, page_json};
 use crate::api::events::params::Params;
 use crate::api::http::gateway::GatewayLimits;
+use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::permitted_events::PermittedEvents;
 use crate::api::v1::error::{Error, Result};
 use crate::runtime::cpu;
@@ -48,6 +49,7 @@ pub(super) struct PagesRequest {
     pub(super) params: Params,
     pub(super) permitted: PermittedEvents,
     pub(super) gateway: Option<GatewayLimits>,
+    pub(super) throttle: Option<Throttle>,
     /// Memory of the HTTP connection.
     pub(super) memory: Share,
 }

@@ -16,6 +16,7 @@ use crate::api::http::response::shared_events::{
     Encoding, EventKey, SHARED_BYTES_MIN, SharedEvents,
 };
 use crate::api::http::response::streamed::{LiveRead, StreamedBody};
+use crate::api::http::response::throttle::Throttle;
 use crate::api::http::{compression::Coding, error::HttpError};
 use crate::api::outage::{self, OpenOutcome};
 use crate::api::s2::respond::SESSION;
@@ -43,6 +44,7 @@ pub(crate) struct EventsRequest {
     pub(crate) api: Api,
     pub(crate) service: Service,
     pub(crate) gateway: Option<GatewayLimits>,
+    pub(crate) throttle: Option<Throttle>,
     /// Memory of the HTTP connection.
     pub(crate) memory: Option<Share>,
     pub(crate) format: Format,
@@ -99,6 +101,7 @@ impl EventsRequest {
         Frames::new(
             &self.api,
             self.gateway,
+            self.throttle,
             session.with_memory(self.memory.as_ref()),
             writer,
         )
@@ -109,10 +112,12 @@ impl EventsRequest {
 pub(crate) fn frames(
     api: &Api,
     gateway: Option<GatewayLimits>,
+    throttle: Option<Throttle>,
     session: ReadSession,
     coding: Option<Coding>,
 ) -> Response {
-    Frames::new(api, gateway, session, Writer::Frames(coding)).respond_behind(gateway, SESSION)
+    Frames::new(api, gateway, throttle, session, Writer::Frames(coding))
+        .respond_behind(gateway, SESSION)
 }
 
 /// How server-sent events end if the client only has to reconnect: at a shutdown, a limit of a gateway or an outage.
@@ -260,6 +265,7 @@ impl Frames {
     fn new(
         api: &Api,
         gateway: Option<GatewayLimits>,
+        throttle: Option<Throttle>,
         session: ReadSession,
         writer: Writer,
     ) -> Self {
@@ -288,7 +294,7 @@ impl Frames {
             is_filtered,
             incarnation,
             rest: None,
-            end: EarlyEnd::new(api, gateway),
+            end: EarlyEnd::new(api, gateway, throttle),
             clock: api.options.clock.clone(),
             is_over: false,
         }
@@ -321,12 +327,14 @@ impl Frames {
                 has_records,
                 is_at_tail,
             },
+            frame.len() + self.rest.as_ref().map_or(0, Bytes::len),
             || self.writer.buffered_bytes(&frame),
         ) {
             Ok(()) => Some(frame),
             Err(end) => {
                 // The client does not get the frame, and so not its id either.
                 self.writer = writer_before;
+                self.rest = None;
                 Some(self.fail(&end.into()))
             }
         }
@@ -396,6 +404,7 @@ mod tests {
             end: EarlyEnd {
                 draining,
                 gateway: None,
+                throttle: None,
                 buffer: None,
             },
             clock: Clock::manual(99),

@@ -18,6 +18,7 @@ use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::request::foreign_names::{Advice, Write};
 use crate::api::http::request::uri::Query;
 use crate::api::http::respond::{JSON, json, json_bytes, to_json, with_type};
+use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::{Access, content};
 use crate::api::http::security::audit::Audit;
 use crate::api::outage::check_briefly;
@@ -239,6 +240,7 @@ async fn read_stream(
     }: &Parts,
 ) -> Result<Response> {
     let gateway = GatewayLimits::of(extensions);
+    let throttle = Throttle::of(extensions);
     let memory = extensions.get();
     if headers::body_kind(headers) == BodyKind::Session {
         let session =
@@ -249,6 +251,7 @@ async fn read_stream(
         return Ok(read_session::frames(
             api,
             gateway,
+            throttle,
             session,
             compression::accepted_coding(headers),
         ));
@@ -264,6 +267,7 @@ async fn read_stream(
                 api,
                 service,
                 gateway,
+                throttle,
                 memory,
                 format,
                 resumed,

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::api::http::error::HttpError;
 use crate::api::http::gateway::{GatewayLimits, response_ends, response_too_large, wait_deadline};
+use crate::api::http::response::throttle::Throttle;
 use crate::api::state::{Api, drained};
 
 /// Time without new records after which a buffered response with records ends.
@@ -21,6 +22,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct EarlyEnd {
     pub(crate) draining: watch::Receiver<bool>,
     pub(crate) gateway: Option<GatewayLimits>,
+    pub(crate) throttle: Option<Throttle>,
     pub(crate) buffer: Option<Buffer>,
 }
 
@@ -50,13 +52,18 @@ impl Buffer {
 }
 
 impl EarlyEnd {
-    pub(crate) fn new(api: &Api, gateway: Option<GatewayLimits>) -> Self {
+    pub(crate) fn new(
+        api: &Api,
+        gateway: Option<GatewayLimits>,
+        throttle: Option<Throttle>,
+    ) -> Self {
         let buffer = gateway
             .and_then(|gateway| gateway.body_bytes_max())
             .map(Buffer::new);
         Self {
             draining: api.options.draining.clone(),
             gateway,
+            throttle,
             buffer,
         }
     }
@@ -80,12 +87,17 @@ impl EarlyEnd {
         }
     }
 
-    /// Counts a part, whose size in a buffered response is `buffered_bytes`. Fails if it does not fit.
+    /// Counts a part, whose size is `streamed_bytes` in a streamed response and `buffered_bytes` in a buffered one. Fails
+    /// if the response must end without it.
     pub(crate) fn add(
         &mut self,
         part: Content,
+        streamed_bytes: usize,
         buffered_bytes: impl FnOnce() -> usize,
     ) -> Result<(), HttpError> {
+        if let (Some(throttle), Some(gateway)) = (&mut self.throttle, &mut self.gateway) {
+            throttle.admit(streamed_bytes, gateway)?;
+        }
         let Some(Buffer {
             bytes_max,
             bytes,

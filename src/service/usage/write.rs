@@ -7,7 +7,7 @@
 //! through the stream's inbox.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -40,6 +40,8 @@ pub(crate) struct UsageWriter {
     containers: Arc<Containers>,
     interval_ms: u64,
     next_ms: AtomicU64,
+    /// Whether the write that is due has already waited for one read.
+    is_postponed: AtomicBool,
     /// The number of writes so far. A write holds the lock until it ends.
     writes: RwLock<u64>,
     /// The priority of the latest regular write.
@@ -59,6 +61,7 @@ impl UsageWriter {
             containers,
             interval_ms,
             next_ms,
+            is_postponed: AtomicBool::new(false),
             writes: RwLock::default(),
             regular_priority: Mutex::default(),
         }
@@ -91,19 +94,29 @@ impl UsageWriter {
     /// Writes the usage of this process beside the current request, if that is due. For functions, in which nothing runs
     /// between requests.
     pub(crate) fn write_usage_if_due(self: &Arc<Self>) {
-        let is_due = self.context.now_ms() >= self.next_ms.load(Ordering::Relaxed);
-        if is_due
-            && self
-                .context
-                .engine
-                .meter()
-                .is_worth_writing(self.late_secs())
-        {
+        if self.is_due() {
+            self.is_postponed.store(false, Ordering::Relaxed);
             let writer = self.clone();
             self.context
                 .tasks
                 .spawn(async move { writer.write_usage().await });
         }
+    }
+
+    /// Like [`Self::write_usage_if_due`], but a write that has just fallen due waits for the next call of either method.
+    ///
+    /// The append of a command follows its read within milliseconds. If the function were still writing then, Lambda would
+    /// give the append to another environment, which would have to load everything again.
+    pub(crate) fn write_usage_after_read(self: &Arc<Self>) {
+        if self.is_due() && self.is_postponed.swap(true, Ordering::Relaxed) {
+            self.write_usage_if_due();
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        let meter = self.context.engine.meter();
+        self.context.now_ms() >= self.next_ms.load(Ordering::Relaxed)
+            && meter.is_worth_writing(self.late_secs())
     }
 
     /// Waits for the lock, and raises a regular write that holds it to the caller's priority.

@@ -4,3 +4,4 @@ pub(crate) mod caching;
 pub(crate) mod compression;
 pub(crate) mod shared_events;
 pub(crate) mod streamed;
+pub(crate) mod throttle;
