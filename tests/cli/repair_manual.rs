@@ -174,8 +174,20 @@ async fn if_a_client_has_taken_the_name_of_the_basin_the_repair_prints_the_resto
     }
     let said = cure(&site);
     assert!(said.contains("may have newer records of it"), "{said}");
+    let renamed = site.run(&["inspect"], 0);
+    let mut words_said = renamed.split(|letter: char| letter != '-' && !letter.is_alphanumeric());
+    let renamed = words_said.find(|word| word.starts_with("lost-")).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let file = file.path().to_str().unwrap();
+    site.run(&["export", renamed, "--output", file], 0);
+    let said = site.run(&["import", "demo-basin", "--input", file], 0);
+    assert!(said.contains("where the store has a record"), "{said}");
+
     let (_server, client) = site.serve();
     assert_has_saved_records(&client).await;
+    assert_eq!(words(&client, "ledger").await[3..], ["newer"]);
+    let feed = words(&client, "$all").await;
+    assert_eq!(feed.iter().filter(|word| *word == "newer").count(), 1);
 }
 
 #[tokio::test]

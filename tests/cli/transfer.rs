@@ -1,6 +1,7 @@
 //! `leat export` and `leat import`.
 
 mod events;
+mod placeholders;
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::{fs, process::Output, time::Duration};

@@ -27,7 +27,9 @@ use crate::service::walk::Container;
 use crate::service::{DurableError, Service, s2::StreamRef};
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
-use crate::tools::transfer::repeat::{has_erased_mark, has_other_time, is_erased, is_same};
+use crate::tools::transfer::repeat::{
+    has_erased_mark, has_other_time, is_erased, is_placeholder, is_same,
+};
 use crate::tools::transfer::subscribers::{Subscriber, is_unawaited_timer};
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline, TimestampSource};
@@ -371,6 +373,13 @@ impl Import<'_> {
                 }
                 Some(stored) if is_erased(&target.version.doc, &stored) => {
                     self.summary.lock().note(Note::Erased, *line);
+                }
+                Some(_) if is_placeholder(&target.version.doc, entry) => {
+                    let note = match target.version.doc.cipher {
+                        Some(_) => Note::LostOrErased,
+                        None => Note::Lost,
+                    };
+                    self.summary.lock().note(note, *line);
                 }
                 // This mismatch has its own message. Following the usual advice would duplicate the lines, and keep the
                 // erased content.

@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 
-use crate::storage::format::{manifest::Manifest, placeholder::empty_trim};
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::placeholder::{empty_trim, placeholder};
 use crate::tools::transfer::input::{Entry, Kind, ORIGINAL_TIMESTAMP};
 use crate::tools::transfer::line;
 use crate::types::record::{Header, SequencedRecord};
@@ -65,6 +66,12 @@ pub(super) fn is_erased(stream: &Manifest, record: &SequencedRecord) -> bool {
         return record.headers == headers && record.body == body;
     }
     has_erased_mark(&record.headers, &record.body)
+}
+
+/// Whether a line is what a repair puts in place of a lost record of this stream.
+pub(super) fn is_placeholder(stream: &Manifest, entry: &Entry) -> bool {
+    let expected = placeholder(stream, 0);
+    entry.record.headers == expected.headers && entry.record.body == expected.body
 }
 
 pub(super) fn has_erased_mark(headers: &[Header], body: &[u8]) -> bool {

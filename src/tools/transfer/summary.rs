@@ -24,6 +24,10 @@ pub(super) enum Note {
     CommandLeftOut,
     Filled,
     Erased,
+    /// The line is a placeholder, and the stream has a record in its place.
+    Lost,
+    /// Like [`Self::Lost`] in an encrypted stream, where an erasure leaves the same record as a repair.
+    LostOrErased,
     Redated,
     Unversioned,
     OtherUnit,
@@ -140,6 +144,17 @@ impl fmt::Display for Summary {
                     count(*lines, "position")
                 ),
                 Note::Erased => write!(f, "Skipped {records} that the store has erased"),
+                Note::Lost => write!(
+                    f,
+                    "Skipped {} where the store has a record",
+                    count(*lines, "placeholder")
+                ),
+                Note::LostOrErased => write!(
+                    f,
+                    "warning: skipped {} where the store has a record; in an encrypted stream, an erased record looks \
+                     the same, so repeat any erasures that the store lacks",
+                    count(*lines, "placeholder")
+                ),
                 Note::Redated => write!(
                     f,
                     "warning: changed {timestamps} by more than an hour, so that reads as of a time go by the new dates; \
