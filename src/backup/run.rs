@@ -3,7 +3,7 @@
 //! The run visits basins and buckets, their streams, and then access tokens, in the order of their row keys. Streams
 //! are copied concurrently, also those of different basins. But rows and damage are added in order, so a run that was
 //! interrupted continues after its last stored row. Writers are not stopped: each stream is consistent in itself, but
-//! different streams are saved at different moments.
+//! different streams are saved at different moments. Only the subscriptions are all read before the first stream.
 //!
 //! What the store has lost stays in the backup (I-29). The run therefore also visits the names that only earlier
 //! generations have. If nothing has taken the place of a lost stream, the new generation gets the row of its parent.
@@ -16,7 +16,9 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesOrdered};
 use tokio::sync::mpsc;
 
-use crate::backup::containers::{ContainerState, FoundContainer, OpenContainer, read_ahead};
+use crate::backup::containers::{
+    ContainerState, FoundContainer, OpenContainer, container_key, load_subscriptions, read_ahead,
+};
 use crate::backup::copier::{CopiedStream, Copier};
 use crate::backup::earlier::{EarlierGenerations, EarlierRow};
 use crate::backup::erasures::Erasures;
@@ -33,10 +35,6 @@ use crate::storage::format::subscription::Subscription;
 use crate::storage::{self, cas::header::Document, key};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{access::IssuedToken, error::describe, time::rfc3339};
-
-fn container_key(name: &ContainerName) -> String {
-    Subject::Container(name.clone()).key()
-}
 
 /// The row of a basin, bucket or token, or `None` if it does not exist.
 type RowResult = Result<Option<Row>>;
@@ -95,6 +93,8 @@ impl Run {
         damage.retain(|damage| damage.key <= done);
         deleted.retain(|key| *key <= done);
         containers.retain(|key| !done.starts_with(key) && *key < done);
+        // The names are listed after this, because a receiver may have created a basin or bucket for its effect.
+        let subscriptions = load_subscriptions(&**self.source.store(), scope, &done).await?;
         let names = match scope {
             Some(name) => vec![name.clone()],
             None => Container::names(&**self.source.store()).await?,
@@ -115,7 +115,7 @@ impl Run {
                 self.continue_container(&name, &done).await?;
             }
         }
-        let mut containers = read_ahead(&self.source, remaining);
+        let mut containers = read_ahead(&self.source, remaining, subscriptions);
         while let Some(found) = containers.try_next().await? {
             Box::pin(self.save_container(found)).await?;
             self.wait_until_fewer_than(STREAMS_AT_ONCE).await?;
