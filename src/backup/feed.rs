@@ -73,6 +73,17 @@ pub(super) fn shown_by_feed(
         .then_some(FeedCoverage::Unknown)
 }
 
+/// The feed of a basin or bucket, unless it is being removed.
+fn link_of(record: &Container) -> Option<&FeedLink> {
+    let link = record.header().feed_link();
+    link.filter(|link| link.state != FeedState::Removing)
+}
+
+/// The feed that a basin or bucket of the target store keeps. One that an interrupted restore has left is built again.
+pub(super) fn existing_feed(current: &Container) -> Option<&FeedLink> {
+    link_of(current).filter(|link| !link.is_being_restored())
+}
+
 /// What a generation says about the events of a feed.
 struct SavedEvents {
     header: DocumentHeader,
@@ -115,21 +126,12 @@ impl SavedFeed {
         row: &Row,
         current: Option<&Container>,
     ) -> Result<Option<Self>> {
-        let link_of = |record: &Container| {
-            record
-                .header()
-                .feed_link()
-                .filter(|link| link.state != FeedState::Removing)
-                .cloned()
-        };
         let saved = container_in(row, name)?;
         let record = current.cloned();
         let is_saved_container = current
             .is_some_and(|current| current.header().incarnation == saved.header().incarnation);
-        let current = current
-            .and_then(link_of)
-            .filter(|link| !link.is_being_restored());
-        Ok(link_of(&saved).map(|link| Self {
+        let current = current.and_then(existing_feed).cloned();
+        Ok(link_of(&saved).cloned().map(|link| Self {
             link,
             current,
             is_wanted: true,

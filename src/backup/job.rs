@@ -35,6 +35,8 @@ pub(super) struct Job {
     pub(super) form: Form,
     /// Whether readers of the target's feed may have seen the saved records. `None` if no feed is related to them.
     pub(super) shown: Option<FeedCoverage>,
+    /// Whether the stream appears in a feed that the target store had before the restore.
+    pub(super) joins_existing_feed: bool,
 }
 
 impl Job {

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesUnordered};
 
 use crate::backup::erasures::begun_since;
-use crate::backup::feed::SavedFeed;
+use crate::backup::feed::{SavedFeed, existing_feed};
 use crate::backup::job::{Job, Outcome};
 use crate::backup::opening::{OpenedContainer, load_erasures, open_all, open_one};
 use crate::backup::restorer::Restorer;
@@ -161,6 +161,8 @@ impl Pass {
             erasures: container.erasures.rules(generation, &row, &saved),
             form: Form::of(&saved),
             shown: container.shown,
+            // No feed shows the saved events of another feed.
+            joins_existing_feed: record.and_then(existing_feed).is_some() && !saved.is_feed(),
             key: row.key,
             saved,
         };
@@ -290,6 +292,9 @@ impl Pass {
                 }
                 if !job.erasures.is_empty() {
                     self.report.erased.add(Subject::describe(key));
+                }
+                if job.joins_existing_feed {
+                    self.report.in_existing_feeds.add(Subject::describe(key));
                 }
                 if has_remains {
                     self.report.remains.add(Subject::describe(key));

@@ -18,6 +18,10 @@ const DESCRIBED_MAX: usize = 100;
 pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair --from BACKUP`. \
     If that does not bring a stream back, export its newer records, delete it and run `leat restore`, with --at for a generation \
     that is named here. `leat backup --accept-losses` gives the records up";
+/// Introduces the streams that a restore brings back into an existing feed.
+const EXISTING_FEED_ADVICE: &str = "These streams return into an existing feed. It keeps any events that they got after \
+    the backup, so its views then differ from the streams, and importing those events makes the feed count them twice. \
+    To avoid both, add them in a scratch store before anything appends: see \"Restore a stream of a feed\" in docs/repair.md";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -287,6 +291,10 @@ pub struct Restored {
     pub feeds: u64,
     /// Number of subscriptions that were created. They are paused.
     pub subscriptions: u64,
+    /// Whether the restored subscriptions may have passed events whose effects in other basins or buckets were not saved.
+    pub(crate) may_lack_effects: bool,
+    /// Streams that return into an existing feed, which keeps any events that they got after the backup.
+    pub(crate) in_existing_feeds: Findings,
     /// Feeds whose positions differ from those of the saved feed, so that their readers must start over.
     pub changed_feeds: Findings,
     /// Basins whose feeds may lack events, so that models and views refuse them. A dry run does not find these.
@@ -381,6 +389,17 @@ impl fmt::Display for Restored {
 
 impl Restored {
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.may_lack_effects {
+            writeln!(
+                f,
+                "warning: subscriptions continue where they were saved, but their effects in other basins or buckets may be \
+                 missing if those were saved earlier, as by a continued run or by Leat before 0.1.14. Check the effects of \
+                 the events that were delivered since {}, when this generation began, or since the backup of those basins.",
+                self.generation
+            )?;
+        }
+        self.in_existing_feeds
+            .write_below(f, EXISTING_FEED_ADVICE)?;
         self.changed_feeds
             .write_below(f, "Readers of these feeds must start over")?;
         self.incomplete_feeds.write_below(f, "These feeds may lack events, so models and views refuse them; `leat repair BASIN --accept-feed` accepts that")?;

@@ -236,9 +236,14 @@ impl Restore {
                 break;
             }
         }
-        marker
+        let mut report = marker
             .renew_during(generation, Box::pin(pass.finish()))
-            .await
+            .await?;
+        // A generation does not record whether its run has read all subscriptions first. One with a scope cannot even
+        // show that the store had no other basin or bucket.
+        let may_have_others = generation.scope.is_some() || generation.containers.len() > 1;
+        report.may_lack_effects = report.subscriptions > 0 && may_have_others;
+        Ok(report)
     }
 
     /// Names the selected rows whose basin, bucket or stream was damaged in the store when the generation was saved.

@@ -21,6 +21,7 @@ mod places;
 mod proxies;
 mod repair;
 mod repair_comparison;
+mod repair_feed;
 mod repair_manual;
 mod repair_site;
 mod retention;

@@ -5,3 +5,4 @@ mod losses;
 mod restores;
 mod restores_after_loss;
 mod round_trips;
+mod subscriptions;
