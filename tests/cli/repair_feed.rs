@@ -183,6 +183,7 @@ async fn the_plan_and_the_report_warn_only_of_streams_that_return_into_an_existi
 }
 
 #[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
 async fn a_deleted_stream_returns_with_the_newer_records_of_its_feed() {
     let steps = steps();
     for is_already_restored in [false, true] {
@@ -200,6 +201,7 @@ async fn a_deleted_stream_returns_with_the_newer_records_of_its_feed() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
 async fn a_trimmed_stream_returns_with_the_newer_records_of_its_export() {
     let steps = steps();
     let shop = Shop::with_feed(json!({})).await;
@@ -211,6 +213,7 @@ async fn a_trimmed_stream_returns_with_the_newer_records_of_its_export() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
 async fn the_scratch_store_gets_no_erased_data_and_is_deleted() {
     let steps = steps();
     let shop = Shop::with_feed(json!({})).await;
@@ -236,6 +239,7 @@ async fn the_scratch_store_gets_no_erased_data_and_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
 async fn the_steps_stop_if_the_feed_has_only_references() {
     let steps = steps();
     let shop = Shop::with_feed(json!({"bodies": false})).await;

@@ -3,9 +3,9 @@
 #
 #   tests/conformance/run.sh                each kind of client, suite and deployment once
 #   tests/conformance/run.sh repetitions    the same kinds again: with the Rust SDK of S2, further emulators, URLs and response modes
-#   tests/conformance/run.sh packages       only looks for Chromium, PostgreSQL and PgBouncer
+#   tests/conformance/run.sh packages       only looks for Chromium, PostgreSQL, PgBouncer and jq
 #
-# Needs node 20 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL and PgBouncer. If one of the last three is missing
+# Needs node 20 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL, PgBouncer and jq. If one of the last four is missing
 # and apt-get is there, the script prints the command that installs it. It runs that command only with CI=true.
 # Also needs `minio`, or micromamba to install it. The repetitions need Python 3.13.
 # The tests install the rest below the target folder, with pinned versions.
@@ -60,6 +60,7 @@ install_packages() {
     install_browser
     command -v pg_virtualenv || install_package postgresql
     PATH=$PATH:/usr/sbin command -v pgbouncer || install_package pgbouncer
+    command -v jq || install_package jq
 }
 
 build() {
@@ -81,6 +82,7 @@ suite() {
 
 checks() {
     suite conformance "${repeated[@]/#/--skip=}"
+    suite cli repair_feed:: --ignored
     LEAT_TEST_S3=minio suite store s3::
     LEAT_TEST_S3=ministack suite cli setup::
 }
