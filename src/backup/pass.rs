@@ -151,6 +151,7 @@ impl Pass {
         let former = saved.identity.clone().filter(|former| {
             self.restorer.is_saved_store && Some(former.container) != container.found
         });
+        let form = Form::of(&saved);
         let job = Job {
             identity: record.map(|record| record.identity(name)),
             container: container.name.clone(),
@@ -159,10 +160,10 @@ impl Pass {
             former,
             chunks: row.chunk_keys(&saved),
             erasures: container.erasures.rules(generation, &row, &saved),
-            form: Form::of(&saved),
+            form,
             shown: container.shown,
-            // No feed shows the saved events of another feed.
-            joins_existing_feed: record.and_then(existing_feed).is_some() && !saved.is_feed(),
+            // No feed shows the copies in another feed, or those of parked events.
+            joins_existing_feed: record.and_then(existing_feed).is_some() && !form.has_copies(),
             key: row.key,
             saved,
         };

@@ -21,7 +21,7 @@ pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records
 /// Introduces the streams that a restore brings back into an existing feed.
 const EXISTING_FEED_ADVICE: &str = "These streams return into an existing feed. It keeps any events that they got after \
     the backup, so its views then differ from the streams, and importing those events makes the feed count them twice. \
-    To avoid both, add them in a scratch store before anything appends: see \"Restore a stream of a feed\" in docs/repair.md";
+    To avoid both, let nothing append to the streams, and follow \"Restore a stream of a feed\" in docs/repair.md";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
