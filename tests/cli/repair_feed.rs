@@ -240,6 +240,17 @@ async fn the_scratch_store_gets_no_erased_data_and_is_deleted() {
 
 #[tokio::test]
 #[ignore = "needs curl and jq: run `just conformance`"]
+async fn the_steps_stop_if_the_scratch_store_has_not_got_the_saved_stream() {
+    let steps = steps();
+    let shop = Shop::with_feed(json!({})).await;
+    shop.paste(&[steps.export_feed]);
+    assert!(!shop.try_paste(steps.replace).status.success());
+    let in_feed = shop.amounts("$all").await;
+    assert_eq!(in_feed, json!([4, 1000, 1, -300, 20]));
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
 async fn the_steps_stop_if_the_feed_has_only_references() {
     let steps = steps();
     let shop = Shop::with_feed(json!({"bodies": false})).await;
