@@ -21,7 +21,7 @@ pub(crate) use reader::PageSize;
 
 use std::sync::Arc;
 
-use futures::future::{FutureExt, try_join};
+use futures::future::{FutureExt, OptionFuture, join, try_join};
 use metrics::counter;
 
 use crate::engine::{
@@ -34,6 +34,7 @@ use crate::service::events::checks::{check_no_stream, check_queryable, check_tim
 use crate::service::events::open_stream::OpenStream;
 use crate::service::events::states::SavedStates;
 use crate::service::feed::FeedReading;
+use crate::service::lifecycle::PendingNote;
 use crate::service::lifecycle::absence::check_nothing_lost;
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::{StreamRef, Streams};
@@ -161,6 +162,7 @@ impl Events {
             ..
         } = target;
         let declined = request.condition.and_then(decline_without_events);
+        let mut note: Option<PendingNote> = None;
         for _ in 0..ATTEMPTS_MAX {
             let deadline = self.0.context.deadline();
             // If this append would create a missing stream, the creation loads the basin instead of `call_stream`.
@@ -186,12 +188,13 @@ impl Events {
                     outcome => outcome.map(|outcome| Ok(AppendAttempt::Found(outcome))),
                 }
             };
-            let record = match self
+            let call = self
                 .0
                 .containers
-                .call_stream::<BasinRecord, _, _>(basin, name, append)
-                .await?
-            {
+                .call_stream::<BasinRecord, _, _>(basin, name, append);
+            // The note of a new stream tells its loss from an interrupted creation, so any response must wait for it.
+            let (_, called) = join(OptionFuture::from(note.take()), call).await;
+            let record = match called? {
                 StreamCallOutcome::Done(outcome) => match outcome? {
                     AppendAttempt::Found(EventOutcome::Appended(appended)) => {
                         return Ok(Ok(appended));
@@ -221,49 +224,58 @@ impl Events {
                 retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
                 ..*config
             };
-            Box::pin(self.create(&record, name, config)).await?;
+            note = Box::pin(self.create(&record, name, config)).await?;
         }
         Err(Error::TransactionConflict(name.to_string()))
     }
 
     /// Creates a stream that was not found, unless that would hide lost events. Appends that wait meanwhile find it.
+    /// Each of them gets the stream's note, and must complete it before it responds.
     ///
-    /// Does nothing if a cached record of the basin turns out to be outdated, so the caller must look again.
+    /// Creates nothing if a cached record of the basin turns out to be outdated, so the caller must look again.
     async fn create(
         &self,
         basin: &KnownBasin,
         name: &StreamName,
         config: StreamConfigLayer,
-    ) -> Result<()> {
+    ) -> Result<Option<PendingNote>> {
         let (KnownBasin::Current(record) | KnownBasin::Cached(record)) = basin;
         let stream = self
             .0
             .containers
             .stream_in::<BasinRecord>(record.header.incarnation, name);
-        let exists = || stream.known_live().ok().map(drop);
+        let exists = || stream.known_live().ok().map(|_| None);
         let create = || {
             let events = self.clone();
             let basin = basin.clone();
             let stream = stream.clone();
             let record = record.clone();
             async move {
-                let identity = &stream.identity;
-                let check = events.check_never_stored(identity.container, &identity.name);
-                let (is_current, checked) =
-                    try_join(events.is_current(&basin), check.map(Ok)).await?;
-                if is_current {
-                    checked?;
-                    events
-                        .0
-                        .provision_for_events(&record, &stream, config)
-                        .await?;
-                }
-                Ok(())
+                let is_wanted = events.may_create(&basin, &stream).boxed();
+                let created = events
+                    .0
+                    .provision_for_events(&record, &stream, config, is_wanted);
+                let Some(first) = created.await? else {
+                    return Ok(None);
+                };
+                let note = async move { StreamIndex(&stream).note_events(&first).await };
+                Ok(Some(note.boxed().shared()))
             }
             .boxed()
         };
         let key = (stream.identity.hash(), config);
         self.0.lifecycle.creations.run(key, exists, create).await
+    }
+
+    /// Whether the known record of the basin is current. If so, fails if the missing stream has lost its events.
+    async fn may_create(&self, basin: &KnownBasin, stream: &Stream) -> Result<bool> {
+        let identity = &stream.identity;
+        let check = self.check_never_stored(identity.container, &identity.name);
+        let (is_current, checked) = try_join(self.is_current(basin), check.map(Ok)).await?;
+        if is_current {
+            checked?;
+        }
+        Ok(is_current)
     }
 
     async fn is_current(&self, basin: &KnownBasin) -> Result<bool> {

@@ -24,6 +24,7 @@ pub(crate) mod records;
 
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, Shared};
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 
@@ -62,6 +63,9 @@ pub(crate) enum EntryState {
 /// Work on a stream that the calls with the same input share. If each did it, their commits would conflict.
 type StreamWork<I> = SharedWork<(StreamHash, I), (), Error>;
 
+/// The PUT of a new stream's note `has-events`. It begins when it is first polled, and clones share it.
+pub(super) type PendingNote = Shared<BoxFuture<'static, ()>>;
+
 /// Ends streams, and holds the state that creations share.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
@@ -75,7 +79,7 @@ pub(crate) struct Lifecycle {
     /// name.
     looks: StreamWork<Option<(Incarnation, State)>>,
     /// Creations of streams for their first events, by configuration.
-    pub(super) creations: StreamWork<StreamConfigLayer>,
+    pub(super) creations: SharedWork<(StreamHash, StreamConfigLayer), Option<PendingNote>, Error>,
     /// Preparations of streams for their first events.
     pub(super) preparations: StreamWork<()>,
     /// One permit for each stream that the deletion of a basin is ending.

@@ -7,7 +7,9 @@
 
 use std::sync::Arc;
 
-use crate::engine::{ManifestVersion, Stream, StreamIndex, Updated};
+use futures::FutureExt;
+
+use crate::engine::{FirstBatch, ManifestVersion, Stream, StreamIndex, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
@@ -235,31 +237,41 @@ impl Streams {
         }
     }
 
-    /// Creates a stream with its event index, for a caller that has just loaded the unencrypted basin and missed the
-    /// stream. If that attempt loses a race, this is [`Self::provision`], so the stream may still lack an index.
+    /// Creates a stream with its event index, for a caller that has just missed the stream in an unencrypted basin.
+    /// `is_wanted` runs while the marker is written, and nothing is created unless it yields true.
+    ///
+    /// Returns the first manifest, for which the caller must call [`StreamIndex::note_events`]. If the attempt loses a
+    /// race, this is [`Self::provision`] and returns `None`, so the stream may still lack an index.
     pub(in crate::service) async fn provision_for_events(
         &self,
         basin: &BasinRecord,
         stream: &Stream,
         config: StreamConfigLayer,
-    ) -> Result<()> {
+        is_wanted: impl Future<Output = Result<bool>> + Send,
+    ) -> Result<Option<Manifest>> {
         self.context.check_class(config.storage_class)?;
         let known = stream.known();
         if known.as_ref().is_some_and(|it| it.doc.header.is_live()) {
-            return Ok(());
+            return Ok(None);
         }
         let new = NewStream::in_basin(basin, stream, known.as_deref());
         let fill = |first: &mut Manifest| {
             self.defaults(basin).create(config).write_to(first);
             StreamIndex(stream).add_to(first);
+            FirstBatch::Absent
         };
-        let created = self.feeds.try_create::<BasinRecord>(&basin.name, new, fill);
+        let is_wanted = is_wanted.shared();
+        let created =
+            self.feeds
+                .try_create_if::<BasinRecord>(&basin.name, new, fill, is_wanted.clone());
         if let Some(first) = Box::pin(created).await? {
-            StreamIndex(stream).note_events(&first).await;
-            return Ok(());
+            return Ok(Some(first));
         }
-        let provision = self.provision(&basin.name, &stream.identity.name, config, None);
-        provision.await.map(drop)
+        if is_wanted.await? {
+            let name = &stream.identity.name;
+            self.provision(&basin.name, name, config, None).await?;
+        }
+        Ok(None)
     }
 
     /// The chunks that must be trimmed if a stream gets this configuration.

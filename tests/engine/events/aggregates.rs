@@ -46,7 +46,7 @@ async fn assert_loss_is_noticed(cluster: &Cluster) {
 }
 
 #[apply(simulated_test!)]
-async fn a_first_command_takes_ten_round_trips_and_two_listings() {
+async fn a_first_command_takes_eight_round_trips_and_two_listings() {
     let cluster = Cluster::new();
     cluster.process_with_basin().await;
     let process = distant(&cluster);
@@ -59,8 +59,40 @@ async fn a_first_command_takes_ten_round_trips_and_two_listings() {
     assert_eq!(response["pages"][1]["events"], json!([]));
     assert_eq!(trips(), 2);
     assert_eq!(append(&process, "s", 1).await, 200);
-    assert_eq!(trips(), 10);
+    assert_eq!(trips(), 8);
     assert_eq!(process.faults.count(List, "") - listings, 2);
+}
+
+#[apply(simulated_test!)]
+async fn the_appends_that_share_a_creation_respond_only_after_its_one_note() {
+    let cluster = Cluster::new();
+    cluster.process_with_basin().await;
+    let process = cluster.process();
+    let slow_note = Duration::from_millis(200);
+    let faults = &process.faults;
+    faults.inject(Put, "index/", usize::MAX, Fault::Delay(slow_note));
+    faults.inject(Create, "manifest/", 1, Fault::Delay(ROUND_TRIP));
+    let first_append = async || {
+        assert_eq!(append(&process, "s", 1).await, 200);
+        assert_eq!(count(&cluster, "index/").await, 1);
+    };
+    let during_creation = async {
+        sleep(ROUND_TRIP / 2).await;
+        assert_eq!(faults.count(Put, "index/"), 0);
+    };
+    tokio::join!(first_append(), first_append(), during_creation);
+    assert_eq!(faults.count(Put, "index/"), 1);
+}
+
+#[apply(simulated_test!)]
+async fn a_first_append_that_finds_a_loss_leaves_no_entry_or_marker() {
+    let cluster = Cluster::timed();
+    let process = cluster.process_with_basin().await;
+    assert_eq!(append(&process, "s", 1).await, 200);
+    let markers = count(&cluster, "due/").await;
+    assert_loss_is_noticed(&cluster).await;
+    assert_eq!(count(&cluster, "catalog/").await, 1);
+    assert_eq!(count(&cluster, "due/").await, markers);
 }
 
 #[apply(simulated_test!)]
