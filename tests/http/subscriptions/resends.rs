@@ -86,6 +86,10 @@ impl Webhooks for Restarting {
         if call.url == "one a second" {
             *self.up_at.lock() = Instant::now() + Duration::from_secs(1);
         }
+        if call.url == "one in 100 seconds" {
+            assert!(!events.is_empty(), "a probe has used up the rate limit");
+            *self.up_at.lock() = Instant::now() + Duration::from_secs(100);
+        }
         if events.is_empty() && call.url == "restarts without events" {
             *self.up_at.lock() = Instant::now() + RESTART;
             return closed();
@@ -220,6 +224,16 @@ async fn a_good_event_arrives_although_a_probe_takes_its_receiver_down() {
                 "{url}"
             );
         }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn no_probe_precedes_the_retry_after_status_429() {
+    // The limit ends at even and at odd retries.
+    for down_secs in [2, 4, 8, 16, 100, 150] {
+        let change = json!({"park_after": 1, "batch_events": 1, "url": "one in 100 seconds"});
+        let outcome = send("good", change, Outage::Status(429), down_secs).await;
+        assert_eq!(outcome, (json!(["good", "next"]), json!([])), "{down_secs}");
     }
 }
 

@@ -9,9 +9,9 @@
 //!
 //! A timeout may be caused by a bad event or by an outage, and only a bad event should be parked. If parking is
 //! enabled, the attempt tells them apart with a *probe*, which is an empty batch. The probe follows the failure, but
-//! precedes every second retry of a lone event. Either order alone can block a subscription for good: an event that
-//! crashes its receiver fails each later probe, and an earlier probe uses up a receiver's rate limit. See
-//! `docs/design/subscriptions.md`.
+//! precedes every second retry of a lone event, unless the receiver has reported a rate limit. Either order alone can
+//! block a subscription for good: an event that crashes its receiver fails each later probe, and an earlier probe can
+//! crash the receiver itself. See `docs/design/subscriptions.md`.
 
 use std::time::Duration;
 
@@ -49,12 +49,24 @@ const RESEND_FAILURES_MAX: u32 = 64;
 /// Retries after which the probe shifts between the even and the odd ones. Otherwise a receiver whose restart outlasts
 /// exactly one retry could miss each probe.
 const PROBE_SHIFT_RETRIES: u32 = 8;
+const TOO_MANY_REQUESTS: u32 = 429;
 
 /// Whether the next attempt is one of the retries that begin with the probe.
 fn probes_first(doc: &Subscription) -> bool {
     let retry = doc.progress.failures;
     let has_turn = retry % 2 == (retry / PROBE_SHIFT_RETRIES) % 2;
-    retry > 0 && has_turn && is_alone(&doc.settings, &doc.progress)
+    retry > 0
+        && has_turn
+        && is_alone(&doc.settings, &doc.progress)
+        && !retries_after_rate_limit(doc)
+}
+
+/// Whether the next attempt retries a batch that has got status 429. A probe would use up the request that the receiver
+/// allows next. A resend stores no status, so the stored one belongs to another batch.
+fn retries_after_rate_limit(doc: &Subscription) -> bool {
+    let batches = &doc.progress.batches;
+    let status = batches.failed.as_ref().and_then(|failed| failed.status);
+    status == Some(TOO_MANY_REQUESTS) && batches.to_resend().is_none()
 }
 
 /// The events that an attempt may send, unless it resends a parked one.
