@@ -205,6 +205,12 @@ impl Feed {
     }
 }
 
+impl FeedRef {
+    pub(crate) fn container(&self) -> &ContainerName {
+        &self.container
+    }
+}
+
 /// Whether a manifest is that of the stream with the events of a feed.
 fn has_events_of(manifest: &Manifest, feed: &FeedRef) -> bool {
     manifest.is_feed()
@@ -558,18 +564,14 @@ impl Feeds {
         Ok((version, problems))
     }
 
-    /// The active feed with this id, if it has markers or is known to this process.
-    pub(crate) async fn feed_by_id(&self, id: Incarnation) -> Result<Option<Arc<Feed>>> {
-        let named = match self.open.get(&id) {
-            Some(feed) => Some(feed.link.feed.clone()),
-            None => {
-                let markers = self.markers().first_markers(id).await?;
-                self.markers().feed_of(&markers).await?
-            }
-        };
-        let Some(named) = named else { return Ok(None) };
-        let feed = self.open_feed(&named.container).await?;
-        Ok(feed.filter(|feed| feed.id() == id))
+    /// Finds the basin or bucket of the feed with this id, if the feed has markers or is known to this process. The feed
+    /// need not be active.
+    pub(crate) async fn feed_by_id(&self, id: Incarnation) -> Result<Option<FeedRef>> {
+        if let Some(feed) = self.open.get(&id) {
+            return Ok(Some(feed.link.feed.clone()));
+        }
+        let markers = self.markers().first_markers(id).await?;
+        self.markers().feed_of(&markers).await
     }
 
     /// Tries once to create a stream; `fill` completes its empty manifest. Returns `None` if another writer came first, the marker or

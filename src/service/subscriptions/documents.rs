@@ -130,8 +130,21 @@ impl Documents<'_> {
         entry: &Entry,
         change: impl Fn(Subscription) -> F,
     ) -> Result<Subscription> {
+        self.change_from(None, entry, change).await
+    }
+
+    /// Like [`Self::change`], but first tries the `known` version, which saves the load unless that is outdated.
+    pub(super) async fn change_from<F: Future<Output = Result<Subscription>>>(
+        self,
+        mut known: Option<Box<SubscriptionVersion>>,
+        entry: &Entry,
+        change: impl Fn(Subscription) -> F,
+    ) -> Result<Subscription> {
         for _ in 0..ATTEMPTS_MAX {
-            let base = self.load_live(entry).await?;
+            let base = match known.take() {
+                Some(known) => *known,
+                None => self.load_live(entry).await?,
+            };
             let mut next = change(base.doc.clone()).await?;
             if next == base.doc
                 || matches!(self.replace(&base, &mut next).await?, Outcome::Committed(_))

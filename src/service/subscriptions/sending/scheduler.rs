@@ -9,12 +9,15 @@
 //! because the leases are in the documents. See "Who runs when" in `docs/design/subscriptions.md`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use futures::future::join_all;
 use tokio::{sync::mpsc, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
+use crate::runtime::beside::beside;
 use crate::runtime::priority::Priority;
 use crate::service::error::durable;
 use crate::service::subscriptions::Subscriptions;
@@ -65,6 +68,16 @@ struct SenderRun {
     /// subscription during the run.
     listed: Option<ETag>,
     revised: Option<ETag>,
+}
+
+/// What a round has found with its first requests.
+enum RoundStart {
+    /// The subscriptions have changed.
+    Changed(Arc<Listing>),
+    /// The subscriptions are the same, and this is the outcome of collecting their source.
+    Collected(Result<u64>),
+    /// The subscriptions are the same, and none of them waits for events.
+    Inactive,
 }
 
 /// Scheduler of one feed or stream. Each sender has its own task, so a slow receiver delays no other.
@@ -283,16 +296,23 @@ impl Scheduler {
 
     /// Finds the subscriptions, collects, and makes their senders due.
     async fn round(&mut self) -> Result<()> {
-        let listing = Documents(&self.subscriptions)
-            .listing_since(&self.topic.container, self.listed.as_ref())
-            .await?;
-        if let Some(listing) = listing {
-            self.list(&listing).await?;
-        }
+        let collected = match Box::pin(self.start_round()).await? {
+            RoundStart::Changed(listing) => {
+                self.list(&listing).await?;
+                None
+            }
+            RoundStart::Collected(collected) => Some(collected),
+            RoundStart::Inactive => None,
+        };
         let Some(source) = self.active_source() else {
             return Ok(());
         };
-        let collected = source.collect().await;
+        let collected = match collected {
+            Some(collected) => collected,
+            // The new listing has just opened the source, and opening a stream loads it.
+            None if source.feed.is_none() => source.tail(),
+            None => source.collect().await,
+        };
         if let Err(error) = &collected
             && Box::pin(source.is_deletion(error)).await
         {
@@ -315,6 +335,26 @@ impl Scheduler {
             Err(_) => self.listed = None,
         }
         collected.map(drop)
+    }
+
+    /// Checks whether the subscriptions have changed, and meanwhile collects the active source. After a change, that
+    /// collection is dropped: the new subscriptions may have another source, or need events from after its start.
+    async fn start_round(&self) -> Result<RoundStart> {
+        let listing = Documents(&self.subscriptions)
+            .listing_since(&self.topic.container, self.listed.as_ref());
+        let Some(source) = self.active_source() else {
+            return Ok(listing
+                .await?
+                .map_or(RoundStart::Inactive, RoundStart::Changed));
+        };
+        let mut collected = None;
+        let mut collect = source.collect().boxed();
+        let listing = beside(listing, async { collected = Some((&mut collect).await) }).await?;
+        Ok(match (listing, collected) {
+            (Some(listing), _) => RoundStart::Changed(listing),
+            (None, Some(collected)) => RoundStart::Collected(collected),
+            (None, None) => RoundStart::Collected(collect.await),
+        })
     }
 
     async fn list(&mut self, listing: &Listing) -> Result<()> {

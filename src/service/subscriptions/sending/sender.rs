@@ -37,6 +37,7 @@ use crate::storage::cas::commit::Outcome;
 use crate::storage::format::subscription::{
     Entry, Failure, Settings, Subscription, retry_pause_ms,
 };
+use crate::store::ETag;
 use crate::types::{error::describe, time::Deadline};
 
 /// Time after which a sender starts no further attempt without asking its scheduler.
@@ -238,7 +239,9 @@ impl Sender {
         let timeout_ms = doc.settings.timeout_ms.min(TIMEOUT_MS_MAX);
         let has_time = lease.time_left() >= Duration::from_millis(timeout_ms / 2);
         match committed {
-            Ok(Outcome::Committed(_)) if has_time => self.attempt(&doc, &due, &lease).await?,
+            Ok(Outcome::Committed(etag)) if has_time => {
+                self.attempt(&doc, etag, &due, &lease).await?
+            }
             Ok(Outcome::Committed(_)) => {
                 self.log("not called: the store is slow or the process was suspended, so too little of the lease was left");
                 Box::pin(self.release(&doc, &lease)).await?;
@@ -309,21 +312,27 @@ impl Sender {
             }
             current
         };
-        self.store_outcome(lease, release).await.map(drop)
+        self.store_outcome(lease, None, release).await.map(drop)
     }
 
     /// Commits the outcome of a lease. It retries through an outage, because a finished batch would otherwise be sent
     /// again. So `record` must change nothing once the outcome is stored, or its wake is replaced.
+    ///
+    /// The first commit replaces `leased`, the version with the lease. Only a conflict or an error needs a load.
     async fn store_outcome(
         &self,
         lease: &AttemptLease,
+        mut leased: Option<Box<SubscriptionVersion>>,
         record: impl Fn(Subscription) -> Subscription,
     ) -> Result<Subscription> {
         let documents = Documents(&self.source.subscriptions);
         let change = |current| std::future::ready(Ok(record(current)));
         let mut is_logged = false;
         loop {
-            let error = match documents.change(&self.entry, &change).await {
+            let error = match documents
+                .change_from(leased.take(), &self.entry, &change)
+                .await
+            {
                 Err(error) if error.is_transient() && self.may_retry(lease) => error,
                 stored => return stored,
             };
@@ -399,10 +408,11 @@ impl Sender {
         Ok(Next::Retry(CHECK_PAUSE_MIN))
     }
 
-    /// Sends the committed wake of `doc`, and stores the outcome.
+    /// Sends the committed wake of `doc`, and stores the outcome. `etag` is that of `doc`, unless it is already replaced.
     async fn attempt(
         &mut self,
         doc: &Subscription,
+        etag: Option<ETag>,
         due: &DueEvents,
         lease: &AttemptLease,
     ) -> Result<()> {
@@ -444,7 +454,13 @@ impl Sender {
             }
             next
         };
-        let stored = self.store_outcome(lease, record).await?;
+        let leased = etag.map(|etag| {
+            Box::new(SubscriptionVersion {
+                doc: doc.clone(),
+                etag,
+            })
+        });
+        let stored = self.store_outcome(lease, leased, record).await?;
         if !stored.settings.has_receiver_of(&doc.settings) {
             return Ok(());
         }

@@ -161,7 +161,7 @@ async fn closing_retries_an_outcome_only_while_its_lease_lasts() {
         sleep(SECOND / 10).await;
         instance
             .faults
-            .inject(Operation::Get, DOCUMENTS, refusals, Fault::Unavailable);
+            .inject(Operation::Replace, DOCUMENTS, refusals, Fault::Refused);
         timeout(7 * SECOND, instance.leat.close()).await.unwrap();
         assert_eq!(world.status().await.lag.is_zero(), is_stored);
     }
