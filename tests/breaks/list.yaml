@@ -429,6 +429,23 @@
       old: keeps_parent || parent.is_none()
       new: 'if keeps_parent || parent.is_none() { return Ok(Needs::Packs(generation.packs().cloned().collect())) } else { false }'
 
+- name: feed-end-without-append
+  invariant: I-7
+  description: A collection whose last step has appended nothing does not load the feed again.
+  edits:
+    - file: src/service/feed/collection.rs
+      old: self.has_appended && feed.known().is_ok_and(has_events)
+      new: feed.known().is_ok_and(has_events)
+
+- name: feed-end-without-own-events
+  invariant: I-7
+  description: A collection does not load the feed again, although the known version lacks the events of its last step.
+  test: feeds::collections::a_read_sees_the_events_of_its_step_although_the_load_after_their_commit_fails
+  edits:
+    - file: src/service/feed/collection.rs
+      old: known.doc.log.next_seq_num >= appended_end
+      new: 'true'
+
 - name: journal-without-feed-marker
   invariant: I-24
   description: A commit to a journal leaves no marker for its feed.
@@ -477,6 +494,16 @@
     - file: src/service/feed/collection.rs
       old: self.cutoff_ms - 1
       new: u64::MAX
+
+- name: cutoff-after-first-page
+  invariant: I-26
+  description: A collection chooses its cutoff only when it has loaded the feed and listed the first markers.
+  edits:
+    - file: src/service/feed/collection.rs
+      function: begin_step
+      old: self.add_markers(feed, page?).await?
+      new: >-
+        { self.cutoff_ms = feed.engine.cutoff_ms(self.cutoff_ms - 1).await; self.add_markers(feed, page?).await? }
 
 - name: step-ignores-waiting-streams
   invariant: I-26

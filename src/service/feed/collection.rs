@@ -12,9 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::{OptionFuture, try_join};
 use futures::{FutureExt, StreamExt};
 
-use crate::engine::{self, JournalChanges};
+use crate::engine::{self, JournalChanges, ManifestVersion};
 use crate::runtime::telemetry::{FEED_DELAY, FEED_EVENTS};
 use crate::service::error::Error;
 use crate::service::feed::changes::Backlog;
@@ -28,7 +29,7 @@ use crate::service::feed::step::Step;
 use crate::service::feed::{Feed, STREAMS_AT_ONCE};
 use crate::storage::format::feed::marker::MarkerSubject;
 use crate::storage::format::manifest::Manifest;
-use crate::store::{ListQuery, Pages};
+use crate::store::{ListQuery, Listed, Pages};
 use crate::types::id::StreamHash;
 use crate::types::record::{AppendInput, Rejection};
 
@@ -84,14 +85,19 @@ impl Collection {
         self.seen_ms >= self.cutoff_ms
     }
 
+    /// Whether the last step has appended events, and the known version of the feed has them. That append followed the
+    /// whole listing, so the version also has the changes whose markers another collector had removed by then.
+    ///
+    /// The known version can lack the events if the response to their commit was lost, and the next load has failed.
+    pub(super) fn knows_end(&self, feed: &Feed) -> bool {
+        let appended_end = feed.ledger.collected().end;
+        let has_events = |known: Arc<ManifestVersion>| known.doc.log.next_seq_num >= appended_end;
+        self.has_appended && feed.known().is_ok_and(has_events)
+    }
+
     /// Tries to append the oldest changes. Returns what can be cleaned up after that.
     pub(super) async fn step(&mut self, feed: &Feed) -> Result<PendingCleanup, StepError> {
-        let version = if std::mem::take(&mut self.has_appended) {
-            feed.known()?
-        } else {
-            feed.refresh().await?
-        };
-        let base = feed.ledger.update(feed, version).await?;
+        let base = self.begin_step(feed).await?;
         let streams_max = feed.limit(STREAMS_MAX);
         while self.needs_more_markers(streams_max) {
             self.list(feed).await?;
@@ -165,6 +171,28 @@ impl Collection {
         Ok(pending)
     }
 
+    /// Learns the positions, and returns the version of the feed at whose end they hold. The first step meanwhile lists
+    /// the first markers. Their journals are read only afterwards, because the ledger says from which entries on.
+    async fn begin_step(&mut self, feed: &Feed) -> Result<Arc<ManifestVersion>, StepError> {
+        let has_appended = std::mem::take(&mut self.has_appended);
+        let learn = async {
+            let version = if has_appended {
+                feed.known()?
+            } else {
+                feed.refresh().await?
+            };
+            feed.ledger.update(feed, version).await
+        };
+        let is_first = self.markers.is_none();
+        let first_page = OptionFuture::from(is_first.then_some(self.next_page(feed)));
+        // A failed listing does not cancel the load, whose events the readers can still get.
+        let (base, first_page) = try_join(learn, first_page.map(Ok)).await?;
+        if let Some(page) = first_page {
+            self.add_markers(feed, page?).await?;
+        }
+        Ok(base)
+    }
+
     /// Whether a collection would have nothing to append. It writes nothing, and loads the streams of one step at most.
     pub(super) async fn finds_no_change(mut self, feed: &Feed) -> Result<bool, StepError> {
         feed.ledger.update(feed, feed.refresh().await?).await?;
@@ -203,6 +231,11 @@ impl Collection {
 
     /// Lists the next markers, and reads the journals among them.
     async fn list(&mut self, feed: &Feed) -> Result<(), StepError> {
+        let page = self.next_page(feed).await?;
+        self.add_markers(feed, page).await
+    }
+
+    async fn next_page(&mut self, feed: &Feed) -> Result<Vec<Listed>, Error> {
         let pages = self.markers.get_or_insert_with(|| {
             Pages::new(ListQuery {
                 prefix: MarkerSubject::prefix(feed.id()),
@@ -210,11 +243,15 @@ impl Collection {
                 limit: feed.limit(PAGE_KEYS),
             })
         });
-        let page = pages.next(&*feed.store()).await.map_err(Error::from)?;
-        let page = page.unwrap_or_default();
+        let page = pages.next(&*feed.store()).await?;
+        Ok(page.unwrap_or_default())
+    }
+
+    /// Queues the streams of the page that was listed last, and reads its journals.
+    async fn add_markers(&mut self, feed: &Feed, page: Vec<Listed>) -> Result<(), StepError> {
         let changes = page.iter().filter(|marker| !is_of_feed(marker));
         self.listed.add(changes.count());
-        let is_last = pages.has_ended();
+        let is_last = self.markers.as_ref().is_some_and(Pages::has_ended);
         let mut reads = Vec::new();
         for listed in page {
             match MarkerSubject::parse(&listed.key) {

@@ -193,8 +193,10 @@ async fn run_step(feeds: Feeds, feed: Arc<Feed>) -> Result<bool, StepError> {
         state.current = Some(collection);
         return Ok(true);
     }
-    // Reload the feed: another process may have collected a change, and removed its marker before this one listed it.
-    feed.refresh().await?;
+    if !collection.knows_end(&feed) {
+        // Another process may have collected a change, and removed its marker before this one listed it.
+        feed.refresh().await?;
+    }
     let number = collector.begun.load(Ordering::SeqCst);
     // A writer with a fast clock may have acknowledged a change that lies after the cutoff. Readers of this collection
     // must then wait for the next one, whose cutoff includes that change.

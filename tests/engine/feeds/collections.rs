@@ -127,6 +127,53 @@ async fn changes_that_another_process_collects_during_a_step_are_not_appended_ag
 }
 
 #[apply(simulated_test!)]
+async fn a_read_sees_the_changes_whose_markers_another_process_removes_before_their_listing() {
+    // With these limits, the first step lists three markers and appends the changes of two.
+    for earlier_pages in [0, 1] {
+        let mut cluster = ticking();
+        let process = with_feed(&cluster, &FeedConfig::default()).await;
+        for name in streams(6) {
+            append(&process, &name).await;
+            sleep(MOMENT).await;
+        }
+        sleep(QUIET).await;
+        cluster.options.manifest_limits = SMALL;
+        let slow = cluster.process();
+        slow.faults.inject_after(
+            (earlier_pages, 1),
+            Operation::List,
+            MARKERS,
+            Fault::Delay(SECOND),
+        );
+        let meanwhile = async {
+            collect(&process).await;
+            sleep(MOMENT).await;
+            assert!(process.service_list(MARKERS).await.is_empty());
+        };
+        assert_eq!(during(&slow, collect(&slow), meanwhile).await, 12);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_read_sees_the_events_of_its_step_although_the_load_after_their_commit_fails() {
+    let cluster = ticking();
+    let process = writer(&cluster).await;
+    sleep(SECOND).await;
+    let slow = cluster.process();
+    let key = manifest_key(&process, "$all").await;
+    slow.faults
+        .inject(Operation::Replace, &key, 1, Fault::SentTwiceBeforeHeldGet);
+    // The held GET confirms the commit, but shows a later version, which the process must still load.
+    let meanwhile = async {
+        append(&process, "b").await;
+        collect(&process).await;
+        slow.faults.heal();
+        slow.faults.inject(Operation::Get, &key, 1, Fault::Refused);
+    };
+    assert_eq!(during(&slow, collect(&slow), meanwhile).await, 4);
+}
+
+#[apply(simulated_test!)]
 async fn a_step_that_loses_to_an_earlier_cutoff_appends_the_remaining_changes() {
     let cluster = ticking();
     let process = writer(&cluster).await;
