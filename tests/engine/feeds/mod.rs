@@ -6,4 +6,5 @@ mod collections;
 mod loads;
 mod obstacles;
 mod restores;
+mod round_trips;
 mod rules;
