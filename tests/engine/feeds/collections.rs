@@ -167,7 +167,7 @@ async fn a_read_sees_the_events_of_its_step_although_the_load_after_their_commit
     let meanwhile = async {
         append(&process, "b").await;
         collect(&process).await;
-        slow.faults.heal();
+        slow.faults.release();
         slow.faults.inject(Operation::Get, &key, 1, Fault::Refused);
     };
     assert_eq!(during(&slow, collect(&slow), meanwhile).await, 4);
