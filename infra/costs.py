@@ -62,9 +62,9 @@ COMMAND_HTTP_REQUESTS = 2.1
 
 # One append on functions with a subscription: PUT and LIST, GET, requests to SQS, invocations: `just bench-functions --seconds 45`.
 SUBSCRIPTIONS = {
-    "one stream, delivered, lone appends": (3, 8.1, 4, 2),
+    "one stream, delivered, lone appends": (3, 6.1, 4, 2),
     "one stream, delivered, 10 a second": (1.3, 2.5, 1, 1.3),
-    "feed, nothing to deliver, lone appends": (6, 18.1, 6, 3),
+    "feed, nothing to deliver, lone appends": (6, 16, 6, 3),
     "feed, nothing to deliver, 10 a second to one stream": (1.3, 2.3, 0.2, 1.1),
     "feed, nothing to deliver, 10 a second to 100 streams": (3.7, 13.4, 3.8, 2.3),
 }
@@ -83,7 +83,7 @@ QUIET_ORDER_WITH_PAGE = (22.7, 135.7, 20, 75, 10)
 SWEEP_WITH_SUBSCRIPTION = (5, 5, 0, 1, 0)
 # For one idle tenant with a waiting timer, from `cargo test --test engine no_job_grows -- --nocapture`.
 TENANT_SWEEP_GETS, TENANT_BASIN_SWEEP_GETS, TENANT_CHECK_GETS = 3, 3, 2
-TENANT_REMINDER = (0, 5, 3, 1)
+TENANT_REMINDER = (0, 4, 3, 1)
 TENANTS, TENANTS_SWEPT_AT_ONCE = 1_000, 16
 PAGE_INTERVAL_SECONDS = 5
 # A command every minute, and five for each order.
