@@ -249,7 +249,6 @@ impl Streams {
         config: StreamConfigLayer,
         is_wanted: impl Future<Output = Result<bool>> + Send,
     ) -> Result<Option<Manifest>> {
-        self.context.check_class(config.storage_class)?;
         let known = stream.known();
         if known.as_ref().is_some_and(|it| it.doc.header.is_live()) {
             return Ok(None);
@@ -259,6 +258,14 @@ impl Streams {
             self.defaults(basin).create(config).write_to(first);
             StreamIndex(stream).add_to(first);
             FirstBatch::Absent
+        };
+        let is_wanted = async {
+            let is_wanted = is_wanted.await?;
+            // With an outdated record of the basin, the stream may exist, and then its class does not matter.
+            if is_wanted {
+                self.context.check_class(config.storage_class)?;
+            }
+            Ok(is_wanted)
         };
         let is_wanted = is_wanted.shared();
         let created =
