@@ -216,8 +216,8 @@ impl Delivery {
     }
 
     async fn container_of(&self, id: Incarnation) -> Result<Option<ContainerName>, Source> {
-        if let Some(feed) = self.service.feeds().feed_by_id(id).await? {
-            return Ok(Some(feed.container().clone()));
+        if let Some(container) = self.service.feeds().container_of_feed(id).await? {
+            return Ok(Some(container));
         }
         // The markers name the feed's basin or bucket, but a reader may have removed them already. So search those that
         // have subscriptions.

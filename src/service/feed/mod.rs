@@ -205,12 +205,6 @@ impl Feed {
     }
 }
 
-impl FeedRef {
-    pub(crate) fn container(&self) -> &ContainerName {
-        &self.container
-    }
-}
-
 /// Whether a manifest is that of the stream with the events of a feed.
 fn has_events_of(manifest: &Manifest, feed: &FeedRef) -> bool {
     manifest.is_feed()
@@ -269,6 +263,9 @@ pub(crate) struct Feeds {
     lifecycle: Arc<Lifecycle>,
     /// Feeds that were used recently.
     open: Arc<Cache<Incarnation, Arc<Feed>>>,
+    /// The basins and buckets that markers have named. A delivery function never opens a feed without subscriptions,
+    /// and would list its markers again for each of their notifications.
+    containers_of_feeds: Arc<Cache<Incarnation, ContainerName>>,
     obstructed: Arc<ObstructedFeeds>,
     /// Memory for large collection steps. All feeds together count as one consumer of the memory budget, so that many busy
     /// feeds cannot crowd out the requests of clients.
@@ -287,6 +284,7 @@ impl Feeds {
             containers,
             lifecycle,
             open,
+            containers_of_feeds: Arc::new(Cache::new(FEEDS_CACHED_MAX)),
             obstructed: Arc::default(),
             memory,
             view: View::All,
@@ -566,12 +564,19 @@ impl Feeds {
 
     /// Finds the basin or bucket of the feed with this id, if the feed has markers or is known to this process. The feed
     /// need not be active.
-    pub(crate) async fn feed_by_id(&self, id: Incarnation) -> Result<Option<FeedRef>> {
+    pub(crate) async fn container_of_feed(&self, id: Incarnation) -> Result<Option<ContainerName>> {
         if let Some(feed) = self.open.get(&id) {
-            return Ok(Some(feed.link.feed.clone()));
+            return Ok(Some(feed.container().clone()));
+        }
+        if let Some(container) = self.containers_of_feeds.get(&id) {
+            return Ok(Some(container));
         }
         let markers = self.markers().first_markers(id).await?;
-        self.markers().feed_of(&markers).await
+        let Some(feed) = self.markers().feed_of(&markers).await? else {
+            return Ok(None);
+        };
+        self.containers_of_feeds.insert(id, feed.container.clone());
+        Ok(Some(feed.container))
     }
 
     /// Tries once to create a stream; `fill` completes its empty manifest. Returns `None` if another writer came first, the marker or
@@ -650,5 +655,38 @@ impl Feeds {
             .members()
             .join_at_creation(&header, &mut pending.manifest)
             .await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::Service;
+    use crate::store::{Metered, memory};
+    use crate::types::time::Clock;
+    use crate::{BasinConfig, Leat, NewEvent};
+
+    #[tokio::test]
+    async fn the_basin_of_a_feed_that_nobody_opens_is_looked_up_once() {
+        let store = Arc::new(Metered::new(memory()));
+        let service = || Service::new(store.clone(), Clock::system(), Default::default());
+        let writer = service();
+        let basin = Leat::over(writer.clone()).basin("some-basin").unwrap();
+        basin.ensure(BasinConfig::event_store()).await.unwrap();
+        basin.enable_feed(&FeedConfig::default()).await.unwrap();
+        let stream = basin.stream("s").unwrap();
+        let event = NewEvent::new("noted", "1");
+        stream.append_events([event], None).await.unwrap();
+        let container = ContainerName::Basin("some-basin".try_into().unwrap());
+        let feed = writer.feeds().open_feed(&container).await.unwrap().unwrap();
+        writer.wait_until_idle().await;
+
+        let deliverer = service();
+        for lists in [1, 0] {
+            let before = store.counts().list;
+            let found = deliverer.feeds().container_of_feed(feed.id()).await;
+            assert_eq!(found.unwrap().as_ref(), Some(&container));
+            assert_eq!(store.counts().list - before, lists);
+        }
     }
 }
