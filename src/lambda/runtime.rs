@@ -1,7 +1,7 @@
 //! Receives invocations from the Lambda runtime API, and sends their responses.
 //!
-//! `lambda_runtime` asks for the invocations. It does not send the responses, because its connections have no setting for
-//! `TCP_NODELAY`: each part of a streamed response would wait up to 40 ms for the acknowledgement of the one before.
+//! `lambda_runtime` asks for the invocations. It does not send the responses, because it would add a default content
+//! type, and because work that follows a response must end before the request for the next event.
 //!
 //! If the runtime API cannot be reached, the process ends.
 
@@ -12,7 +12,6 @@ use futures::{FutureExt, StreamExt, future::BoxFuture, stream, stream::BoxStream
 use http::{Method, Request, header, request::Builder};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use hyper_util::client::legacy::connect::HttpConnector;
 use lambda_runtime::layers::TracingLayer;
 use lambda_runtime::{
     Diagnostic, LambdaEvent, LambdaInvocation, MetadataPrelude, Runtime, service_fn,
@@ -59,7 +58,7 @@ where
     H: Fn(Bytes, u64) -> F + Clone + Send + 'static,
     F: Future<Output = Handled> + Send + 'static,
 {
-    let client = Arc::new(PooledClient::builder().with_connector(connector()).build());
+    let client = Arc::new(PooledClient::builder().build());
     let respond = service_fn(
         move |LambdaInvocation {
                   parts,
@@ -115,12 +114,6 @@ async fn flush_output(outcome: Result<(), BoxError>) -> Result<(), BoxError> {
     outcome
 }
 
-fn connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector
-}
-
 /// The request that tells the runtime API the outcome of an invocation.
 fn encode(
     request_id: &str,
@@ -169,28 +162,4 @@ async fn send(client: &PooledClient, request: Request<Body>) -> Result<(), BoxEr
     // The connection is only used again if the body was read.
     let _ = response.into_body().collect().await;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use tower::ServiceExt;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn parts_of_a_response_do_not_wait_for_acknowledgements() {
-        let api = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let uri = format!("http://{}", api.local_addr().unwrap())
-            .parse()
-            .unwrap();
-        assert!(
-            connector()
-                .oneshot(uri)
-                .await
-                .unwrap()
-                .inner()
-                .nodelay()
-                .unwrap()
-        );
-    }
 }
