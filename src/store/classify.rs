@@ -3,9 +3,14 @@
 //! "Conflict" and "refused" promise that nothing was written. A wrong promise could make a client append twice, so
 //! every unknown error is indefinite.
 //!
-//! The library has error variants for common HTTP statuses. For other statuses, the number is only in the text of the
-//! error, so this module parses the text. The tests send HTTP responses through the library and fail if a new version
-//! changes the texts.
+//! The library has error variants for common HTTP statuses, and its [`RetryError`] has the status and body of any other
+//! response. Only the text of an error shows retries and redirects. The tests send HTTP responses through the library, and
+//! fail if a new version changes those texts.
+
+use std::error::Error as StdError;
+use std::iter::successors;
+
+use object_store::RetryError;
 
 use crate::store::aws::credentials::note_error_code;
 use crate::store::explain::{explain_failure, explain_refusal, xml_element};
@@ -38,15 +43,19 @@ pub(crate) fn classify(
 
 /// Whether the bucket is missing. The library reports it like a missing key.
 pub(crate) fn is_missing_bucket(error: &object_store::Error) -> bool {
-    // Keys cannot contain `<`, so this text comes from the XML of the store.
-    error.to_string().contains("<Code>NoSuchBucket</Code>")
+    let body = failed_request(error).and_then(RetryError::body);
+    body.is_some_and(|body| body.contains("<Code>NoSuchBucket</Code>"))
 }
 
 /// HTTP status of the response; `None` if there was no response.
 pub(crate) fn status(error: &object_store::Error) -> Option<u16> {
-    let text = error.to_string();
-    let (_, after) = text.split_once("status code: ")?;
-    after.get(..3)?.parse().ok()
+    Some(failed_request(error)?.status()?.as_u16())
+}
+
+/// The HTTP request whose failure has caused an error.
+fn failed_request(error: &object_store::Error) -> Option<&RetryError> {
+    let mut causes = successors(error.source(), |&cause| cause.source());
+    causes.find_map(<dyn StdError>::downcast_ref)
 }
 
 fn class(operation: Operation, error: &object_store::Error) -> Class {
