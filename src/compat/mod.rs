@@ -8,6 +8,7 @@ mod aws_client;
 mod denial;
 mod durable_error;
 mod methods;
+mod metrics;
 mod probe;
 #[cfg_attr(test, deprecated = "call the part of the service directly")]
 mod service;
@@ -35,4 +36,9 @@ pub(crate) mod service_s2 {
 pub(crate) mod store {
     pub use crate::compat::aws_client::{AwsClient, AwsError, AwsResponse};
     pub use crate::compat::probe::probe;
+}
+
+/// Former items of `runtime::telemetry`.
+pub(crate) mod telemetry {
+    pub use crate::compat::metrics::start_metrics;
 }

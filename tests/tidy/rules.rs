@@ -241,6 +241,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/runtime/telemetry/exporter.rs",
             "src/runtime/telemetry/mod.rs",
             "src/commands/server.rs",
+            "src/compat/metrics.rs",
             "src/api/*",
         ],
     ),

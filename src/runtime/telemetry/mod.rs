@@ -22,6 +22,7 @@ use tracing_subscriber::{
     Layer as _, fmt, layer::SubscriberExt as _, registry, util::SubscriberInitExt as _,
 };
 
+pub use crate::compat::telemetry::*;
 use crate::runtime::telemetry::moved_modules::{
     EARLIER_FAILURE_MODULES, FAILURE_MODULE, MOVED_MODULES,
 };
@@ -236,11 +237,6 @@ pub fn start_log(
 /// Starts the metrics recorder and returns a handle that renders the metrics. Call it once per process.
 ///
 /// Call `run_upkeep` on the handle regularly: it frees the memory of samples that were not rendered.
-pub fn start_metrics() -> Result<PrometheusHandle, Error> {
-    start_metrics_in_mode(Mode::Write)
-}
-
-/// Like [`start_metrics`], also for a read-only server.
 pub(crate) fn start_metrics_in_mode(mode: Mode) -> Result<PrometheusHandle, Error> {
     exporter::builder()
         .and_then(|builder| builder.install_recorder())
