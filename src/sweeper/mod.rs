@@ -13,6 +13,7 @@
 //! | `permits` | limits the visits that need much memory, or clean up the same stream |
 //! | `due_stream` | the stream of a due marker, and commits to it |
 //! | `visit` | visit of one stream: the order of its steps |
+//! | `visit_work` | what those steps share |
 //! | `purge` | removes what a deleted stream or an interrupted creation has left |
 //! | `catalog` | finds interrupted creations of streams that have no due marker |
 //! | `plan` | decisions: what to remove, merge and copy, and when to visit again (*pure*) |
@@ -21,6 +22,7 @@
 //! | `index_edit` | builds the index pages for such a commit |
 //! | `search` | searches for the orphans of an interrupted visit, or on request |
 //! | `orphans` | finds the objects that no manifest refers to |
+//! | `leftovers` | removes earlier versions of a manifest from the express store |
 //! | `garbage` | lists and removes objects |
 //! | `report`, `error` | result of a sweep |
 //! | `events/` | the steps of a visit that maintain erasures, the event index and saved states |
@@ -32,6 +34,7 @@ mod error;
 mod events;
 mod garbage;
 mod index_edit;
+mod leftovers;
 mod marker_work;
 mod orphans;
 mod permits;
@@ -42,6 +45,7 @@ mod rewrites;
 mod search;
 mod sweep;
 mod visit;
+mod visit_work;
 mod work_list;
 
 use std::{sync::Arc, time::Duration};

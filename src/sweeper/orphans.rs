@@ -16,13 +16,19 @@
 use crate::storage::format::events::segment_set::SegmentKeys;
 use crate::storage::format::events::state::StateKeys;
 use crate::storage::format::manifest::Manifest;
+use crate::storage::format::spare_chunks;
 use crate::storage::index_page::IndexWalk;
 use crate::storage::key;
 use crate::store::{Listed, Store};
+use crate::sweeper::due_stream::DueStream;
 use crate::sweeper::garbage::{self, GRACE_MS, UnusedObject};
-use crate::sweeper::{Result, report::Report};
+use crate::sweeper::visit_work::VisitWork;
+use crate::sweeper::{Result, Sweeper, report::Report};
 use crate::types::id::ObjectId;
 
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// Time between two searches for orphans in a stream without chunks.
+const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
 /// Number of candidates after which the listing of a short stream ends. All visits may hold as many at once.
 const CANDIDATES_MIN: usize = 2_000;
 /// Number of candidates after which the listing of the longest streams ends. Their listing is costly to repeat, and
@@ -30,6 +36,111 @@ const CANDIDATES_MIN: usize = 2_000;
 const CANDIDATES_MAX: usize = 50_000;
 /// Number of saved states that a search keeps for its caller, who otherwise lists them again.
 const STATES_MAX: usize = 2_000;
+
+/// The search for orphans that is part of a visit: its candidates, and the marker that repeats it after a crash.
+pub(super) struct Orphans<'a> {
+    due: &'a DueStream,
+    candidates: Candidates,
+    /// Key of the search marker that stays until the candidates are removed.
+    marker: Option<String>,
+}
+
+impl<'a> Orphans<'a> {
+    /// Lists the objects of the stream if a search is due. Otherwise there are no candidates.
+    pub(super) async fn list_if_due(sweeper: &Sweeper, work: &mut VisitWork<'a>) -> Result<Self> {
+        let VisitWork {
+            due,
+            base,
+            started_ms,
+            ..
+        } = *work;
+        let mut candidates = Candidates::default();
+        if is_collection_due(sweeper, base, started_ms)
+            || spare_chunks::needs_search(&work.newest.doc, started_ms, sweeper.manifest_limits())
+        {
+            let prefixes = garbage::prefixes(base, due.incarnation);
+            candidates =
+                Candidates::list(&*due.store, &work.newest.doc, prefixes, started_ms).await?;
+            work.progress.collected_ms = (!candidates.is_partial).then_some(started_ms);
+            work.progress.is_unfinished |= candidates.is_partial;
+            if let Some(reloaded) = due.reload().await? {
+                work.newest = reloaded;
+            }
+        }
+        Ok(Self {
+            due,
+            candidates,
+            marker: None,
+        })
+    }
+
+    /// Whether the listing has found candidates. Then the visit's commit must raise the collection epoch.
+    pub(super) fn has_any(&self) -> bool {
+        !self.candidates.objects.is_empty()
+    }
+
+    /// Takes the saved states of the stream, if the listing has found all of them.
+    pub(super) fn take_states(&mut self) -> Option<Vec<Listed>> {
+        self.candidates.states.take()
+    }
+
+    /// Adds the candidates to the report of a dry run.
+    pub(super) fn count(&self, report: &mut Report) {
+        self.candidates.count(report);
+    }
+
+    /// Writes search markers for the candidates, and for unused chunks that are too young to be candidates. They need
+    /// these markers because the visit's commit notes the search as done before any orphan is removed.
+    pub(super) async fn schedule_searches(&mut self, work: &VisitWork<'_>) -> Result<()> {
+        let due = self.due;
+        if let Some(at_ms) = self.candidates.young_until_ms
+            && work.progress.collected_ms.is_some()
+        {
+            let at_ms = key::due_not_before(at_ms);
+            due.stream.schedule_search(due.incarnation, at_ms).await?;
+        }
+        if self.has_any() {
+            self.marker = Some(due.schedule_search(work.started_ms).await?);
+        }
+        Ok(())
+    }
+
+    /// Removes the candidates that `committed` does not refer to, and then their search marker. That version must have
+    /// raised the collection epoch.
+    pub(super) async fn remove(&self, committed: &Manifest, report: &mut Report) -> Result<()> {
+        if let Some(marker) = &self.marker {
+            let store = &*self.due.store;
+            self.candidates
+                .remove_orphans(store, committed, report)
+                .await?;
+            store.delete(marker).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether the regular search for orphans is due. A stream without chunks seldom has any.
+fn is_collection_due(sweeper: &Sweeper, manifest: &Manifest, now_ms: u64) -> bool {
+    let since_ms = manifest
+        .maintenance
+        .collected_ms
+        .max(manifest.created_at_ms);
+    let wait_ms = if let Some(age_secs) = manifest.config.retention_policy.age_secs()
+        && manifest.refs().any(|object| object.is_page())
+    {
+        // Writers leave the index pages that they replace. Those of a week could outweigh a short retention.
+        let retention_ms = age_secs.saturating_mul(1_000);
+        sweeper
+            .options
+            .collect_every_ms
+            .min(retention_ms.max(DAY_MS))
+    } else if manifest.may_have_chunks() {
+        sweeper.options.collect_every_ms
+    } else {
+        COLLECT_WITHOUT_CHUNKS_MS
+    };
+    now_ms.saturating_sub(since_ms) >= wait_ms
+}
 
 /// The objects that a version of a stream refers to, directly or through index pages.
 ///

@@ -112,8 +112,6 @@ pub(crate) struct Progress {
     pub(crate) collected_ms: Option<u64>,
     /// The visit has seen the trims up to this sequence number.
     pub(crate) trimmed_to: Option<u64>,
-    /// Time at which the next earlier version of the manifest can be removed from the express store.
-    pub(crate) leftovers_ms: Option<u64>,
     /// Whether the visit reached a limit and left work to do.
     pub(crate) is_unfinished: bool,
 }
@@ -125,7 +123,6 @@ impl Progress {
         copied_to: None,
         collected_ms: None,
         trimmed_to: None,
-        leftovers_ms: None,
         is_unfinished: true,
     };
 

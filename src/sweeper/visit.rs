@@ -18,35 +18,27 @@
 
 use std::sync::Arc;
 
-use crate::engine::{ManifestVersion, StreamIndex};
+use crate::engine::ManifestVersion;
 use crate::storage::cas::header::State;
-use crate::storage::format::expiry::{
-    MERGED_SEGMENTS_MS, Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms,
-};
+use crate::storage::format::expiry::{Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms};
 use crate::storage::format::feed::position::kept_from;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
-use crate::storage::frame::Place;
 use crate::storage::key;
-use crate::storage::placement::OUTDATED_MS;
 use crate::sweeper::compaction::Compaction;
 use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
 use crate::sweeper::events::index::{IndexWork, may_have_segments};
-use crate::sweeper::events::states::{self, Goal, ListedStates, StateTests};
-use crate::sweeper::garbage::{self, GRACE_MS};
-use crate::sweeper::orphans::{Candidates, end_uploads};
+use crate::sweeper::events::upkeep::EventUpkeep;
+use crate::sweeper::garbage::GRACE_MS;
+use crate::sweeper::leftovers::Leftovers;
+use crate::sweeper::orphans::{Orphans, end_uploads};
 use crate::sweeper::permits::MemoryPermit;
 use crate::sweeper::plan::{Progress, has_pending_copies};
 use crate::sweeper::purge::Purge;
 use crate::sweeper::search::Search;
+use crate::sweeper::visit_work::VisitWork;
 use crate::sweeper::{Error, Result, Sweeper, report::Report};
 use crate::types::error::describe;
-
-const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-/// Time between two searches for orphans in a stream without chunks.
-const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
-/// Shortest time until a visit for versions in the express store, so that it can remove several.
-const LEFTOVERS_MS_MIN: u64 = 60 * 60 * 1_000;
 
 /// Who has done the work of a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +57,47 @@ enum Ending {
     /// The stream was due, but another process has changed it first.
     Changed,
     NotDue,
+}
+
+/// How a visit goes on after its compaction.
+enum Compacted<'a> {
+    /// The visit takes its remaining steps.
+    Done(VisitWork<'a>),
+    /// The visit commits this progress, and leaves the remaining steps to the next one.
+    Postponed(Progress),
+    /// Another process has changed the stream, so the visit must start over.
+    Outdated,
+}
+
+/// The results of a visit's steps, from which its last commit is made.
+struct StepResults<'a> {
+    progress: Progress,
+    index: &'a IndexWork,
+    leftovers: &'a Leftovers,
+    /// Whether the commit must raise the collection epoch, so that writers commit no upload that the visit has listed.
+    has_orphans: bool,
+}
+
+impl StepResults<'_> {
+    /// The time of the next visit, if the commit replaces the version `newest` by `planned`.
+    fn next_visit_ms(&self, newest: &Manifest, planned: &Manifest, now_ms: u64) -> u64 {
+        let for_records = if self.progress.is_unfinished {
+            now_ms
+        } else {
+            next_visit_ms(planned, now_ms)
+        };
+        let for_extras = [
+            self.index.next_visit_ms(now_ms),
+            self.leftovers.next_visit_ms(newest, planned, now_ms),
+        ];
+        let at_ms = for_extras.into_iter().flatten().fold(for_records, u64::min);
+        // Round up to the next slot, so that the visit is not too early. If work remains, the next sweep continues it.
+        if at_ms > now_ms {
+            key::due_not_before(at_ms)
+        } else {
+            at_ms
+        }
+    }
 }
 
 /// The visit of the stream that a due marker names.
@@ -95,32 +128,8 @@ impl Visit<'_> {
 
     async fn try_visit(&self, report: &mut Report) -> Result<Attempt> {
         let due = self.due;
-        let mut found = due.reload().await?;
-        // Copies do not wait for a feed, which may be far behind. The visit after them collects it.
-        if let Some(version) = &found
-            && version.doc.header.feed_role().is_some()
-            && !has_pending_copies(&version.doc)
-            && !self.sweeper.options.dry_run
-        {
-            match Box::pin(
-                self.sweeper
-                    .service
-                    .feeds()
-                    .sweep()
-                    .release_from_feed(&due.stream, &version.doc),
-            )
-            .await
-            {
-                Err(error) if !version.doc.header.is_live() => return Err(due.failed(error)),
-                // The rest of the visit does not need the feed. Records that the feed has not collected are kept.
-                Err(error) => {
-                    tracing::warn!(error = describe(&error), stream = %due.stream.identity.name, "collecting a feed failed");
-                }
-                Ok(()) => {}
-            }
-            found = due.stream.known();
-        }
-        match found {
+        let found = due.reload().await?;
+        match self.release_from_feed(found).await? {
             Some(found) if found.doc.header.state == State::Deleting => {
                 Ok(if self.sweeper.options.dry_run {
                     Attempt::Finished
@@ -154,6 +163,32 @@ impl Visit<'_> {
             }
             Some(found) => Purge::new(self.sweeper, due, report).run(&found.doc).await,
         }
+    }
+
+    /// Lets the stream's feed collect its changes, so that the visit may remove them. Returns the version to visit.
+    async fn release_from_feed(
+        &self,
+        found: Option<Arc<ManifestVersion>>,
+    ) -> Result<Option<Arc<ManifestVersion>>> {
+        let due = self.due;
+        // Copies do not wait for a feed, which may be far behind. The visit after them collects it.
+        let Some(version) = found.as_ref().filter(|version| {
+            version.doc.header.feed_role().is_some()
+                && !has_pending_copies(&version.doc)
+                && !self.sweeper.options.dry_run
+        }) else {
+            return Ok(found);
+        };
+        let feeds = self.sweeper.service.feeds();
+        match Box::pin(feeds.sweep().release_from_feed(&due.stream, &version.doc)).await {
+            Err(error) if !version.doc.header.is_live() => return Err(due.failed(error)),
+            // The rest of the visit does not need the feed. Records that the feed has not collected are kept.
+            Err(error) => {
+                tracing::warn!(error = describe(&error), stream = %due.stream.identity.name, "collecting a feed failed");
+            }
+            Ok(()) => {}
+        }
+        Ok(due.stream.known())
     }
 
     async fn visit_live(
@@ -250,15 +285,55 @@ impl Visit<'_> {
         found: Arc<ManifestVersion>,
         report: &mut Report,
     ) -> Result<Attempt> {
-        let due = self.due;
         let base = &found.doc;
         let mut memory = MemoryPermit::new(&self.sweeper.large_visits);
+        // Retention, part 1: drop the chunks whose records are trimmed or expired. Then copy or merge others.
+        let mut work = match self.expire_and_compact(&found, &mut memory, report).await? {
+            Compacted::Done(work) => work,
+            Compacted::Postponed(progress) => return self.postpone(base, progress).await,
+            Compacted::Outdated => return Ok(Attempt::Changed),
+        };
+        let mut orphans = Orphans::list_if_due(self.sweeper, &mut work).await?;
+        let events = EventUpkeep::new(self.sweeper, report);
+        let index = events.run(&mut work, orphans.take_states()).await?;
+        if self.sweeper.options.dry_run {
+            orphans.count(report);
+            return Ok(Attempt::Finished);
+        }
+        let express_leftovers = Leftovers::remove(&work).await;
+        orphans.schedule_searches(&work).await?;
+        // Retention, part 2: the commit drops the trimmed and expired records that are stored in the manifest itself.
+        let results = StepResults {
+            progress: work.progress,
+            index: &index,
+            leftovers: &express_leftovers,
+            has_orphans: orphans.has_any(),
+        };
+        let Some(committed) = self.commit_visit(base, &results).await? else {
+            return Ok(Attempt::Changed);
+        };
+        // Only now that the commit has raised the collection epoch can no writer commit one of the orphans (I-12).
+        orphans.remove(&committed, report).await?;
+        express_leftovers.into_result()?;
+        self.leave_ended_journal(&committed).await?;
+        self.finish(base).await
+    }
+
+    /// Drops trimmed and expired chunks, and copies or merges others. Then acquires the memory for the remaining steps.
+    async fn expire_and_compact<'a>(
+        &'a self,
+        found: &'a Arc<ManifestVersion>,
+        memory: &mut MemoryPermit<'_>,
+        report: &mut Report,
+    ) -> Result<Compacted<'a>> {
+        let due = self.due;
+        let base = &found.doc;
         let is_urgent = has_pending_copies(base) && !self.sweeper.options.dry_run;
         if is_urgent {
             // A wait after the copies would take the place of another stream that has chunks to copy.
             memory.stop_waiting();
-        } else if !self.sweeper.admit(&mut memory, base).await {
-            return self.postpone(base, Progress::UNFINISHED).await;
+        } else if !self.sweeper.admit(memory, base).await {
+            return Ok(Compacted::Postponed(Progress::UNFINISHED));
         }
         let started_ms = self.sweeper.clock.now_ms();
         let compaction = Compaction {
@@ -268,116 +343,93 @@ impl Visit<'_> {
             started_ms,
             report,
         };
-        let Some(mut progress) = Box::pin(compaction.run(&mut memory)).await? else {
-            return Ok(Attempt::Changed);
+        let Some(mut progress) = Box::pin(compaction.run(memory)).await? else {
+            return Ok(Compacted::Outdated);
         };
         let awaits_feed = kept_from(base) < base.log.next_seq_num;
         if is_urgent && awaits_feed {
-            return self.postpone(base, progress).await;
+            return Ok(Compacted::Postponed(progress));
         }
         // A trim that has arrived since needs another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
         let builds_index = may_have_segments(base) && !self.sweeper.options.dry_run;
-        if !self.sweeper.admit(&mut memory, base).await
-            || builds_index && !memory.try_acquire().await
-        {
-            return self.postpone(base, progress).await;
+        if !self.sweeper.admit(memory, base).await || builds_index && !memory.try_acquire().await {
+            return Ok(Compacted::Postponed(progress));
         }
-        let mut newest = due.stream.known().unwrap_or_else(|| found.clone());
+        let newest = due.stream.known().unwrap_or_else(|| found.clone());
         if !is_unchanged(base, &newest.doc) {
-            return Ok(Attempt::Changed);
+            return Ok(Compacted::Outdated);
         }
-        let mut candidates = Candidates::default();
-        if self.is_collection_due(base, started_ms)
-            || spare_chunks::needs_search(&newest.doc, started_ms, self.sweeper.manifest_limits())
-        {
-            let prefixes = garbage::prefixes(base, due.incarnation);
-            candidates = Candidates::list(&*due.store, &newest.doc, prefixes, started_ms).await?;
-            progress.collected_ms = (!candidates.is_partial).then_some(started_ms);
-            progress.is_unfinished |= candidates.is_partial;
-            newest = due.reload().await?.unwrap_or(newest);
-        }
-        let mut states = ListedStates::new(
-            &due.stream,
-            &newest.doc,
-            candidates.states.take(),
+        Ok(Compacted::Done(VisitWork {
+            due,
+            base,
+            newest,
             started_ms,
-        );
-        if progress.collected_ms.is_some() || states::may_lose_events(base) {
-            while let Some(outdated) = states.next_outdated(&*due.store).await? {
-                if self.sweeper.options.dry_run {
-                    garbage::count(&outdated, report);
-                } else {
-                    garbage::remove(&*due.store, &outdated, report).await?;
-                }
-            }
-        }
-        if self.sweeper.options.dry_run {
-            candidates.count(report);
-            return Ok(Attempt::Finished);
-        }
-        if progress.collected_ms.is_some() {
-            let tests = StateTests {
-                stream: &due.stream,
-                store: &*due.store,
-                version: newest.clone(),
-                now_ms: started_ms,
-                report,
-            };
-            let goal = Goal::of_collection(started_ms);
-            if !Box::pin(tests.run(&states, goal)).await? {
-                progress.collected_ms = None;
-                progress.is_unfinished = true;
-            }
-        }
-        StreamIndex(&due.stream).ensure_note(base).await?;
-        let index = Box::pin(IndexWork::run(&due.stream, base, started_ms))
-            .await
-            .map_err(|error| due.failed(error))?;
-        garbage::remove(&*due.store, &index.unused, report).await?;
-        // An outage of the express store fails the visit only after its commit, so that it cannot hold up the retention.
-        let leftovers = due.stream.remove_versions_before(&newest).await;
-        progress.leftovers_ms = *leftovers.as_ref().unwrap_or(&Some(started_ms));
-        // The next commit notes the search as done, before its orphans are removed. So they need search markers.
-        if let Some(at_ms) = candidates.young_until_ms
-            && progress.collected_ms.is_some()
-        {
-            let at_ms = key::due_not_before(at_ms);
-            due.stream.schedule_search(due.incarnation, at_ms).await?;
-        }
-        let mut search = None;
-        if !candidates.objects.is_empty() {
-            search = Some(due.schedule_search(started_ms).await?);
-        }
-        let next = self.schedule_next_visit(base, progress, &index, search.is_some());
-        let Some(committed) = next.await? else {
-            return Ok(Attempt::Changed);
-        };
-        if let Some(search) = search {
-            candidates
-                .remove_orphans(&*due.store, &committed, report)
-                .await?;
-            due.store.delete(&search).await?;
-        }
-        leftovers?;
-        if !committed.is_self_contained() {
-            due.stream
-                .leave_ended_journal()
-                .await
-                .map_err(|error| due.failed(error))?;
-        }
-        self.finish(base).await
+            progress,
+        }))
     }
 
     /// Ends a visit early, and leaves the rest to one that is due at once, behind the streams that are waiting.
     async fn postpone(&self, base: &Manifest, mut progress: Progress) -> Result<Attempt> {
         progress.is_unfinished = true;
-        let index = IndexWork::default();
-        let next = self.schedule_next_visit(base, progress, &index, false);
-        match next.await? {
+        let results = StepResults {
+            progress,
+            index: &IndexWork::default(),
+            leftovers: &Leftovers::default(),
+            has_orphans: false,
+        };
+        match self.commit_visit(base, &results).await? {
             Some(_) => self.finish(base).await,
             None => Ok(Attempt::Changed),
         }
+    }
+
+    /// Writes the next due marker. Then commits a manifest that names it, records the results of the visit, and lacks the
+    /// inline records that are trimmed or expired. Returns that manifest, or `None` if `base` is outdated.
+    async fn commit_visit(
+        &self,
+        base: &Manifest,
+        results: &StepResults<'_>,
+    ) -> Result<Option<Box<Manifest>>> {
+        let due = self.due;
+        let now_ms = self.sweeper.clock.now_ms();
+        let visited = |now: &Manifest| {
+            let mut next = Manifest {
+                maintenance: results.progress.update(now.maintenance),
+                ..now.next()
+            };
+            results.index.update(&mut next);
+            next.log.settle_trims(now_ms);
+            Removable::new(now, now_ms).remove_inline(&mut next);
+            spare_chunks::note_removal(now, &mut next, self.sweeper.manifest_limits());
+            next
+        };
+        let newest = due.stream.known();
+        let newest = newest.as_ref().map_or(base, |newest| &newest.doc);
+        if !is_unchanged(base, newest) {
+            return Ok(None);
+        }
+        let planned = visited(newest);
+        let at_ms = results.next_visit_ms(newest, &planned, now_ms);
+        let next_due = due.stream.schedule_visit_of(&planned, at_ms).await?;
+        let change = |now: &Manifest| {
+            let mut next = visited(now);
+            next.maintenance.visited_to = next.log.next_seq_num;
+            if results.has_orphans {
+                end_uploads(&mut next);
+            }
+            next
+        };
+        due.name_marker(base, &next_due, change).await
+    }
+
+    /// Detaches the stream from its journal if that has ended, so that readers need only the manifest.
+    async fn leave_ended_journal(&self, committed: &Manifest) -> Result<()> {
+        if committed.is_self_contained() {
+            return Ok(());
+        }
+        let left = self.due.stream.leave_ended_journal().await;
+        left.map_err(|error| self.due.failed(error))
     }
 
     /// Removes the marker of a visit that has committed the next one.
@@ -391,95 +443,5 @@ impl Visit<'_> {
                 .await?;
         }
         Ok(Attempt::Finished)
-    }
-
-    /// Whether the regular search for orphans is due. A stream without chunks seldom has any.
-    fn is_collection_due(&self, manifest: &Manifest, now_ms: u64) -> bool {
-        let since_ms = manifest
-            .maintenance
-            .collected_ms
-            .max(manifest.created_at_ms);
-        let wait_ms = if let Some(age_secs) = manifest.config.retention_policy.age_secs()
-            && manifest.refs().any(|object| object.is_page())
-        {
-            // Writers leave the index pages that they replace. Those of a week could outweigh a short retention.
-            let retention_ms = age_secs.saturating_mul(1_000);
-            self.sweeper
-                .options
-                .collect_every_ms
-                .min(retention_ms.max(DAY_MS))
-        } else if manifest.may_have_chunks() {
-            self.sweeper.options.collect_every_ms
-        } else {
-            COLLECT_WITHOUT_CHUNKS_MS
-        };
-        now_ms.saturating_sub(since_ms) >= wait_ms
-    }
-
-    /// Writes the next due marker, then commits a manifest that names it. Returns that manifest, or `None` if `base` is
-    /// outdated.
-    ///
-    /// If `ends_uploads` is set, writers must repeat all running uploads, so that they commit none that was listed before.
-    async fn schedule_next_visit(
-        &self,
-        base: &Manifest,
-        progress: Progress,
-        index: &IndexWork,
-        ends_uploads: bool,
-    ) -> Result<Option<Box<Manifest>>> {
-        let due = self.due;
-        let now_ms = self.sweeper.clock.now_ms();
-        let visited = |now: &Manifest| {
-            let mut next = Manifest {
-                maintenance: progress.update(now.maintenance),
-                ..now.next()
-            };
-            index.update(&mut next);
-            next.log.settle_trims(now_ms);
-            Removable::new(now, now_ms).remove_inline(&mut next);
-            spare_chunks::note_removal(now, &mut next, self.sweeper.manifest_limits());
-            next
-        };
-        let newest = due.stream.known();
-        let newest = newest.as_ref().map_or(base, |newest| &newest.doc);
-        if !is_unchanged(base, newest) {
-            return Ok(None);
-        }
-        let planned = visited(newest);
-        let mut at_ms = if progress.is_unfinished || index.is_unfinished {
-            now_ms
-        } else {
-            next_visit_ms(&planned, now_ms)
-        };
-        if index.has_merged {
-            at_ms = at_ms.min(now_ms + MERGED_SEGMENTS_MS);
-        }
-        if newest.place == Place::Express {
-            // This commit moves the manifest to the main store. Come back to remove the version that it leaves in the
-            // express store.
-            at_ms = at_ms.min(now_ms + OUTDATED_MS + SLACK_MS);
-        }
-        // While the stream has all its records, its earlier versions can wait for the visit that removes some.
-        if let Some(leftovers_ms) = progress.leftovers_ms
-            && planned.first_held() > 0
-        {
-            at_ms = at_ms.min(leftovers_ms.max(now_ms + LEFTOVERS_MS_MIN));
-        }
-        // Round up to the next slot, so that the visit is not too early. If work remains, the next sweep continues it.
-        let at_ms = if at_ms > now_ms {
-            key::due_not_before(at_ms)
-        } else {
-            at_ms
-        };
-        let next_due = due.stream.schedule_visit_of(&planned, at_ms).await?;
-        let change = |now: &Manifest| {
-            let mut next = visited(now);
-            next.maintenance.visited_to = next.log.next_seq_num;
-            if ends_uploads {
-                end_uploads(&mut next);
-            }
-            next
-        };
-        due.name_marker(base, &next_due, change).await
     }
 }

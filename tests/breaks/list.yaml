@@ -211,8 +211,8 @@
   invariant: I-12
   description: The sweeper removes all listed objects that the manifest lacked at the start of its visit.
   edits:
-    - file: src/sweeper/visit.rs
-      old: Candidates::list(&*due.store, &newest.doc, prefixes, started_ms).await?
+    - file: src/sweeper/orphans.rs
+      old: Candidates::list(&*due.store, &work.newest.doc, prefixes, started_ms).await?
       new: Candidates::list(&*due.store, base, prefixes, u64::MAX).await?
     - file: src/sweeper/orphans.rs
       old: named.is_unused(&object.key).await?
@@ -276,7 +276,7 @@
   description: No visit is planned for the versions that earlier commits have left in the express store.
   test: simulation::seeds_pass_with::retention
   edits:
-    - file: src/sweeper/visit.rs
+    - file: src/sweeper/leftovers.rs
       old: planned.first_held() > 0
       new: 'false'
 

@@ -21,7 +21,7 @@ use crate::storage::format::erasures::erasure::{Erasure, Journals, Part, Stage};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store::{Listed, Store, is_key, list_all};
-use crate::sweeper::events::states::{Goal, ListedStates, StateTests};
+use crate::sweeper::events::states::{Goal, ListedStates};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::orphans::Candidates;
 use crate::sweeper::{
@@ -223,18 +223,8 @@ impl<'a> ErasureVisit<'a> {
         }
         prefixes.extend(inboxes);
         let mut candidates = Candidates::list(store, &found.doc, prefixes, now_ms).await?;
-        let mut states = ListedStates::new(&stream, &found.doc, candidates.states.take(), now_ms);
-        while let Some(outdated) = states.next_outdated(store).await? {
-            garbage::remove(store, &outdated, self.report).await?;
-        }
-        let tests = StateTests {
-            stream: &stream,
-            store,
-            version: found.clone(),
-            now_ms,
-            report: self.report,
-        };
-        if !Box::pin(tests.run(&states, goal)).await? {
+        let mut states = ListedStates::new(&stream, &found, candidates.states.take(), now_ms);
+        if !states.try_clean_up(store, goal, self.report).await? {
             return Ok(Removal::Unfinished);
         }
         if candidates.objects.is_empty() {

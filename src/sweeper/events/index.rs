@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::engine::{self, Stream, StreamIndex};
+use crate::storage::format::expiry::MERGED_SEGMENTS_MS;
 use crate::storage::format::manifest::Manifest;
 use crate::sweeper::garbage::{GRACE_MS, UnusedObject};
 use crate::types::error::describe;
@@ -82,6 +83,11 @@ impl IndexWork {
             unused: old.into_iter().map(|(listed, _)| listed.into()).collect(),
             has_merged: !new.is_empty(),
         })
+    }
+
+    /// When a visit can remove the segments that were replaced too recently for this one, if there are any.
+    pub(crate) fn next_visit_ms(&self, now_ms: u64) -> Option<u64> {
+        self.has_merged.then(|| now_ms + MERGED_SEGMENTS_MS)
     }
 
     /// Notes in the next version that its index is complete, if it is.

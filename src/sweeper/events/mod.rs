@@ -2,10 +2,12 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `upkeep` | the one step by which a visit maintains saved states and the event index |
 //! | `index` | completes the event index, and removes its unused segments |
 //! | `erasure` | finishes erasures, and removes their last bytes |
 //! | `states` | removes saved states that are outdated, or that an erasure has touched |
 
 pub(super) mod erasure;
 pub(super) mod index;
-pub(super) mod states;
+mod states;
+pub(super) mod upkeep;

@@ -59,7 +59,7 @@ impl StatePages {
 /// The states of a stream, and what a version says about their keys. There can be one for each of millions of entities.
 pub(crate) struct ListedStates<'a> {
     stream: &'a Stream,
-    version: &'a Manifest,
+    version: &'a Arc<ManifestVersion>,
     now_ms: u64,
     /// The listing at its start.
     all: StatePages,
@@ -74,13 +74,13 @@ impl<'a> ListedStates<'a> {
     /// `known` has all states, if the caller has listed them already.
     pub(crate) fn new(
         stream: &'a Stream,
-        version: &'a Manifest,
+        version: &'a Arc<ManifestVersion>,
         known: Option<Vec<Listed>>,
         now_ms: u64,
     ) -> Self {
         let all = match known {
             Some(states) => StatePages::Known(Some(states)),
-            None => StatePages::InStore(garbage::pages(StateKeys::folder(version))),
+            None => StatePages::InStore(garbage::pages(StateKeys::folder(&version.doc))),
         };
         Self {
             stream,
@@ -93,16 +93,56 @@ impl<'a> ListedStates<'a> {
         }
     }
 
-    /// The states of the next page that no read uses, or that nobody has saved for months. `None` after the last page.
-    pub(crate) async fn next_outdated(
+    /// Adds the outdated states to the report of a dry run.
+    pub(crate) async fn count_outdated(
         &mut self,
         store: &dyn Store,
-    ) -> Result<Option<Vec<UnusedObject>>> {
+        report: &mut Report,
+    ) -> Result<()> {
+        while let Some(outdated) = self.next_outdated(store).await? {
+            garbage::count(&outdated, report);
+        }
+        Ok(())
+    }
+
+    /// Removes the states that their keys or their age show to be outdated. This reads no state.
+    pub(crate) async fn remove_outdated(
+        &mut self,
+        store: &dyn Store,
+        report: &mut Report,
+    ) -> Result<()> {
+        while let Some(outdated) = self.next_outdated(store).await? {
+            garbage::remove(store, &outdated, report).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the outdated states, and then those that erasures have touched. Returns whether the goal is reached;
+    /// otherwise a later visit continues.
+    pub(crate) async fn try_clean_up(
+        &mut self,
+        store: &dyn Store,
+        goal: Goal,
+        report: &mut Report,
+    ) -> Result<bool> {
+        self.remove_outdated(store, report).await?;
+        let tests = StateTests {
+            stream: self.stream,
+            store,
+            version: self.version.clone(),
+            now_ms: self.now_ms,
+            report,
+        };
+        Box::pin(tests.run(self, goal)).await
+    }
+
+    /// The states of the next page that no read uses, or that nobody has saved for months. `None` after the last page.
+    async fn next_outdated(&mut self, store: &dyn Store) -> Result<Option<Vec<UnusedObject>>> {
         let Some(mut page) = self.unseen.next(store).await? else {
             return Ok(None);
         };
         if self.keys.is_none() && !page.is_empty() {
-            let keys = Box::pin(States(self.stream).keys(self.version)).await;
+            let keys = Box::pin(States(self.stream).keys(&self.version.doc)).await;
             self.keys = keys.ok().flatten();
         }
         self.has_doubtful |= page.iter().any(|state| self.is_doubtful(state));
@@ -165,19 +205,19 @@ impl Goal {
 }
 
 /// Tests saved states against erasures, during one visit of the sweeper.
-pub(crate) struct StateTests<'a> {
-    pub(crate) stream: &'a Stream,
-    pub(crate) store: &'a dyn Store,
-    pub(crate) version: Arc<ManifestVersion>,
+struct StateTests<'a> {
+    stream: &'a Stream,
+    store: &'a dyn Store,
+    version: Arc<ManifestVersion>,
     /// The version was loaded, and the states were listed, after this time.
-    pub(crate) now_ms: u64,
-    pub(crate) report: &'a mut Report,
+    now_ms: u64,
+    report: &'a mut Report,
 }
 
 impl StateTests<'_> {
     /// Removes the states that erasures have touched. Returns whether the goal is reached; otherwise the next call continues.
     /// The caller must have taken all outdated states before.
-    pub(crate) async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
+    async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
         let Some(mark) = self.version.doc.mark() else {
             return Ok(true);
         };
