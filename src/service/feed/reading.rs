@@ -16,18 +16,18 @@ use crate::engine::{ManifestVersion, Reader};
 use crate::runtime::telemetry::FEED_TIMEOUTS;
 use crate::service::error::{Error, Result};
 use crate::service::feed::collector::Collector;
-use crate::service::feed::filter::Selection;
+use crate::service::feed::filter::{Notice, Selection};
 use crate::service::feed::uncollected::note_uncollected;
 use crate::service::feed::{Feed, Feeds, unfinished};
 use crate::storage::format::amount::Amount;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::types::record::{ReadLimits, ReadRequest, ReadStart};
+use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, ReadStart};
 use crate::types::time::Deadline;
 
 /// How long a read waits for a collection if it could already return stored events, but less than a full batch.
 const END_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The state of one read of a feed: which collection it needs, and how long it waits for that.
+/// The state of one read of a feed: which collection it needs, how long it waits for that, and how far its filter has got.
 #[derive(Debug)]
 pub(crate) struct FeedReading {
     feeds: Feeds,
@@ -38,6 +38,10 @@ pub(crate) struct FeedReading {
     /// The time after which the read returns the stored events, if there are any, instead of waiting for a collection.
     wait_until: Option<Deadline>,
     follow: Option<Arc<AbortOnDropHandle<()>>>,
+    /// The notice that the filter has added to the last batch of an S2 read, for example to report its progress.
+    notice: Option<Notice>,
+    /// The result of a single S2 read if no event matches in time: only a notice of how far the filter has got.
+    progress: ReadBatch,
 }
 
 impl FeedReading {
@@ -49,6 +53,8 @@ impl FeedReading {
             is_behind: true,
             wait_until: None,
             follow: None,
+            notice: None,
+            progress: ReadBatch::default(),
         }
     }
 
@@ -153,14 +159,38 @@ impl FeedReading {
         let mut again = Self::new(&self.feeds, self.feed.clone());
         let tail = reader.tail().seq_num;
         reader.set_version(again.collect(tail, ReadLimits::default()).await?);
-        again.follow = self.follow.take();
-        *self = again;
+        self.number = again.number;
+        self.is_behind = again.is_behind;
+        self.wait_until = again.wait_until;
         Ok(())
     }
 
     /// The filter of the reader, if it has one.
     pub(crate) fn selection(&self) -> Option<&Selection> {
         self.feeds.view.selection()
+    }
+
+    /// Remembers which notice the filter has added to the last batch.
+    pub(crate) fn set_notice(&mut self, notice: Option<Notice>) {
+        self.notice = notice;
+    }
+
+    /// Whether the last batch says only that the filter has reached the tail without a match.
+    pub(crate) fn is_only_progress(&self, last: &ReadBatch) -> bool {
+        matches!(
+            (self.notice, &*last.records, last.tail),
+            (Some(Notice::Progress(_)), [_], Some(_))
+        )
+    }
+
+    /// Keeps a batch without a match, as the result of a read whose wait ends before an event matches.
+    pub(crate) fn keep_progress(&mut self, batch: ReadBatch) {
+        self.progress = batch;
+    }
+
+    /// Takes the batch of [`Self::keep_progress`], or an empty one.
+    pub(crate) fn take_progress(&mut self) -> ReadBatch {
+        std::mem::take(&mut self.progress)
     }
 
     /// Keeps the feed up to date while the reader waits.

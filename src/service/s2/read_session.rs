@@ -13,7 +13,7 @@ use crate::engine::{self, Batch, Reader};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
 use crate::service::error::{Error, Result, stream_error};
-use crate::service::feed::{FeedReading, FilteredBatch, Notice, WaitKind};
+use crate::service::feed::{FeedReading, FilteredBatch, WaitKind};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
 use crate::types::id::{Incarnation, random_below};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
@@ -44,10 +44,6 @@ pub struct ReadSession {
     cipher: Option<Arc<RecordCipher>>,
     /// Batch of the last encrypted record.
     last_batch: Option<BatchPlace>,
-    /// The notice that a feed's filter has added to the last batch, for example to report its progress.
-    notice: Option<Notice>,
-    /// The result of a single read if no event matches in time: only a notice of how far the feed's filter has got.
-    progress: ReadBatch,
     limits: ReadLimits,
     /// Size of a batch, unless its first record alone is larger.
     batch_bytes_max: u64,
@@ -85,8 +81,6 @@ impl ReadSession {
             feed: None,
             cipher,
             last_batch: None,
-            notice: None,
-            progress: ReadBatch::default(),
             limits: request.limits,
             batch_bytes_max: BATCH_METERED_BYTES_MAX,
             idle_timeout,
@@ -124,7 +118,8 @@ impl ReadSession {
 
     /// The result of a [`Self::read_first_batch`] that was dropped: how far a filter has got, or nothing.
     pub(crate) fn take_progress(&mut self) -> ReadBatch {
-        std::mem::take(&mut self.progress)
+        let feed = self.feed.as_deref_mut();
+        feed.map(FeedReading::take_progress).unwrap_or_default()
     }
 
     /// Limits the size of batches. A batch is larger only if its first record alone is.
@@ -162,13 +157,11 @@ impl ReadSession {
         }
         loop {
             match self.next_event().await {
-                Some(Ok(ReadEvent::Batch(batch))) => {
-                    match (self.notice, &*batch.records, batch.tail) {
-                        // Events that do not match a filter do not end the wait.
-                        (Some(Notice::Progress(_)), [_], Some(_)) => self.progress = batch,
-                        _ => return Ok(batch),
-                    }
-                }
+                Some(Ok(ReadEvent::Batch(batch))) => match &mut self.feed {
+                    // Events that do not match a filter do not end the wait.
+                    Some(feed) if feed.is_only_progress(&batch) => feed.keep_progress(batch),
+                    _ => return Ok(batch),
+                },
                 Some(Ok(ReadEvent::Heartbeat(_))) => {}
                 Some(Err(error)) => return Err(error),
                 None => return Ok(self.take_progress()),
@@ -279,6 +272,7 @@ impl ReadSession {
         let read = self.read().await;
         let FilteredBatch { batch, notice } = read.map_err(|error| self.stream_error(error))?;
         let mut batch = self.decrypt(batch).await?;
+        // No `await` may follow, or a dropped future would lose the batch.
         self.reader.advance_to(batch.next_seq_num);
         // If the rest was trimmed or has expired, only a later record shows the gap. A filter has a notice for that.
         if batch.records.is_empty() && self.reader.is_at_tail() && !self.is_filtered() {
@@ -286,7 +280,9 @@ impl ReadSession {
         }
         self.limits = self.limits.after(&batch.records);
         self.is_done = batch.is_last;
-        self.notice = notice;
+        if let Some(feed) = &mut self.feed {
+            feed.set_notice(notice);
+        }
         if !batch.records.is_empty() {
             self.idle_until = Some(idle_deadline(self.idle_timeout));
             self.is_tail_confirmed = false;
