@@ -13,6 +13,7 @@ mod checks;
 pub(crate) mod erasure;
 mod missing;
 mod open_stream;
+mod provision;
 mod reader;
 mod states;
 
@@ -32,6 +33,7 @@ use crate::runtime::telemetry::EVENT_APPENDS;
 use crate::service::error::{Error, Result, public, stream_error};
 use crate::service::events::checks::{check_no_stream, check_queryable, check_time, encrypted};
 use crate::service::events::open_stream::OpenStream;
+use crate::service::events::provision::provision_for_events;
 use crate::service::events::states::SavedStates;
 use crate::service::feed::FeedReading;
 use crate::service::lifecycle::PendingNote;
@@ -252,9 +254,7 @@ impl Events {
             let record = record.clone();
             async move {
                 let is_wanted = events.may_create(&basin, &stream).boxed();
-                let created = events
-                    .0
-                    .provision_for_events(&record, &stream, config, is_wanted);
+                let created = provision_for_events(&events.0, &record, &stream, config, is_wanted);
                 let Some(first) = created.await? else {
                     return Ok(None);
                 };

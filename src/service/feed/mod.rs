@@ -66,7 +66,7 @@ mod view;
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::{BoxFuture, join, ready};
+use futures::future::{BoxFuture, ready};
 use quick_cache::sync::Cache;
 
 pub(crate) use continuation::UncollectedChanges;
@@ -604,6 +604,7 @@ impl Feeds {
         fill: impl FnOnce(&mut Manifest) -> FirstBatch + Send,
         is_wanted: impl Future<Output = std::result::Result<bool, C::Error>> + Send,
     ) -> std::result::Result<Option<Manifest>, C::Error> {
+        // A deleted predecessor keeps the name until its feed has collected it.
         if new
             .tombstone
             .is_some_and(|earlier| earlier.doc.header.state == State::Deleting)
@@ -613,26 +614,16 @@ impl Feeds {
             }
             return Ok(None);
         }
-        let begin = PendingStream::begin(&self.lifecycle, &new, fill);
-        let (is_wanted, begun) = Box::pin(join(is_wanted, begin)).await;
-        if !matches!(is_wanted, Ok(true)) {
-            if let Ok(Some(pending)) = &begun {
-                self.context.remove_unused(&pending.manifest.due).await;
-            }
-            return is_wanted.map(|_| None);
-        }
-        let Some(mut pending) = begun? else {
+        let prepared =
+            PendingStream::prepare::<C>(&self.lifecycle, container, &new, fill, is_wanted);
+        let Some((mut pending, header)) = Box::pin(prepared).await? else {
             return Ok(None);
         };
-
-        let accepted = match pending.try_add_entry(new.tombstone).await {
-            Ok(true) => self.try_admit::<C, C::Error>(container, &mut pending).await,
-            Ok(false) => Ok(false),
-            Err(error) => Err(error.into()),
-        };
-        if !matches!(accepted, Ok(true)) {
+        let first = &mut pending.manifest;
+        let may_commit = self.members().join_at_creation(&header, first).await;
+        if !matches!(may_commit, Ok(true)) {
             pending.abandon().await;
-            accepted?;
+            may_commit?;
             return Ok(None);
         }
         match pending.commit(new.tombstone).await? {
@@ -641,7 +632,7 @@ impl Feeds {
         }
     }
 
-    /// Checks the container of a new stream whose catalog entry exists, and adds the stream to its feed. Returns whether the
+    /// Checks the container of a restored stream whose catalog entry exists, and adds the stream to its feed. Returns whether the
     /// stream may be committed.
     pub(crate) async fn try_admit<C: ContainerRecord, E: From<C::Error> + From<Error>>(
         &self,

@@ -4,8 +4,9 @@
 //! interrupted creation leaves behind. The container is checked after the entry exists, so that a deletion of the
 //! container either finds the entry or is found by this check (I-10).
 //!
-//! `Feeds::try_create` runs the steps, because a stream joins the feed of its container between them. A restore runs them
-//! with uploads before the commit.
+//! [`PendingStream::prepare`] takes the first three steps, and [`PendingStream::commit`] the last. `Feeds::try_create` calls
+//! both, because a stream joins the feed of its container between them. A restore takes the same steps, with uploads
+//! before the commit.
 //!
 //! Only the commit of the manifest makes the stream exist. Of two racing creations, one loses that commit and removes
 //! its entry. After an indefinite outcome, the entry stays, and the sweeper decides. See `docs/design/lifecycle.md`.
@@ -82,9 +83,43 @@ impl<'a> PendingStream<'a> {
         }
     }
 
+    /// Writes the marker (I-13), adds the catalog entry (I-20), and then checks the container (I-10). Returns the creation,
+    /// which the caller must commit or abandon, and the header of the container.
+    ///
+    /// `fill` completes the first manifest. `is_wanted` runs while the marker is written, which no client can see. Returns
+    /// `None` if it yields false, if the marker or the entry is in doubt, or if the container accepts no more streams.
+    pub(crate) async fn prepare<C: ContainerRecord>(
+        lifecycle: &'a Lifecycle,
+        container: &C::Id,
+        new: &NewStream<'a>,
+        fill: impl FnOnce(&mut Manifest) -> FirstBatch + Send,
+        is_wanted: impl Future<Output = Result<bool, C::Error>> + Send,
+    ) -> Result<Option<(Self, DocumentHeader)>, C::Error> {
+        let begin = Self::begin(lifecycle, new, fill);
+        let (is_wanted, begun) = Box::pin(join(is_wanted, begin)).await;
+        if !matches!(is_wanted, Ok(true)) {
+            if let Ok(Some(pending)) = &begun {
+                lifecycle.context.remove_unused(&pending.manifest.due).await;
+            }
+            return is_wanted.map(|_| None);
+        }
+        let Some(pending) = begun? else {
+            return Ok(None);
+        };
+        let header = match pending.try_add_entry(new.tombstone).await {
+            Ok(true) => pending.check_container::<C>(container).await,
+            Ok(false) => Ok(None),
+            Err(error) => Err(error.into()),
+        };
+        if !matches!(header, Ok(Some(_))) {
+            pending.abandon().await;
+        }
+        Ok(header?.map(|header| (pending, header)))
+    }
+
     /// Builds the first manifest, which `fill` completes, and writes the marker. Returns `None` if that took so long that the
     /// sweeper may have removed the marker.
-    pub(crate) async fn begin(
+    async fn begin(
         lifecycle: &'a Lifecycle,
         new: &NewStream<'a>,
         fill: impl FnOnce(&mut Manifest) -> FirstBatch + Send,
@@ -173,7 +208,7 @@ impl<'a> PendingStream<'a> {
     }
 
     /// Tries to add the catalog entry, and removes that of the tombstone. Returns whether the store has confirmed the entry.
-    pub(crate) async fn try_add_entry(
+    async fn try_add_entry(
         &self,
         tombstone: Option<&ManifestVersion>,
     ) -> Result<bool, storage::Error> {

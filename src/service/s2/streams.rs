@@ -7,9 +7,7 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
-
-use crate::engine::{FirstBatch, ManifestVersion, Stream, StreamIndex, Updated};
+use crate::engine::{ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::Feeds;
@@ -171,6 +169,16 @@ impl Streams {
         }
     }
 
+    /// Writes the settings of a new stream to its first manifest: those in `config`, and otherwise the basin's defaults.
+    pub(in crate::service) fn configure_new(
+        &self,
+        basin: &BasinRecord,
+        config: StreamConfigLayer,
+        first: &mut Manifest,
+    ) {
+        self.defaults(basin).create(config).write_to(first);
+    }
+
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
     pub(crate) async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         Purpose::Reclaim
@@ -223,7 +231,7 @@ impl Streams {
             }
             let new = NewStream::in_basin(&record, &stream, found.as_deref());
             let fill = |manifest: &mut Manifest| {
-                self.defaults(&record).create(config).write_to(manifest);
+                self.configure_new(&record, config, manifest);
                 manifest.creation_digest = digest;
             };
             let created = self.feeds.try_create::<BasinRecord>(basin, new, fill);
@@ -235,50 +243,6 @@ impl Streams {
                 return Err(Error::TransactionConflict(name.to_string()));
             }
         }
-    }
-
-    /// Creates a stream with its event index, for a caller that has just missed the stream in an unencrypted basin.
-    /// `is_wanted` runs while the marker is written, and nothing is created unless it yields true.
-    ///
-    /// Returns the first manifest, for which the caller must call [`StreamIndex::note_events`]. If the attempt loses a
-    /// race, this is [`Self::provision`] and returns `None`, so the stream may still lack an index.
-    pub(in crate::service) async fn provision_for_events(
-        &self,
-        basin: &BasinRecord,
-        stream: &Stream,
-        config: StreamConfigLayer,
-        is_wanted: impl Future<Output = Result<bool>> + Send,
-    ) -> Result<Option<Manifest>> {
-        let known = stream.known();
-        if known.as_ref().is_some_and(|it| it.doc.header.is_live()) {
-            return Ok(None);
-        }
-        let new = NewStream::in_basin(basin, stream, known.as_deref());
-        let fill = |first: &mut Manifest| {
-            self.defaults(basin).create(config).write_to(first);
-            StreamIndex(stream).add_to(first);
-            FirstBatch::Absent
-        };
-        let is_wanted = async {
-            let is_wanted = is_wanted.await?;
-            // With an outdated record of the basin, the stream may exist, and then its class does not matter.
-            if is_wanted {
-                self.context.check_class(config.storage_class)?;
-            }
-            Ok(is_wanted)
-        };
-        let is_wanted = is_wanted.shared();
-        let created =
-            self.feeds
-                .try_create_if::<BasinRecord>(&basin.name, new, fill, is_wanted.clone());
-        if let Some(first) = Box::pin(created).await? {
-            return Ok(Some(first));
-        }
-        if is_wanted.await? {
-            let name = &stream.identity.name;
-            self.provision(&basin.name, name, config, None).await?;
-        }
-        Ok(None)
     }
 
     /// The chunks that must be trimmed if a stream gets this configuration.
