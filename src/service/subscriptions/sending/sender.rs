@@ -240,7 +240,7 @@ impl Sender {
         let has_time = lease.time_left() >= Duration::from_millis(timeout_ms / 2);
         match committed {
             Ok(Outcome::Committed(etag)) if has_time => {
-                self.attempt(&doc, etag, &due, &lease).await?
+                self.attempt(&doc, etag, &due, &lease).await?;
             }
             Ok(Outcome::Committed(_)) => {
                 self.log("not called: the store is slow or the process was suspended, so too little of the lease was left");
