@@ -201,8 +201,10 @@ impl Sweeper {
         &self.service.engine().options().manifest_limits
     }
 
-    /// Waits for the memory that a stream needs. Returns `false` if its work must be postponed, which a dry run cannot do.
-    async fn admit(&self, memory: &mut MemoryPermit<'_>, base: &Manifest) -> bool {
+    /// Waits for the permit to use much memory, if the stream is long enough to need it.
+    ///
+    /// Returns `false` if its work must be postponed, which a dry run cannot do.
+    async fn try_reserve_memory(&self, memory: &mut MemoryPermit<'_>, base: &Manifest) -> bool {
         while !memory.try_acquire_for(base).await {
             if !self.options.dry_run {
                 return false;

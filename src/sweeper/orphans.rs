@@ -28,7 +28,7 @@ use crate::types::id::ObjectId;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Time between two searches for orphans in a stream without chunks.
-const COLLECT_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
+const SEARCH_WITHOUT_CHUNKS_MS: u64 = 180 * DAY_MS;
 /// Number of candidates after which the listing of a short stream ends. All visits may hold as many at once.
 const CANDIDATES_MIN: usize = 2_000;
 /// Number of candidates after which the listing of the longest streams ends. Their listing is costly to repeat, and
@@ -55,7 +55,7 @@ impl<'a> Orphans<'a> {
             ..
         } = *work;
         let mut candidates = Candidates::default();
-        if is_collection_due(sweeper, base, started_ms)
+        if is_regular_search_due(sweeper, base, started_ms)
             || spare_chunks::needs_search(&work.newest.doc, started_ms, sweeper.manifest_limits())
         {
             let prefixes = garbage::prefixes(base, due.incarnation);
@@ -120,7 +120,7 @@ impl<'a> Orphans<'a> {
 }
 
 /// Whether the regular search for orphans is due. A stream without chunks seldom has any.
-fn is_collection_due(sweeper: &Sweeper, manifest: &Manifest, now_ms: u64) -> bool {
+fn is_regular_search_due(sweeper: &Sweeper, manifest: &Manifest, now_ms: u64) -> bool {
     let since_ms = manifest
         .maintenance
         .collected_ms
@@ -137,7 +137,7 @@ fn is_collection_due(sweeper: &Sweeper, manifest: &Manifest, now_ms: u64) -> boo
     } else if manifest.may_have_chunks() {
         sweeper.options.collect_every_ms
     } else {
-        COLLECT_WITHOUT_CHUNKS_MS
+        SEARCH_WITHOUT_CHUNKS_MS
     };
     now_ms.saturating_sub(since_ms) >= wait_ms
 }

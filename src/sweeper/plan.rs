@@ -108,7 +108,7 @@ pub(crate) struct Progress {
     pub(crate) compacted_to: Option<u64>,
     /// Chunks with records below this sequence number are in the right data class.
     pub(crate) copied_to: Option<u64>,
-    /// Time at which orphans were searched.
+    /// Time of the search for orphans, if the visit has completed one.
     pub(crate) collected_ms: Option<u64>,
     /// The visit has seen the trims up to this sequence number.
     pub(crate) trimmed_to: Option<u64>,

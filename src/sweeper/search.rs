@@ -29,7 +29,7 @@ impl Search<'_> {
         let Self { sweeper, due } = self;
         // The permit comes first, so that no erasure waits for a search that is only waiting itself.
         let mut memory = MemoryPermit::new(&sweeper.large_visits);
-        if !sweeper.admit(&mut memory, base).await {
+        if !sweeper.try_reserve_memory(&mut memory, base).await {
             report.more_is_due = true;
             return Ok(Attempt::Finished);
         }

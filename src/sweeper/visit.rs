@@ -1,15 +1,16 @@
-//! Visits one stream: deletes, trims or compacts it, and reschedules it.
+//! Visits one stream: enforces its retention, compacts or deletes it, and schedules the next visit.
 //!
-//! A visit loads the stream that a due marker names. If that incarnation has ended or has no manifest, a [`Purge`] takes
-//! over. A live stream gets these steps:
+//! A visit loads the stream that a due marker names, and lets its feed catch up, if it has one. If that incarnation has
+//! ended or has no manifest, a [`Purge`] takes over. A live stream gets these steps; [`Visit::maintain`] has steps 2 to 5:
 //!
-//! 1. End the stream if it has expired, or was empty for too long.
-//! 2. Compact it: first drop its old chunks, then copy or merge others.
+//! 1. End the stream if it was empty for too long, or is a Durable Stream that has expired.
+//! 2. Drop the chunks whose records are trimmed or expired. Then merge small chunks, and copy those that a lifecycle rule
+//!    of the bucket would delete too early because the retention has grown.
 //! 3. List its objects if a search for orphans is due, and maintain its saved states and event index. Remove its
 //!    earlier versions from the express store.
-//! 4. Write the next due marker, and commit a manifest that names it. If there are orphans, this commit also raises the
-//!    collection epoch.
-//! 5. Remove the orphans (I-12), and at last the old marker.
+//! 4. Write the next due marker, and commit a manifest that names it. This commit drops trimmed and expired inline
+//!    records. If there are orphans, it also raises the collection epoch.
+//! 5. Remove the orphans (I-12), detach the stream from a journal that has ended, and at last remove the old marker.
 //!
 //! Writers and other sweepers run meanwhile. Each commit of steps 2 and 4 requires that the manifest still names the
 //! same due marker, which a change of the retention or the collection epoch replaces (I-14). Otherwise the visit leaves
@@ -54,9 +55,10 @@ pub(super) enum DoneBy {
 enum Ending {
     /// The stream has ended now, or would have without a dry run.
     Ended,
-    /// The stream was due, but another process has changed it first.
+    /// The stream should have ended, but another process has changed it first.
     Changed,
-    NotDue,
+    /// The stream lives on.
+    NotOver,
 }
 
 /// How a visit goes on after its compaction.
@@ -126,10 +128,12 @@ impl Visit<'_> {
         ))
     }
 
+    /// Makes one attempt: loads the stream, and chooses the work that its state needs.
     async fn try_visit(&self, report: &mut Report) -> Result<Attempt> {
         let due = self.due;
         let found = due.reload().await?;
         match self.release_from_feed(found).await? {
+            // A deleted stream gets its tombstone only when its feed has collected it, so try that again.
             Some(found) if found.doc.header.state == State::Deleting => {
                 Ok(if self.sweeper.options.dry_run {
                     Attempt::Finished
@@ -161,6 +165,7 @@ impl Visit<'_> {
                 }
                 Ok(attempt)
             }
+            // The incarnation of the marker has ended. Its name may be in use again.
             Some(found) => Purge::new(self.sweeper, due, report).run(&found.doc).await,
         }
     }
@@ -171,7 +176,7 @@ impl Visit<'_> {
         found: Option<Arc<ManifestVersion>>,
     ) -> Result<Option<Arc<ManifestVersion>>> {
         let due = self.due;
-        // Copies do not wait for a feed, which may be far behind. The visit after them collects it.
+        // Chunks that must be copied cannot wait for a feed, which may be far behind. The next visit collects the feed.
         let Some(version) = found.as_ref().filter(|version| {
             version.doc.header.feed_role().is_some()
                 && !has_pending_copies(&version.doc)
@@ -191,33 +196,36 @@ impl Visit<'_> {
         Ok(due.stream.known())
     }
 
+    /// Ends or maintains a live stream, unless another due marker is responsible for it.
     async fn visit_live(
         &self,
         found: Arc<ManifestVersion>,
         report: &mut Report,
     ) -> Result<Attempt> {
         let now_ms = self.sweeper.clock.now_ms();
-        // If the marker named by the manifest is missing, it was removed before the commit that names it arrived. Then
-        // this marker replaces it. A stream without a marker gets one, because an upload may have followed this one.
+        // This marker is spare if the manifest names another one that exists. If that one is missing, it was removed before
+        // the commit that names it arrived, and this marker takes its place. A manifest that names no marker gets one,
+        // because a writer may have uploaded a chunk after it wrote this marker.
         if found.doc.has_marker()
             && found.doc.due != self.due.key
             && self.due.store.get(&found.doc.due).await?.is_some()
         {
-            self.remove_replaced_marker(now_ms).await?;
+            self.remove_spare_marker(now_ms).await?;
             return Ok(Attempt::Finished);
         }
         match self.end_if_over(&found, report).await? {
             // Another due marker leads to the objects of a stream that has ended.
             Ending::Ended => return Ok(Attempt::Finished),
             Ending::Changed => return Ok(Attempt::Changed),
-            Ending::NotDue => {}
+            Ending::NotOver => {}
         }
-        let attempt = Box::pin(self.visit_used(found, report)).await?;
+        let attempt = Box::pin(self.maintain(found, report)).await?;
         report.streams_visited += u64::from(attempt == Attempt::Finished);
         Ok(attempt)
     }
 
-    /// Ends a stream that has expired or was empty for long enough.
+    /// Ends a stream that was empty for as long as `delete_on_empty` says, or a Durable Stream that nobody can use any
+    /// more, for example because it has expired.
     async fn end_if_over(&self, found: &ManifestVersion, report: &mut Report) -> Result<Ending> {
         let due = self.due;
         let now_ms = self.sweeper.clock.now_ms();
@@ -226,7 +234,7 @@ impl Visit<'_> {
             if is_empty {
                 Ending::Ended
             } else {
-                Ending::NotDue
+                Ending::NotOver
             }
         } else if is_empty {
             let may_end = |now: &Manifest| is_empty_for_too_long(now, now_ms);
@@ -254,10 +262,10 @@ impl Visit<'_> {
             if has_ended {
                 Ending::Ended
             } else {
-                Ending::NotDue
+                Ending::NotOver
             }
         } else {
-            Ending::NotDue
+            Ending::NotOver
         };
         if let Ending::Ended = ending {
             report.streams_deleted += 1;
@@ -266,7 +274,7 @@ impl Visit<'_> {
     }
 
     /// Removes a marker that the manifest does not name, unless it is so new that a running commit may name it.
-    async fn remove_replaced_marker(&self, now_ms: u64) -> Result<()> {
+    async fn remove_spare_marker(&self, now_ms: u64) -> Result<()> {
         let due = self.due;
         let is_old = due.written_ms.saturating_add(GRACE_MS) < now_ms;
         if is_old && !self.sweeper.options.dry_run {
@@ -279,12 +287,8 @@ impl Visit<'_> {
         Ok(())
     }
 
-    /// Compacts a stream, removes its old records and orphans, and schedules the next visit.
-    async fn visit_used(
-        &self,
-        found: Arc<ManifestVersion>,
-        report: &mut Report,
-    ) -> Result<Attempt> {
+    /// Enforces the retention of a stream that lives on, compacts it, removes its orphans, and schedules the next visit.
+    async fn maintain(&self, found: Arc<ManifestVersion>, report: &mut Report) -> Result<Attempt> {
         let base = &found.doc;
         let mut memory = MemoryPermit::new(&self.sweeper.large_visits);
         // Retention, part 1: drop the chunks whose records are trimmed or expired. Then copy or merge others.
@@ -328,11 +332,11 @@ impl Visit<'_> {
     ) -> Result<Compacted<'a>> {
         let due = self.due;
         let base = &found.doc;
-        let is_urgent = has_pending_copies(base) && !self.sweeper.options.dry_run;
-        if is_urgent {
-            // A wait after the copies would take the place of another stream that has chunks to copy.
+        let must_copy = has_pending_copies(base) && !self.sweeper.options.dry_run;
+        if must_copy {
+            // Copies have permits of their own. Waiting for this one afterwards would delay the copies of other streams.
             memory.stop_waiting();
-        } else if !self.sweeper.admit(memory, base).await {
+        } else if !self.sweeper.try_reserve_memory(memory, base).await {
             return Ok(Compacted::Postponed(Progress::UNFINISHED));
         }
         let started_ms = self.sweeper.clock.now_ms();
@@ -347,13 +351,16 @@ impl Visit<'_> {
             return Ok(Compacted::Outdated);
         };
         let awaits_feed = kept_from(base) < base.log.next_seq_num;
-        if is_urgent && awaits_feed {
+        if must_copy && awaits_feed {
+            // This visit has skipped `release_from_feed`, so the next one must remove what the feed still holds back.
             return Ok(Compacted::Postponed(progress));
         }
-        // A trim that has arrived since needs another visit.
+        // Record only the trims that `base` has, so that a later trim gets another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
         let builds_index = may_have_segments(base) && !self.sweeper.options.dry_run;
-        if !self.sweeper.admit(memory, base).await || builds_index && !memory.try_acquire().await {
+        if !self.sweeper.try_reserve_memory(memory, base).await
+            || builds_index && !memory.try_acquire().await
+        {
             return Ok(Compacted::Postponed(progress));
         }
         let newest = due.stream.known().unwrap_or_else(|| found.clone());
@@ -432,14 +439,14 @@ impl Visit<'_> {
         left.map_err(|error| self.due.failed(error))
     }
 
-    /// Removes the marker of a visit that has committed the next one.
+    /// Removes the old due marker, after the visit has committed a manifest that names the next one.
     async fn finish(&self, base: &Manifest) -> Result<Attempt> {
         let due = self.due;
         if base.due == due.key {
             due.store.delete(&due.key).await?;
         } else {
             // The process that wrote this marker may still commit a version that names it.
-            self.remove_replaced_marker(self.sweeper.clock.now_ms())
+            self.remove_spare_marker(self.sweeper.clock.now_ms())
                 .await?;
         }
         Ok(Attempt::Finished)

@@ -189,7 +189,7 @@ pub(crate) struct Goal {
 impl Goal {
     /// The goal of a search for orphans. It leaves recent erasures to their cleanups, and is content with a pass that it has begun
     /// in an earlier visit.
-    pub(crate) fn of_collection(now_ms: u64) -> Self {
+    pub(crate) fn of_search(now_ms: u64) -> Self {
         Self {
             saved_ms: now_ms.saturating_sub(PASS_MS_MAX),
             erased_ms: now_ms.saturating_sub(CLEANUP_AFTER_MS),

@@ -58,7 +58,7 @@ impl<'a> EventUpkeep<'a> {
         if !has_searched {
             return states.remove_outdated(store, self.report).await;
         }
-        let goal = Goal::of_collection(work.started_ms);
+        let goal = Goal::of_search(work.started_ms);
         if !states.try_clean_up(store, goal, self.report).await? {
             // The search counts as done only when all states are tested, so the next visit repeats it (I-44).
             work.progress.collected_ms = None;
