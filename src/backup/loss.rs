@@ -22,13 +22,14 @@ use crate::backup::erasures::erased_positions;
 use crate::backup::table::manifest_in;
 use crate::backup::{Error, Result, archive::Archive};
 use crate::runtime::concurrent::each_up_to;
+use crate::storage::format::backup::{Row, saved_manifest};
 use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
 use crate::storage::format::record::{StampedRecord, decode_run};
 use crate::storage::format::subscription::parked_answer::without_answer;
-use crate::storage::format::{backup::Row, manifest::Manifest, subscription::Subscription};
+use crate::storage::format::{manifest::Manifest, subscription::Subscription};
 use crate::storage::{index_page::IndexWalk, subscriptions};
 use crate::store::Store;
 use crate::types::{id::ObjectId, record::SequencedRecord};
@@ -360,7 +361,7 @@ pub(super) async fn flatten(store: &dyn Store, version: &Manifest, at_ms: u64) -
             None => break,
         }
     }
-    let mut saved = version.for_backup(chunks);
+    let mut saved = saved_manifest(version, chunks);
     removable.remove_inline(&mut saved);
     Ok(saved)
 }

@@ -831,7 +831,7 @@
   description: A commit does not check the events that were committed since the search.
   test: *events
   edits:
-    - file: src/engine/append/commit/admit.rs
+    - file: src/engine/append/commit/guard_check.rs
       function: newest_events
       old: 'events.push(position, terms)'
       new: 'drop((&mut events, position, terms))'
@@ -841,8 +841,8 @@
   description: A commit does not check the batches before a guarded one.
   test: *events
   edits:
-    - file: src/engine/append/commit/admit.rs
-      function: admit
+    - file: src/engine/append/commit/guard_check.rs
+      function: note
       old: 'events.push(position, terms)'
       new: 'drop((&mut *events, position, terms))'
 
@@ -890,7 +890,7 @@
     - file: src/engine/append/admission/guards.rs
       old: 'self.index == Some(*index)'
       new: 'true'
-    - file: src/engine/append/commit/admit.rs
+    - file: src/engine/append/commit/guard_check.rs
       old: 'Some(guard.index) == index'
       new: 'true'
 
@@ -1229,7 +1229,7 @@
   test: *marks
   edits:
     - file: src/storage/format/manifest.rs
-      old: 'next.continue_erasure_list(self, &Cause::Other)'
+      old: 'self.marks().continue_in(&mut next.header, next.collection_epoch, &Cause::Other)'
       new: '()'
 
 - name: erasure-list-ends-with-states
@@ -1265,7 +1265,7 @@
   test: *marks
   edits:
     - file: src/service/events/mod.rs
-      old: 'version.doc.erased_since(since).is_none()'
+      old: 'version.doc.marks().erased_since(since).is_none()'
       new: 'false'
 
 - name: mark-of-last-version
@@ -1274,8 +1274,8 @@
   test: *marks
   edits:
     - file: src/service/events/reader.rs
-      old: 'began.doc.mark()'
-      new: 'manifest.mark()'
+      old: 'began.doc.marks().current()'
+      new: 'manifest.marks().current()'
 
 - name: state-for-part-of-a-read
   invariant: I-43
@@ -1368,8 +1368,8 @@
   edits:
     - file: src/engine/events/states.rs
       function: is_untouched
-      old: 'version.doc.erased_since(basis.mark)'
-      new: 'Some(version.doc.erased_since(basis.mark).unwrap_or_default())'
+      old: 'version.doc.marks().erased_since(basis.mark)'
+      new: 'Some(version.doc.marks().erased_since(basis.mark).unwrap_or_default())'
 
 - name: erasure-repeats-an-epoch
   invariant: I-43

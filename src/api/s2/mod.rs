@@ -19,6 +19,7 @@ mod read_session;
 mod records;
 mod respond;
 mod streams;
+mod trim_audit;
 mod wire;
 
 use axum::Router;

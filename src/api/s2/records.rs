@@ -17,20 +17,22 @@ use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
 use crate::api::http::request::foreign_names::{Advice, Write};
 use crate::api::http::request::uri::Query;
-use crate::api::http::respond::{JSON, json, json_bytes, to_json, with_type};
+use crate::api::http::respond::{json, json_bytes, to_json};
 use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::{Access, content};
-use crate::api::http::security::audit::Audit;
 use crate::api::outage::check_briefly;
+use crate::api::s2::append_body::{self, AppendError, append_with_retention};
 use crate::api::s2::forwarded_session::ForwardedSession;
 use crate::api::s2::read_session::{self, EventsRequest};
+use crate::api::s2::respond::{self, AppendReply};
+use crate::api::s2::trim_audit::TrimAudit;
 use crate::api::s2::wire::proto;
-use crate::api::s2::wire::records::ReadBatch;
+use crate::api::s2::wire::records::{ParsedAppend, ReadBatch};
 use crate::api::s2::wire::{Format, sse::EventId};
-use crate::api::s2::{append_body, append_session, read_params::ReadParams, respond};
+use crate::api::s2::{append_session, read_params::ReadParams};
 use crate::api::state::{Api, drained};
 use crate::api::v1::error::{Code, Error, Result, TailResponse};
-use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
+use crate::api::v1::extract::{BasinHeader, InPath, stream_ref};
 use crate::api::v1::headers::{self, BodyKind, ResponseKind};
 use crate::runtime::memory::{Held, Share, keep_until_sent};
 use crate::service::s2::{ReadSession, StreamRef};
@@ -113,83 +115,57 @@ pub(crate) async fn append(
     if let Some(response) = forward(&api, &access, &basin, &name, &mut request).await {
         return Ok(response);
     }
-    let (
-        Parts {
-            version,
-            uri,
-            mut headers,
-            extensions,
-            ..
-        },
-        body,
-    ) = request.into_parts();
+    let (parts, body) = request.into_parts();
     let (service, name) = access.stream(&[Operation::Append], &basin, &name)?;
-    let stream = stream_ref(basin, name, &headers)?;
-    headers::check_foreign(&headers, Write::Records)?;
-    uri.query().map_or(Ok(()), check_no_condition)?;
-    let trims = || Audit::stream(&access, Operation::Trim, &stream.basin, &stream.name);
-    let (input, retention, room) = match headers::body_kind(&headers) {
-        BodyKind::Session if GatewayLimits::of(&extensions).is_some() => return Err(needs_server()),
-        BodyKind::Session if version < Version::HTTP_2 => return Err(needs_http_2()),
+    let stream = stream_ref(basin, name, &parts.headers)?;
+    headers::check_foreign(&parts.headers, Write::Records)?;
+    parts.uri.query().map_or(Ok(()), check_no_condition)?;
+
+    let ParsedAppend { input, retention } = match headers::body_kind(&parts.headers) {
+        BodyKind::Json => append_body::read_json(&api, &parts.headers, body).await?,
+        BodyKind::Proto => append_body::read_proto(&api, &parts.headers, body).await?,
         BodyKind::Session => {
+            check_session_support(&parts)?;
             let session = Box::pin(service.records().append_session(&stream))
                 .await
                 .map_err(Error::of_append)?;
-            let coding = compression::accepted_coding(&headers);
-            let trims = trims();
+            let coding = compression::accepted_coding(&parts.headers);
+            let trims = TrimAudit::line(&access, &stream);
             return Ok(append_session::respond(
                 &api, session, access, trims, body, coding,
             ));
         }
-        BodyKind::Proto => {
-            let body = body_bytes(&api, &headers, body, Code::BadProto).await?;
-            let (input, room) = append_body::from_proto(body, &api).await?;
-            (input, None, room)
-        }
-        BodyKind::Json => {
-            let format = Format::of_request(&headers)?;
-            headers::check_json_content_type(&headers)?;
-            let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
-            let (parsed, room) = append_body::from_json(body, format, &api).await?;
-            (parsed.input, parsed.retention, room)
-        }
     };
-    room.keep_with_body();
     if input.trim_point().is_some() {
-        check_query_in(&stream.basin, &uri, &[])?;
+        check_query_in(&stream.basin, &parts.uri, &[])?;
     }
-    let response_kind = headers::response_kind(&headers);
-    // The parts of the request are freed before the wait, so that the next request reuses memory
-    // that is still in the processor's cache. The response reuses the table of the headers.
-    drop(uri);
-    drop(extensions);
-    headers.clear();
+    let reply = AppendReply::reusing(parts);
     content::check_records(&access, &input)?;
-    let audit = input
-        .trim_point()
-        .map(|seq_num| trims().detail(seq_num.to_string()).begin());
-    let appended = if let Some(retention) = retention {
-        // If the value in the body is unclear, a retention in the header shows what the client wants.
-        let wanted = retention.policy.or(stream.config.retention_policy);
-        let append = Box::pin(service.records().append_expecting(&stream, input, wanted));
-        let Some(appended) = append.await.transpose() else {
-            if let Some(audit) = audit {
-                audit.discard();
-            }
-            return Err(retention.refusal());
-        };
-        appended
-    } else {
-        service.records().append(&stream, input).await
+
+    let audit = TrimAudit::begin(&access, &stream, &input);
+    let appended = match retention {
+        None => service
+            .records()
+            .append(&stream, input)
+            .await
+            .map_err(AppendError::Service),
+        Some(retention) => {
+            Box::pin(append_with_retention(service, &stream, input, retention)).await
+        }
     };
-    if let Some(audit) = audit {
-        audit.end(&appended);
+    audit.end(&appended);
+    Ok(reply.acknowledge(appended?))
+}
+
+/// Refuses an append session on a connection that cannot send and receive at the same time.
+fn check_session_support(parts: &Parts) -> Result<()> {
+    if GatewayLimits::of(&parts.extensions).is_some() {
+        return Err(needs_server());
     }
-    let ack = appended.map_err(Error::of_append)?;
-    Ok(match response_kind {
-        ResponseKind::Proto => with_type(headers, respond::PROTO, proto::encode_ack(ack)),
-        ResponseKind::Json | ResponseKind::Events => with_type(headers, JSON, to_json(&ack)),
-    })
+    if parts.version < Version::HTTP_2 {
+        return Err(needs_http_2());
+    }
+    Ok(())
 }
 
 /// Refuses a condition in the query of an append.

@@ -5,10 +5,13 @@
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use serde::Serialize;
 
-use crate::api::http::respond::{json, with_type};
+use crate::api::http::respond::{JSON, json, to_json, with_type};
+use crate::api::s2::wire::proto::encode_ack;
+use crate::api::v1::headers::{ResponseKind, response_kind};
+use crate::types::record::AppendAck;
 use crate::types::stream::Provision;
 
 /// Header that says whether a request created or changed something. Some clients fail without it.
@@ -22,6 +25,32 @@ pub(crate) const PROTO: HeaderValue = HeaderValue::from_static("application/prot
 
 pub(crate) fn proto(message: impl Into<Body>) -> Response {
     with_type(HeaderMap::new(), PROTO, message)
+}
+
+/// What an append keeps of its request in order to respond.
+pub(super) struct AppendReply {
+    kind: ResponseKind,
+    /// The emptied headers of the request, whose memory the response reuses.
+    spare: HeaderMap,
+}
+
+impl AppendReply {
+    /// Frees the rest of a request. Call it before the wait for the commit, so that the next request reuses memory that is
+    /// still in the processor's cache.
+    pub(super) fn reusing(parts: Parts) -> Self {
+        let kind = response_kind(&parts.headers);
+        let mut spare = parts.headers;
+        spare.clear();
+        Self { kind, spare }
+    }
+
+    /// The response to a committed append, in the format that the request accepts.
+    pub(super) fn acknowledge(self, ack: AppendAck) -> Response {
+        match self.kind {
+            ResponseKind::Proto => with_type(self.spare, PROTO, encode_ack(ack)),
+            ResponseKind::Json | ResponseKind::Events => with_type(self.spare, JSON, to_json(&ack)),
+        }
+    }
 }
 
 /// The response to a `POST` that creates a basin or a stream.

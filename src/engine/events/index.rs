@@ -174,7 +174,7 @@ impl StreamIndex<'_> {
 
     /// What is wrong with the list of erased positions. Its ranges can have intact events, but each begins and ends with an erased one.
     async fn verify_erasure_list(self, manifest: &Manifest) -> Result<Option<String>> {
-        let Some(list) = manifest.erasure_list() else {
+        let Some(list) = manifest.marks().erasure_list() else {
             return Ok(None);
         };
         if let Err(why) = list.check(manifest.log.next_seq_num) {

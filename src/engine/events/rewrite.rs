@@ -230,7 +230,8 @@ impl<'a> Rewrite<'a> {
             // saved in a lost version could seem to be newer than this erasure (I-43).
             next.collection_epoch = now.collection_epoch.max(shared.clock.now_ms()) + 1;
             if self.earlier_marks == EarlierMarks::Kept {
-                next.continue_erasure_list(now, &self.cause);
+                now.marks()
+                    .continue_in(&mut next.header, next.collection_epoch, &self.cause);
             }
             next.classes_used |= self.context.class.bit();
             next.due.clone_from(&self.due);

@@ -101,7 +101,10 @@ impl States<'_> {
     }
 
     async fn try_load(self, version: &Arc<ManifestVersion>, fold: Fold<'_>) -> Result<StateLookup> {
-        let (Some(keys), Some(mark)) = (self.keys(&version.doc).await?, version.doc.mark()) else {
+        let (Some(keys), Some(mark)) = (
+            self.keys(&version.doc).await?,
+            version.doc.marks().current(),
+        ) else {
             return Ok(StateLookup::Absent);
         };
         let key = keys.key(fold);
@@ -128,7 +131,11 @@ impl States<'_> {
         if !Box::pin(is_untouched(self.0, version, basis, events)).await? {
             return Ok(StateLookup::Touched);
         }
-        let erased = version.doc.erased_since(basis.mark).unwrap_or_default();
+        let erased = version
+            .doc
+            .marks()
+            .erased_since(basis.mark)
+            .unwrap_or_default();
         basis.mark = mark;
         stored.state.edition = keys.edition;
         Ok(if erased.len() > RANGES_MAX {
@@ -205,9 +212,11 @@ impl States<'_> {
         };
         let version = &version.doc;
         let keys = StateKeys::new(version, oldest).filter(|keys| keys.edition == state.edition);
-        let (Some(keys), Some(index), Some(mark)) =
-            (keys, version.header.event_index(), version.mark())
-        else {
+        let (Some(keys), Some(index), Some(mark)) = (
+            keys,
+            version.header.event_index(),
+            version.marks().current(),
+        ) else {
             return Ok(Err(refused(Declined::OtherEdition)));
         };
         let tail = version.log.next_seq_num;
@@ -312,7 +321,7 @@ async fn is_untouched(
     basis: &Basis,
     events: Range<u64>,
 ) -> Result<bool> {
-    let Some(erased) = version.doc.erased_since(basis.mark) else {
+    let Some(erased) = version.doc.marks().erased_since(basis.mark) else {
         return Ok(false);
     };
     let search = Search {

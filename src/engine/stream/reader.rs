@@ -323,7 +323,7 @@ impl Reader {
     pub(crate) fn has_missed_removal(&self) -> bool {
         !self.stream.known_live().is_ok_and(|known| {
             known.doc.header.history() == self.history
-                && known.doc.edition_epoch() == self.manifest().edition_epoch()
+                && known.doc.marks().edition_epoch() == self.manifest().marks().edition_epoch()
         })
     }
 

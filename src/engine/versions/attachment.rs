@@ -15,6 +15,7 @@ use crate::engine::Shared;
 use crate::engine::error::StorageResult;
 use crate::engine::freshness::Ticket;
 use crate::engine::journal::{CheckedReader, JournalOutcome, JournalWriter, Log, Release};
+use crate::engine::versions::newest::Newest;
 use crate::engine::versions::ownership::Ownership;
 use crate::engine::versions::{ManifestVersion, Purpose};
 use crate::storage::cas::document::Versioned;
@@ -63,7 +64,7 @@ impl Destination {
     }
 
     /// Writes the marker that the feed of a stream needs before a change is written here.
-    pub(super) async fn mark(
+    pub(super) async fn mark_for_feed(
         &self,
         shared: &Shared,
         next: &mut Draft,
@@ -176,6 +177,22 @@ impl StreamJournal {
     /// The journal of this process, if it owns this version.
     pub(super) fn own_journal(&self, manifest: &Manifest) -> Option<Arc<JournalWriter>> {
         self.own(manifest).map(|own| own.writer)
+    }
+
+    /// Whether this process knows all records of the stream after it has written this manifest. If the newest records
+    /// remain in a journal, only the owner of that journal does.
+    pub(super) fn knows_all_records(
+        &self,
+        destination: &Destination,
+        written: &Manifest,
+        newest: &Newest,
+    ) -> bool {
+        if !matches!(destination, Destination::ManifestKeepingJournal) {
+            return true;
+        }
+        self.is_own(written)
+            && newest.get().is_some_and(|known| self.is_own(&known.doc))
+            && !newest.is_in_doubt()
     }
 
     /// Finds out whether this process still owned the stream at most so long ago.
@@ -492,11 +509,11 @@ impl StreamJournal {
     }
 
     /// Allows appends to the journal, if a confirmed commit has attached the stream to it.
-    pub(super) fn committed(&self, destination: Destination) {
+    pub(super) fn committed(&self, destination: &Destination) {
         if let Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached }) = destination
         {
             writer.forget(&self.hash);
-            self.ownership.attach(attached);
+            self.ownership.attach(*attached);
         }
     }
 

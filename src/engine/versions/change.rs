@@ -6,8 +6,10 @@
 
 use std::sync::Arc;
 
+use crate::engine::places::Places;
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::Versioned;
+use crate::storage::cas::header::State;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
 use crate::types::time::Deadline;
@@ -79,4 +81,29 @@ pub(crate) struct Change<'a> {
     /// tail out.
     pub(crate) next: &'a mut Draft,
     pub(crate) deadline: Deadline,
+}
+
+impl<'a> Change<'a> {
+    /// The base, unless the stream is deleted or was never created.
+    pub(super) fn live_base(&self) -> Option<&'a Manifest> {
+        self.base
+            .map(|base| &base.doc)
+            .filter(|base| base.header.is_live())
+    }
+
+    /// The base, if the next version may keep its due marker. That includes a stream in the state `Deleting`. Otherwise each
+    /// failed tombstone would leave a marker that is due at once, and make the sweeper try again.
+    pub(super) fn base_with_marker(&self) -> Option<&'a Manifest> {
+        self.base
+            .map(|base| &base.doc)
+            .filter(|base| base.header.state != State::Tombstone)
+    }
+
+    /// Puts the next version in the express store, if it creates an express stream or appends to one.
+    pub(super) fn choose_place(&mut self, places: &Places) {
+        let appends_or_creates = self.purpose == Purpose::Append || self.live_base().is_none();
+        if appends_or_creates && places.is_express(self.next) {
+            self.next.set_express();
+        }
+    }
 }

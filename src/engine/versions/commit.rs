@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 use metrics::counter;
 use tokio::sync::MutexGuard;
 
-use crate::engine::Shared;
 use crate::engine::error::StorageResult;
 use crate::engine::freshness::Ticket;
 use crate::engine::objects::upload::discard;
@@ -27,8 +26,7 @@ use crate::runtime::telemetry::{COMMITS, frequent};
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::Versioned;
-use crate::storage::cas::header::State;
-use crate::storage::format::{draft::Draft, manifest::Manifest};
+use crate::storage::format::manifest::Manifest;
 use crate::store::{Trouble, watched};
 use crate::types::time::Deadline;
 
@@ -40,7 +38,7 @@ pub(crate) struct CommitLock<'a> {
 
 /// What the store says about a commit.
 struct WriteOutcome {
-    attempt: CommitOutcome,
+    outcome: CommitOutcome,
     /// The stream's version after the attempt, whoever has won. It is `None` if that version must be loaded first.
     current: Option<Arc<ManifestVersion>>,
 }
@@ -55,158 +53,116 @@ impl<'a> CommitLock<'a> {
 
     /// Tries once to commit a version. Every change of a stream goes through here. An error that is not indefinite means that
     /// nothing was written.
-    pub(crate) async fn commit(&self, change: Change<'_>) -> StorageResult<CommitOutcome> {
-        let Change {
-            purpose,
-            base,
-            next,
-            deadline,
-        } = change;
+    pub(crate) async fn commit(&self, mut change: Change<'_>) -> StorageResult<CommitOutcome> {
         let versions @ Versions {
-            shared,
-            identity,
-            newest,
-            journal,
-            ..
+            shared, identity, ..
         } = self.versions;
-        let number = |version: &ManifestVersion| version.doc.header.version;
-        if versions.known().as_deref().map(number) > base.map(number) {
+        if self.knows_newer_than(change.base) {
             return Ok(CommitOutcome::Conflict(Conflict::Confirmed));
         }
 
-        // Before: the place, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24) of the next version.
-        let live = base
-            .map(|base| &base.doc)
-            .filter(|base| base.header.is_live());
-        if (purpose == Purpose::Append || live.is_none()) && shared.places.is_express(next) {
-            next.set_express();
-        }
-        // A stream in the state `Deleting` keeps its marker, too. Otherwise each failed tombstone would leave a marker
-        // that is due at once, and make the sweeper try again.
-        let with_marker = base
-            .map(|base| &base.doc)
-            .filter(|base| base.header.state != State::Tombstone);
-        versions
-            .in_time(
-                deadline,
-                due::renew_marker(shared, identity, with_marker, next),
-            )
-            .await?;
-        let may_advance = live.is_some_and(|base| !keeps_journal(purpose, base));
-        let has_advanced = may_advance
-            && versions
-                .in_time(deadline, due::advance_visit(shared, next))
-                .await?;
-        let times = versions
-            .in_time(deadline, CommitTimes::reach(shared, live, next, deadline))
-            .await?;
-        let destination = journal.destination(purpose, live, next);
+        // Before the write: the store, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24).
+        change.choose_place(&shared.places);
+        let renewing = due::renew_marker(shared, identity, change.base_with_marker(), change.next);
+        versions.in_time(change.deadline, renewing).await?;
+        let has_advanced_visit = may_advance_visit(&change) && {
+            let advancing = due::advance_visit(shared, change.next);
+            versions.in_time(change.deadline, advancing).await?
+        };
+        let live = change.live_base();
+        let reaching = CommitTimes::reach(shared, live, change.next, change.deadline);
+        let times = versions.in_time(change.deadline, reaching).await?;
+        let destination = versions
+            .journal
+            .destination(change.purpose, live, change.next);
         if let Some(at_ms) = times.changed_ms {
-            Box::pin(versions.in_time(deadline, destination.mark(shared, next, at_ms))).await?;
+            let marking = destination.mark_for_feed(shared, change.next, at_ms);
+            Box::pin(versions.in_time(change.deadline, marking)).await?;
         }
 
+        // The write. Its ticket is taken first, so that it answers only reads that arrived before it was sent (I-7).
         let sent = Ticket::take();
         let age = Stopwatch::start(&shared.clock);
-        let written = self.write(&destination, base, next, deadline).await;
-        count(&destination, &written);
-        let WriteOutcome { attempt, current } = written.inspect_err(|_| newest.doubt())?;
+        let written = self.write(&destination, &mut change).await;
+        let WriteOutcome { outcome, current } = self.note_result(&destination, written)?;
 
-        // After: usage, objects that nothing names any more, and the known version.
-        if attempt == CommitOutcome::Committed {
+        // After the write: usage, the times again, objects that nothing names any more, and the known version.
+        let decided = DecidedCommit {
+            versions,
+            change: &change,
+            destination: &destination,
+            outcome,
+            has_advanced_visit,
+        };
+        if outcome == CommitOutcome::Committed {
             versions.is_last_writer.store(true, Ordering::Relaxed);
-            let committed = current.as_ref().map_or(&**next, |current| &current.doc);
-            match destination {
-                Destination::Journal(..) => shared.meter.count_newest_commit(committed),
-                _ => shared.meter.count_change(live, committed),
-            }
+            decided.count_usage(current.as_deref());
             times
                 .committed(shared, identity.container, &versions.hash)
                 .await;
         }
-        if let Some(base) = live {
-            match attempt {
-                CommitOutcome::Committed => {
-                    if has_advanced && base.has_marker() {
-                        discard(shared, base.due.clone());
-                    }
-                    places::discard_replaced(shared, base, next);
-                    versions.copies.committed(shared, base, next);
-                }
-                CommitOutcome::Conflict(Conflict::Confirmed) if has_advanced => {
-                    discard(shared, next.due.clone());
-                }
-                // The sweeper writes a search marker of its own before it uploads.
-                CommitOutcome::Conflict(Conflict::Unconfirmed)
-                    if purpose != Purpose::Maintenance && names_uploads(base, next) =>
-                {
-                    due::leave_to_search(shared, identity, base.header.incarnation);
-                }
-                CommitOutcome::Conflict(_) => {}
-            }
+        decided.discard_unused();
+        decided.save_express_copy();
+        if decided.adopt(current, sent, age) == KnownVersion::InDoubt {
+            Box::pin(decided.reload()).await?;
         }
-        if current.is_some_and(|current| newest.offer(current)) {
-            // This version is fresh only for calls that arrived before the PUT was sent. Another process may have committed
-            // since.
-            newest.freshness.answer(sent);
-            newest.set_age(age);
-            if attempt == CommitOutcome::Committed {
-                journal.committed(destination);
-            }
-            return Ok(attempt);
-        }
-        newest.doubt();
-        match Box::pin(versions.in_time(deadline, versions.load())).await {
-            // The known version is still the base, by which the sweeper would take its uploads for unused.
-            Err(error)
-                if attempt == CommitOutcome::Conflict(Conflict::Unconfirmed)
-                    && purpose == Purpose::Maintenance =>
-            {
-                tracing::debug!(%error, "loading the version after a conflict failed");
-                return Err(Conflict::indefinite(versions.key()));
-            }
-            Err(error) if attempt != CommitOutcome::Committed => return Err(error),
-            Err(error) => tracing::debug!(%error, "loading the version after a commit failed"),
-            Ok(()) => {}
-        }
-        Ok(attempt)
+        Ok(outcome)
+    }
+
+    /// Whether this process already knows a version that has replaced `base`, so that a write would be in vain.
+    fn knows_newer_than(&self, base: Option<&ManifestVersion>) -> bool {
+        let number = |version: &ManifestVersion| version.doc.header.version;
+        self.versions.known().as_deref().map(number) > base.map(number)
+    }
+
+    /// Counts a write in the metrics. After an error the known version is in doubt, because the write may have happened.
+    fn note_result(
+        &self,
+        destination: &Destination,
+        written: StorageResult<WriteOutcome>,
+    ) -> StorageResult<WriteOutcome> {
+        count(destination, &written);
+        written.inspect_err(|_| self.versions.newest.doubt())
     }
 
     /// Writes a version to the journal or to the manifest.
     async fn write(
         &self,
         destination: &Destination,
-        base: Option<&ManifestVersion>,
-        next: &mut Draft,
-        deadline: Deadline,
+        change: &mut Change<'_>,
     ) -> StorageResult<WriteOutcome> {
         let versions @ Versions {
             shared, journal, ..
         } = self.versions;
+        let deadline = change.deadline;
         let keeps_journal = matches!(destination, Destination::ManifestKeepingJournal);
-        if let Some(base) = base.filter(|base| !keeps_journal && base.doc.journal.is_some()) {
+        if let Some(base) = change
+            .base
+            .filter(|base| !keeps_journal && base.doc.journal.is_some())
+        {
             // No other process may append to the journal, and the next version must have all records from there (I-19).
             let released = shared
                 .places
                 .unless_moved(Some(base), journal.release(&base.doc, deadline));
             if versions.in_time(deadline, released).await? != Some(Base::Complete) {
                 return Ok(WriteOutcome {
-                    attempt: CommitOutcome::Conflict(Conflict::Confirmed),
+                    outcome: CommitOutcome::Conflict(Conflict::Confirmed),
                     current: None,
                 });
             }
             if let Destination::Journal(own, addition) = destination {
                 let current = journal
-                    .append((own, addition.clone()), base, next, deadline)
+                    .append((own, addition.clone()), base, change.next, deadline)
                     .await?;
-                let attempt = if current.is_some() {
+                let outcome = if current.is_some() {
                     CommitOutcome::Committed
                 } else {
                     CommitOutcome::Conflict(Conflict::Confirmed)
                 };
-                return Ok(WriteOutcome { attempt, current });
+                return Ok(WriteOutcome { outcome, current });
             }
         }
-        Box::pin(self.write_manifest(destination, base, next, deadline)).await
+        Box::pin(self.write_manifest(destination, change.base, change.next, deadline)).await
     }
 
     /// Replaces the manifest.
@@ -218,50 +174,37 @@ impl<'a> CommitLock<'a> {
         deadline: Deadline,
     ) -> StorageResult<WriteOutcome> {
         let versions @ Versions {
+            shared,
             identity,
             newest,
             journal,
             ..
         } = self.versions;
         versions.spare.clear();
-        let Shared {
-            store,
-            places,
-            options,
-            ..
-        } = &*versions.shared;
-        let latency = places.latency(next.place);
+        let latency = shared.places.latency(next.place);
         let sent = Ticket::take();
         let commit = Commit {
             id: identity,
             base,
             next,
-            limits: &options.manifest_limits,
+            limits: &shared.options.manifest_limits,
             deadline,
         };
-        let (outcome, trouble) = watched(commit.send(&**store, latency)).await;
+        let (outcome, trouble) = watched(commit.send(&*shared.store, latency)).await;
         Ok(match outcome? {
             Outcome::Committed(etag) => {
                 // Pauses follow from this estimate, and must not stay long after the trouble has ended.
                 if trouble == Trouble::None {
                     latency.observe(sent.taken);
                 }
-                // Only the owner knows the records that remain in its journal.
-                let is_owner = || {
-                    journal.is_own(next)
-                        && versions.own_journal().is_some()
-                        && !newest.is_in_doubt()
-                };
-                let keeps_journal = matches!(destination, Destination::ManifestKeepingJournal);
-                let current = match etag {
-                    Some(etag) if !keeps_journal || is_owner() => Some(Arc::new(Versioned {
-                        doc: next.clone(),
-                        etag,
-                    })),
-                    _ => None,
-                };
+                let current = etag
+                    .filter(|_| journal.knows_all_records(destination, next, newest))
+                    .map(|etag| {
+                        let doc = next.clone();
+                        Arc::new(Versioned { doc, etag })
+                    });
                 WriteOutcome {
-                    attempt: CommitOutcome::Committed,
+                    outcome: CommitOutcome::Committed,
                     current,
                 }
             }
@@ -274,12 +217,139 @@ impl<'a> CommitLock<'a> {
                 let current = Some(Arc::new(versions.accept(found)))
                     .filter(|found| found.doc.journal.is_none());
                 WriteOutcome {
-                    attempt: CommitOutcome::Conflict(conflict),
+                    outcome: CommitOutcome::Conflict(conflict),
                     current,
                 }
             }
         })
     }
+}
+
+/// A commit that the store has accepted or refused. Its methods are the steps after the write.
+struct DecidedCommit<'a> {
+    versions: &'a Versions,
+    change: &'a Change<'a>,
+    destination: &'a Destination,
+    outcome: CommitOutcome,
+    /// Whether an earlier due marker was written for the next version.
+    has_advanced_visit: bool,
+}
+
+/// What this process knows of a stream after a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KnownVersion {
+    /// The known version includes the commit that has won.
+    Adopted,
+    /// The known version may lack that commit, so the stream must be loaded.
+    InDoubt,
+}
+
+impl DecidedCommit<'_> {
+    /// Adds a committed change to the usage of its basin or bucket.
+    fn count_usage(&self, current: Option<&ManifestVersion>) {
+        let meter = &self.versions.shared.meter;
+        // A commit to a journal has moved the inline tail from the draft into `current`.
+        let committed = current.map_or(&**self.change.next, |current| &current.doc);
+        match self.destination {
+            Destination::Journal(..) => meter.count_newest_commit(committed),
+            _ => meter.count_change(self.change.live_base(), committed),
+        }
+    }
+
+    /// Removes the due marker and the side objects that no version names any more. After an unconfirmed conflict, that is
+    /// not known, so the sweeper is asked to search.
+    fn discard_unused(&self) {
+        let Some(base) = self.change.live_base() else {
+            return;
+        };
+        let shared = &self.versions.shared;
+        let next: &Manifest = self.change.next;
+        match self.outcome {
+            CommitOutcome::Committed => {
+                if self.has_advanced_visit && base.has_marker() {
+                    discard(shared, base.due.clone());
+                }
+                places::discard_replaced(shared, base, next);
+            }
+            CommitOutcome::Conflict(Conflict::Confirmed) if self.has_advanced_visit => {
+                discard(shared, next.due.clone());
+            }
+            // The sweeper writes a search marker of its own before it uploads.
+            CommitOutcome::Conflict(Conflict::Unconfirmed)
+                if self.change.purpose != Purpose::Maintenance && names_uploads(base, next) =>
+            {
+                due::leave_to_search(shared, &self.versions.identity, base.header.incarnation);
+            }
+            CommitOutcome::Conflict(_) => {}
+        }
+    }
+
+    /// Now and then copies a committed version from the express store to the main store, in the background.
+    fn save_express_copy(&self) {
+        let Versions { shared, copies, .. } = self.versions;
+        if self.outcome == CommitOutcome::Committed
+            && let Some(base) = self.change.live_base()
+        {
+            copies.committed(shared, base, self.change.next);
+        }
+    }
+
+    /// Makes the version after the write the known one, which wakes the readers of this process. `sent` and `age` date
+    /// from just before the write.
+    fn adopt(
+        &self,
+        current: Option<Arc<ManifestVersion>>,
+        sent: Ticket,
+        age: Stopwatch,
+    ) -> KnownVersion {
+        let Versions {
+            newest, journal, ..
+        } = self.versions;
+        if !current.is_some_and(|current| newest.offer(current)) {
+            newest.doubt();
+            return KnownVersion::InDoubt;
+        }
+        // This version is fresh only for calls that arrived before the PUT was sent. Another process may have committed since.
+        newest.freshness.answer(sent);
+        newest.set_age(age);
+        if self.outcome == CommitOutcome::Committed {
+            journal.committed(self.destination);
+        }
+        KnownVersion::Adopted
+    }
+
+    /// Loads the version that the write has not revealed. A failed load never turns a successful commit into an error.
+    async fn reload(&self) -> StorageResult<()> {
+        let versions = self.versions;
+        let Err(error) = versions
+            .in_time(self.change.deadline, versions.load())
+            .await
+        else {
+            return Ok(());
+        };
+        match self.outcome {
+            CommitOutcome::Committed => {
+                tracing::debug!(%error, "loading the version after a commit failed");
+                Ok(())
+            }
+            // The known version is still the base, by which the sweeper would take its uploads for unused.
+            CommitOutcome::Conflict(Conflict::Unconfirmed)
+                if self.change.purpose == Purpose::Maintenance =>
+            {
+                tracing::debug!(%error, "loading the version after a conflict failed");
+                Err(Conflict::indefinite(versions.key()))
+            }
+            CommitOutcome::Conflict(_) => Err(error),
+        }
+    }
+}
+
+/// Whether a change may bring the sweeper's visit forward: its base is live, and is not a manifest whose newest
+/// records stay behind in a journal.
+fn may_advance_visit(change: &Change<'_>) -> bool {
+    change
+        .live_base()
+        .is_some_and(|base| !keeps_journal(change.purpose, base))
 }
 
 /// Whether `next` names a chunk, an index page or a side object that `base` does not.
@@ -293,7 +363,7 @@ fn names_uploads(base: &Manifest, next: &Manifest) -> bool {
 
 /// Counts the outcome of a commit.
 fn count(destination: &Destination, written: &StorageResult<WriteOutcome>) {
-    let outcome = match written.as_ref().map(|written| written.attempt) {
+    let outcome = match written.as_ref().map(|written| written.outcome) {
         Ok(CommitOutcome::Committed) if matches!(destination, Destination::Journal(..)) => {
             return frequent::JOURNALED_COMMITS.with(|counter| counter.increment(1));
         }

@@ -170,7 +170,7 @@ impl StreamReader {
 
     /// Like [`Self::collection_epoch`], but the removal of unused objects does not change it.
     pub(crate) fn edition_epoch(&self) -> u64 {
-        self.reader.manifest().edition_epoch()
+        self.reader.manifest().marks().edition_epoch()
     }
 
     pub(crate) fn is_feed(&self) -> bool {

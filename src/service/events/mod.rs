@@ -555,7 +555,7 @@ fn knows_later_version(read: &EventRead, version: &ManifestVersion) -> bool {
         .is_some_and(|history| history != version.doc.header.history());
     let has_unknown_mark = read
         .since
-        .is_some_and(|since| version.doc.erased_since(since).is_none());
+        .is_some_and(|since| version.doc.marks().erased_since(since).is_none());
     read.first_position() > tail || has_later_end || has_other_history || has_unknown_mark
 }
 

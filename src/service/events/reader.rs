@@ -419,7 +419,9 @@ impl EventReader {
                 oldest: reported_oldest,
             }));
         }
-        let erased = read.since.and_then(|since| began.doc.erased_since(since));
+        let erased = read
+            .since
+            .and_then(|since| began.doc.marks().erased_since(since));
         if read.since.is_some() && erased.is_none() {
             return Ok(Err(Declined::UnknownMark));
         }
@@ -450,7 +452,7 @@ impl EventReader {
             history: read.history,
             retention_secs: manifest.config.retention_policy.age_secs(),
             edition: state::edition(&began.doc, oldest),
-            mark: began.doc.mark(),
+            mark: began.doc.marks().current(),
             erased,
             state: None,
         }))
@@ -490,7 +492,7 @@ impl EventReader {
             feed.follow();
         }
         // Searching a feed may have loaded a newer version, with erasures that the last page did not report.
-        if self.mark.is_some() && self.mark != reader.manifest().mark() {
+        if self.mark.is_some() && self.mark != reader.manifest().marks().current() {
             return Ok(true);
         }
         let changed = reader.wait_for_change(longest).await;

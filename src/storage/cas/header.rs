@@ -277,7 +277,7 @@ impl DocumentHeader {
         }
     }
 
-    /// The stored list of erased positions. It may be outdated, which `Manifest::erasure_list` checks.
+    /// The stored list of erased positions. It may be outdated, which `Marks::erasure_list` checks.
     pub(crate) fn erasure_list(&self) -> Option<&ErasureList> {
         self.features.erasure_list.as_deref()
     }

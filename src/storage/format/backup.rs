@@ -372,6 +372,36 @@ impl Row {
     }
 }
 
+/// A version as a backup keeps it: with all its chunks in level 0, and without anything about its place in this store.
+pub(crate) fn saved_manifest(version: &Manifest, chunks: Vec<Ref>) -> Manifest {
+    let Manifest {
+        identity,
+        creation_digest,
+        config,
+        cipher,
+        log,
+        tail,
+        ..
+    } = version.clone();
+    let blank = Manifest::blank(
+        version.hash,
+        version.header.without_history(),
+        None,
+        version.created_at_ms,
+        String::new(),
+    );
+    Manifest {
+        identity,
+        creation_digest,
+        config,
+        cipher,
+        log,
+        tail,
+        levels: vec![chunks],
+        ..blank
+    }
+}
+
 /// The chunks of a manifest without index pages: those with records, then side objects.
 pub(crate) fn chunks(manifest: &Manifest) -> impl Iterator<Item = Ref> {
     let with_records = manifest.levels.iter().flatten().copied();

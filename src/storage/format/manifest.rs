@@ -27,16 +27,16 @@ use crate::storage::format::inbox::Inbox;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::maintenance::{Maintenance, PendingCopy};
 use crate::storage::format::manifest_limits::ManifestLimits;
+use crate::storage::format::marks::Marks;
 use crate::storage::format::tail::Tail;
 use crate::storage::frame::{Damaged, Place};
-use crate::storage::header_fields::erasure_list::{Cause, ErasureList};
+use crate::storage::header_fields::erasure_list::Cause;
 use crate::storage::header_fields::feed_role::FeedRole;
 use crate::storage::key::{self, CatalogEntry, DataClass};
 use crate::types::config::{RetentionPolicy, StreamConfig};
 use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, Lineage, StreamHash};
 use crate::types::limits::{ERASURE_LIST_BYTES_MAX, INDEX_LEVELS_MAX};
-use crate::types::mark::{Mark, Positions};
 use crate::types::name::StreamName;
 use crate::types::query::Source;
 use crate::types::record::{FencingToken, SequencedRecord, StreamPosition};
@@ -190,7 +190,7 @@ impl Manifest {
     }
 
     /// A manifest without content. What belongs to the key continues from `previous`.
-    fn blank(
+    pub(super) fn blank(
         hash: StreamHash,
         header: DocumentHeader,
         previous: Option<&Self>,
@@ -245,36 +245,6 @@ impl Manifest {
             journal: None,
             place: Place::Main,
             ..*self
-        }
-    }
-
-    /// The stream as a backup keeps it: with all its chunks in level 0, and without anything about its place in this store.
-    pub(crate) fn for_backup(&self, chunks: Vec<Ref>) -> Self {
-        let Self {
-            identity,
-            creation_digest,
-            config,
-            cipher,
-            log,
-            tail,
-            ..
-        } = self.clone();
-        let blank = Self::blank(
-            self.hash,
-            self.header.without_history(),
-            None,
-            self.created_at_ms,
-            String::new(),
-        );
-        Self {
-            identity,
-            creation_digest,
-            config,
-            cipher,
-            log,
-            tail,
-            levels: vec![chunks],
-            ..blank
         }
     }
 
@@ -333,48 +303,14 @@ impl Manifest {
             },
             ..self.next()
         };
-        next.continue_erasure_list(self, &Cause::Other);
+        self.marks()
+            .continue_in(&mut next.header, next.collection_epoch, &Cause::Other);
         next
     }
 
-    /// The mark of this version; `None` if the stream has no index (I-47).
-    pub(crate) fn mark(&self) -> Option<Mark> {
-        let history = self.header.history().0.to_le_bytes();
-        let index = self.header.event_index()?;
-        Some(Mark {
-            index: key::short_hash(&[&history, index.id.as_bytes()]),
-            epoch: self.edition_epoch(),
-        })
-    }
-
-    /// The collection epoch without the increments that only removed orphans. Those happen weekly for most active
-    /// streams, and must not change the edition. Any other increment may be an erasure.
-    pub(crate) fn edition_epoch(&self) -> u64 {
-        self.collection_epoch
-            .wrapping_sub(self.header.orphan_epochs())
-    }
-
-    /// Ranges with all positions that were erased between a mark and this version; `None` if the mark is unknown.
-    pub(crate) fn erased_since(&self, mark: Mark) -> Option<Vec<Positions>> {
-        self.erasure_list()?.since(mark)
-    }
-
-    /// The list that ends at the mark of this version; `None` if the stream has no index.
-    pub(crate) fn erasure_list(&self) -> Option<ErasureList> {
-        Some(ErasureList::at(self.mark()?, self.header.erasure_list()))
-    }
-
-    /// Notes what this version erases, so that the marks which the previous one knows stay known. Call it when the epoch is final.
-    pub(crate) fn continue_erasure_list(&mut self, previous: &Self, cause: &Cause) {
-        if let Some(from) = previous.mark()
-            && let Some(to) = self.mark()
-            && to != from
-            && let Some(index) = self.header.event_index()
-        {
-            let mut list = ErasureList::at(from, previous.header.erasure_list());
-            list.push(to.epoch, cause, index.sizes().erasure_list_bytes_max);
-            self.header.set_erasure_list(list);
-        }
+    /// What this version tells the readers of events about erasures.
+    pub(crate) fn marks(&self) -> Marks<'_> {
+        Marks::new(&self.header, self.collection_epoch)
     }
 
     /// Whether the stream has or had chunks. Also true if it has an event index, if its name was used before, or if its
@@ -731,9 +667,9 @@ mod tests {
         assert_eq!(manifest.encode(), frozen);
 
         let mark = |epoch: u64| format!("e153b63d7d4b3fab{epoch:016x}").parse().unwrap();
-        assert_eq!(manifest.mark(), Some(mark(3)));
+        assert_eq!(manifest.marks().current(), Some(mark(3)));
         let all = vec![1..=2, 4..=4, 7..=7];
-        assert_eq!(manifest.erased_since(mark(0)), Some(all));
-        assert_eq!(manifest.erased_since(mark(2)), Some(vec![4..=4]));
+        assert_eq!(manifest.marks().erased_since(mark(0)), Some(all));
+        assert_eq!(manifest.marks().erased_since(mark(2)), Some(vec![4..=4]));
     }
 }

@@ -29,6 +29,7 @@ pub mod maintenance;
 pub mod manifest;
 pub mod manifest_limits;
 mod manifest_stored;
+pub(crate) mod marks;
 pub(crate) mod placeholder;
 pub mod producers;
 pub mod record;

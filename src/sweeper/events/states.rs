@@ -218,7 +218,7 @@ impl StateTests<'_> {
     /// Removes the states that erasures have touched. Returns whether the goal is reached; otherwise the next call continues.
     /// The caller must have taken all outdated states before.
     async fn run(mut self, states: &ListedStates<'_>, goal: Goal) -> Result<bool> {
-        let Some(mark) = self.version.doc.mark() else {
+        let Some(mark) = self.version.doc.marks().current() else {
             return Ok(true);
         };
         let Some(keys) = states.keys.as_ref().filter(|_| states.has_doubtful) else {
@@ -252,7 +252,11 @@ impl StateTests<'_> {
     /// The pass that the goal needs. It reads all states only if an erasure has followed the last pass that did.
     fn next_pass(&self, passes: &Passes, mark: Mark, goal: Goal) -> Option<Pass> {
         let knows_erasures = passes.whole.is_some_and(|Start { at_ms, epoch }| {
-            let erased = self.version.doc.erased_since(Mark { epoch, ..mark });
+            let erased = self
+                .version
+                .doc
+                .marks()
+                .erased_since(Mark { epoch, ..mark });
             // The grace period allows for a difference between the clocks of the erasing process and the sweeper.
             let is_recent = at_ms > goal.erased_ms.saturating_add(GRACE_MS);
             erased.is_some_and(|erased| erased.is_empty() || is_recent)

@@ -30,7 +30,7 @@ struct Entry {
 impl ErasureListReport {
     /// Builds the report, or returns `None` if the stream has no event index.
     pub(super) fn new(manifest: &Manifest) -> Option<Self> {
-        let list = manifest.erasure_list()?;
+        let list = manifest.marks().erasure_list()?;
         let ends = |range: Positions| [*range.start(), *range.end()];
         let entries = list.entries().map(|(mark, ranges)| Entry {
             mark: mark.to_string(),
@@ -38,7 +38,7 @@ impl ErasureListReport {
         });
         Some(Self {
             first_mark: list.first_mark().to_string(),
-            mark: manifest.mark()?.to_string(),
+            mark: manifest.marks().current()?.to_string(),
             entries: entries.collect(),
         })
     }

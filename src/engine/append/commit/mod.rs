@@ -16,6 +16,7 @@
 
 pub(super) mod admit;
 pub(super) mod first;
+mod guard_check;
 mod joined;
 mod next_version;
 

@@ -120,7 +120,7 @@ impl Writer {
         let journal = self.likely_journal(bytes);
         // Among writers that take turns, batches gather during the turns of the others.
         if journal.is_none() && batches >= 2 && !self.memory.tuning.contention.has_turn() {
-            Box::pin(self.wait_for_more(batches, began)).await;
+            Box::pin(self.wait_flush_interval(batches, began)).await;
         }
         Some(self.end_if_idle()?.ready(journal))
     }
@@ -266,7 +266,7 @@ impl Writer {
 
     /// Waits until the queue has as many batches as the commit that has just ended. Waits at most for the flush interval, and no
     /// longer than that commit took.
-    async fn wait_for_more(&mut self, batches: usize, began: Instant) {
+    async fn wait_flush_interval(&mut self, batches: usize, began: Instant) {
         let versions = self.lease.stream.versions();
         let queue = self.lease.stream.queue();
         let ended = monotonic();

@@ -33,7 +33,7 @@ pub(crate) const FOLDER_ID: ObjectId = ObjectId::from_bytes(*b"the saved states"
 
 /// The edition of a version whose events begin at `oldest`; `None` if the stream has no index (I-43).
 pub(crate) fn edition(version: &Manifest, oldest: u64) -> Option<Edition> {
-    edition_at(version, version.mark()?, oldest)
+    edition_at(version, version.marks().current()?, oldest)
 }
 
 /// The edition that the stream of a version has at a mark.
@@ -71,7 +71,7 @@ impl StateKeys {
 
     /// The keys in a version whose events begin at `oldest`; `None` if the stream has no index.
     pub(crate) fn new(version: &Manifest, oldest: u64) -> Option<Self> {
-        let list = version.erasure_list()?;
+        let list = version.marks().erasure_list()?;
         let first_mark = list.mark_of_states();
         let edition = edition(version, oldest)?;
         let prefix_of = |edition: Edition| format!("{}{edition}-", Self::folder(version));
