@@ -178,7 +178,7 @@ pub(super) struct CopySaver(Mutex<Option<Instant>>);
 
 impl CopySaver {
     /// Saves a copy of a committed version, if records have moved into a chunk and the last copy is old.
-    pub(super) fn committed(&self, shared: &Shared, base: &Manifest, next: &Manifest) {
+    pub(super) fn save_if_due(&self, shared: &Shared, base: &Manifest, next: &Manifest) {
         let mut copied_at = self.0.lock();
         let is_recent = |at: Instant| monotonic().saturating_duration_since(at) < COPY_EVERY;
         if next.place != Place::Express

@@ -373,7 +373,7 @@
   description: A server goes on appending to its journal after a commit of the manifest whose outcome is unknown.
   edits:
     - file: src/engine/versions/attachment.rs
-      function: destination
+      function: choose_destination
       old: self.leave()
       new: ()
 

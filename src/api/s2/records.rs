@@ -105,6 +105,8 @@ pub(crate) async fn check_tail(
 }
 
 /// `POST /v1/streams/{stream}/records`
+///
+/// Checks the request, decodes its batch, and responds once `Records::append` has committed the batch.
 pub(crate) async fn append(
     State(api): State<Api>,
     access: Access,
@@ -137,6 +139,7 @@ pub(crate) async fn append(
         }
     };
     if input.trim_point().is_some() {
+        // A trim deletes records, so a query parameter that would be ignored is refused.
         check_query_in(&stream.basin, &parts.uri, &[])?;
     }
     let reply = AppendReply::reusing(parts);
@@ -157,7 +160,7 @@ pub(crate) async fn append(
     Ok(reply.acknowledge(appended?))
 }
 
-/// Refuses an append session on a connection that cannot send and receive at the same time.
+/// Refuses an append session on Lambda or over HTTP/1, where a request cannot be answered while it is still being sent.
 fn check_session_support(parts: &Parts) -> Result<()> {
     if GatewayLimits::of(&parts.extensions).is_some() {
         return Err(needs_server());

@@ -332,8 +332,9 @@ impl StreamJournal {
         })))
     }
 
-    /// Decides where a commit is written, and lets the next version name its journal.
-    pub(super) fn destination(
+    /// Decides where a commit is written, and lets the next version name its journal. If the commit will detach the stream or
+    /// attach it anew, this process stops appending to its journal.
+    pub(super) fn choose_destination(
         &self,
         purpose: Purpose,
         base: Option<&Manifest>,
@@ -509,7 +510,7 @@ impl StreamJournal {
     }
 
     /// Allows appends to the journal, if a confirmed commit has attached the stream to it.
-    pub(super) fn committed(&self, destination: &Destination) {
+    pub(super) fn confirm_attachment(&self, destination: &Destination) {
         if let Destination::ManifestWithOwnJournal(OwnAttachment { writer, attached }) = destination
         {
             writer.forget(&self.hash);

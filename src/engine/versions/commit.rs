@@ -1,8 +1,10 @@
 //! Commits a version of a stream, to its manifest or to a journal.
 //!
-//! Every change of a stream passes [`CommitLock::commit`], so the rules that hold for all commits are kept here. Before the
-//! write come the markers by which the sweeper and the feed find the change (I-13, I-24). A crash after them leaves a marker
-//! without a change, which is harmless. After the write, usage is counted and replaced objects are removed.
+//! Every change of a stream, except a repair or recovery, passes [`CommitLock::commit`], so the rules for all commits are kept
+//! here. Before the write come the markers by which the sweeper and the feed find the change (I-13, I-24). A crash after them
+//! leaves a marker without a change, which is harmless. [`DecidedCommit`] has the steps after the write.
+//!
+//! A small append to a plain stream usually needs only one of these requests: the PUT in [`CommitLock::write_manifest`].
 //!
 //! The lock only keeps the tasks of one process from racing each other. Between processes the conditional PUT decides, and
 //! the loser knows the current version when it returns. See `docs/design/commits.md`.
@@ -51,8 +53,7 @@ impl<'a> CommitLock<'a> {
         }
     }
 
-    /// Tries once to commit a version. Every change of a stream goes through here. An error that is not indefinite means that
-    /// nothing was written.
+    /// Tries once to commit a version. An error that is not indefinite means that the version was not written.
     pub(crate) async fn commit(&self, mut change: Change<'_>) -> StorageResult<CommitOutcome> {
         let versions @ Versions {
             shared, identity, ..
@@ -61,7 +62,8 @@ impl<'a> CommitLock<'a> {
             return Ok(CommitOutcome::Conflict(Conflict::Confirmed));
         }
 
-        // Before the write: the store, the due marker (I-13), the times (I-32), the journal and the feed marker (I-24).
+        // Before the write: main or express store, the sweeper's due marker (I-13), the arrival times (I-32), manifest or
+        // journal, and the feed's marker (I-24).
         change.choose_place(&shared.places);
         let renewing = due::renew_marker(shared, identity, change.base_with_marker(), change.next);
         versions.in_time(change.deadline, renewing).await?;
@@ -74,8 +76,8 @@ impl<'a> CommitLock<'a> {
         let times = versions.in_time(change.deadline, reaching).await?;
         let destination = versions
             .journal
-            .destination(change.purpose, live, change.next);
-        if let Some(at_ms) = times.changed_ms {
+            .choose_destination(change.purpose, live, change.next);
+        if let Some(at_ms) = times.feed_change_ms {
             let marking = destination.mark_for_feed(shared, change.next, at_ms);
             Box::pin(versions.in_time(change.deadline, marking)).await?;
         }
@@ -86,7 +88,7 @@ impl<'a> CommitLock<'a> {
         let written = self.write(&destination, &mut change).await;
         let WriteOutcome { outcome, current } = self.note_result(&destination, written)?;
 
-        // After the write: usage, the times again, objects that nothing names any more, and the known version.
+        // After the write: usage, notifications, objects that nothing names any more, and the known version.
         let decided = DecidedCommit {
             versions,
             change: &change,
@@ -98,7 +100,7 @@ impl<'a> CommitLock<'a> {
             versions.is_last_writer.store(true, Ordering::Relaxed);
             decided.count_usage(current.as_deref());
             times
-                .committed(shared, identity.container, &versions.hash)
+                .wait_and_notify(shared, identity.container, &versions.hash)
                 .await;
         }
         decided.discard_unused();
@@ -121,11 +123,12 @@ impl<'a> CommitLock<'a> {
         destination: &Destination,
         written: StorageResult<WriteOutcome>,
     ) -> StorageResult<WriteOutcome> {
-        count(destination, &written);
+        count_outcome(destination, &written);
         written.inspect_err(|_| self.versions.newest.doubt())
     }
 
-    /// Writes a version to the journal or to the manifest.
+    /// Writes a version to the journal or to the manifest. A stream whose base names no journal goes straight to
+    /// [`Self::write_manifest`].
     async fn write(
         &self,
         destination: &Destination,
@@ -165,7 +168,7 @@ impl<'a> CommitLock<'a> {
         Box::pin(self.write_manifest(destination, change.base, change.next, deadline)).await
     }
 
-    /// Replaces the manifest.
+    /// Replaces the manifest with one conditional PUT.
     async fn write_manifest(
         &self,
         destination: &Destination,
@@ -193,7 +196,7 @@ impl<'a> CommitLock<'a> {
         let (outcome, trouble) = watched(commit.send(&*shared.store, latency)).await;
         Ok(match outcome? {
             Outcome::Committed(etag) => {
-                // Pauses follow from this estimate, and must not stay long after the trouble has ended.
+                // The pauses of writers follow from this estimate, so a PUT that met trouble in the store must not raise it.
                 if trouble == Trouble::None {
                     latency.observe(sent.taken);
                 }
@@ -290,7 +293,7 @@ impl DecidedCommit<'_> {
         if self.outcome == CommitOutcome::Committed
             && let Some(base) = self.change.live_base()
         {
-            copies.committed(shared, base, self.change.next);
+            copies.save_if_due(shared, base, self.change.next);
         }
     }
 
@@ -313,7 +316,7 @@ impl DecidedCommit<'_> {
         newest.freshness.answer(sent);
         newest.set_age(age);
         if self.outcome == CommitOutcome::Committed {
-            journal.committed(self.destination);
+            journal.confirm_attachment(self.destination);
         }
         KnownVersion::Adopted
     }
@@ -332,7 +335,7 @@ impl DecidedCommit<'_> {
                 tracing::debug!(%error, "loading the version after a commit failed");
                 Ok(())
             }
-            // The known version is still the base, by which the sweeper would take its uploads for unused.
+            // The known version is still the base, so the sweeper would conclude that its uploads are unused.
             CommitOutcome::Conflict(Conflict::Unconfirmed)
                 if self.change.purpose == Purpose::Maintenance =>
             {
@@ -361,8 +364,8 @@ fn names_uploads(base: &Manifest, next: &Manifest) -> bool {
     !ids(next).is_subset(&ids(base))
 }
 
-/// Counts the outcome of a commit.
-fn count(destination: &Destination, written: &StorageResult<WriteOutcome>) {
+/// Counts the outcome of a commit in the metrics.
+fn count_outcome(destination: &Destination, written: &StorageResult<WriteOutcome>) {
     let outcome = match written.as_ref().map(|written| written.outcome) {
         Ok(CommitOutcome::Committed) if matches!(destination, Destination::Journal(..)) => {
             return frequent::JOURNALED_COMMITS.with(|counter| counter.increment(1));

@@ -16,7 +16,7 @@ use crate::types::time::Deadline;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommitTimes {
     /// Arrival time of the first change that the version adds to a feed; `None` if it adds none.
-    pub(super) changed_ms: Option<u64>,
+    pub(super) feed_change_ms: Option<u64>,
     /// Latest arrival time in the version.
     last_ms: u64,
     /// Whether the version adds records to a stream that a subscription follows.
@@ -31,10 +31,10 @@ impl CommitTimes {
         next: &mut Draft,
         deadline: Deadline,
     ) -> Result<Self, Error> {
-        let mut changed_ms = None;
+        let mut feed_change_ms = None;
         if next.header.membership().is_some() {
             let now_ms = shared.arrival_ms(&next.hash, deadline).await?;
-            changed_ms = time_changes(base, next, now_ms);
+            feed_change_ms = time_changes(base, next, now_ms);
         }
         // Wait even if the stream is in no feed, because a later feed with `history` orders the existing records, too.
         let last_ms = last_arrival_ms(next);
@@ -44,14 +44,15 @@ impl CommitTimes {
         let is_followed = next.header.is_followed()
             && base.is_some_and(|base| base.log.next_seq_num < next.log.next_seq_num);
         Ok(Self {
-            changed_ms,
+            feed_change_ms,
             last_ms,
             is_followed,
         })
     }
 
-    /// Lets whatever follows the acknowledgement get a later time, and tells the collectors and subscriptions of this process.
-    pub(super) async fn committed(
+    /// Waits until whatever follows the acknowledgement would get a later time. Then notifies the feed collectors and the
+    /// subscriptions of this process. Call it after a successful commit.
+    pub(super) async fn wait_and_notify(
         self,
         shared: &Shared,
         container: Incarnation,
@@ -60,12 +61,12 @@ impl CommitTimes {
         // In a feed, the millisecond must be over for other processes, too.
         let until_ms = self
             .last_ms
-            .saturating_add(u64::from(self.changed_ms.is_some()));
+            .saturating_add(u64::from(self.feed_change_ms.is_some()));
         shared
             .arrivals
             .acknowledge(stream, self.last_ms, until_ms)
             .await;
-        if self.changed_ms.is_some() {
+        if self.feed_change_ms.is_some() {
             // Nobody may be listening.
             let _ = shared.feed_changes.send(container);
         }

@@ -85,6 +85,7 @@ pub(crate) fn admit(
     for batch in &group.batches {
         let first = admission.log.next_seq_num;
         if batch.input.is_for_feed() != base.is_feed() {
+            // A feed takes only batches that were made for a feed, and no other stream takes those.
             admission.outcomes.push(Err(Rejection::OtherKind));
         } else if guards.permits(batch) {
             admission.admit(&batch.input, batch.session(incarnation));

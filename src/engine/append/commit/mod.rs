@@ -114,6 +114,7 @@ impl<'a> Committer<'a> {
         let base = in_time(deadline, self.choose_base(group, route.start())).await?;
         let manifest = &base.version.doc;
         if !group.keep_open(shared, manifest) {
+            // The group was submitted to the inbox, and this base no longer accepts that submission.
             return Ok(Some(Attempt::Conflict));
         }
 
@@ -126,6 +127,7 @@ impl<'a> Committer<'a> {
                 return Ok(None);
             }
             group.answer(outcomes(&admission, None));
+            // Nothing was written, but every caller has its rejection, so the writer must not try again.
             return Ok(Some(Attempt::Committed));
         }
 
@@ -141,7 +143,7 @@ impl<'a> Committer<'a> {
             joined,
         };
 
-        // 4. Compare and swap.
+        // 4. Compare and swap: `CommitLock::commit` sends the PUT.
         let outcome = self.compare_and_swap(lock, &mut proposal, route).await;
 
         // 5. Acknowledge.

@@ -264,8 +264,8 @@ impl Writer {
         }
     }
 
-    /// Waits until the queue has as many batches as the commit that has just ended. Waits at most for the flush interval, and no
-    /// longer than that commit took.
+    /// Lets the next group gather: waits until the queue has as many batches as the commit that has just ended. Waits at most
+    /// for the flush interval, which the stream's storage class selects, and no longer than that commit took.
     async fn wait_flush_interval(&mut self, batches: usize, began: Instant) {
         let versions = self.lease.stream.versions();
         let queue = self.lease.stream.queue();
