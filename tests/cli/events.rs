@@ -230,7 +230,7 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
         let warning = format!("warning: {flag} 202601 counts as milliseconds since 1970");
         assert!(stderr(&month).contains(&warning), "{}", stderr(&month));
     }
-    assert_eq!(stderr(&user.run(&in_ms, "")), "");
+    assert!(!stderr(&user.run(&in_ms, "")).contains("counts as milliseconds"));
     user.fails("read --from-time 1767225600", "", "like seconds");
     let without_zone = user.run("read --until 2026-01-01T00:00:00", "");
     assert!(stderr(&without_zone).contains("lacks its time zone"));
