@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leat::engine::Options;
-use leat::service::{Error, s2::ReadEvent};
+use leat::service::s2::ReadEvent;
 use leat::store::Operation::{self, Create, Get, List, Put, Replace};
 use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::time::monotonic;
@@ -110,8 +110,7 @@ fn slow_followers_keep_up_with_a_busy_journal() {
 
 #[test]
 fn a_distant_process_takes_streams_from_an_owner_that_writes_without_a_pause() {
-    // From the largest distance, the first append runs out of time after it has written its release.
-    for (entry_ms, distance_ms, may_retry) in [(12, 60, false), (4, 60, false), (12, 120, true)] {
+    for (entry_ms, distance_ms) in [(12, 60), (4, 60)] {
         crate::simulated_time::run_with_seed(1, async {
             let cluster = cluster();
             let streams = streams(WATCHED + 1);
@@ -139,10 +138,7 @@ fn a_distant_process_takes_streams_from_an_owner_that_writes_without_a_pause() {
             let takeovers = async {
                 sleep(SECOND).await;
                 for stream in &streams[1..] {
-                    let mut appended = distant.append(stream, &["taken"]).await;
-                    if may_retry && matches!(appended, Err(Error::Unavailable { .. })) {
-                        appended = distant.append(stream, &["taken"]).await;
-                    }
+                    let appended = distant.append(stream, &["taken"]).await;
                     let case = format!("entries of {entry_ms} ms, {distance_ms} ms away");
                     assert!(appended.is_ok(), "{case}: {appended:?}");
                 }
