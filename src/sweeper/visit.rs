@@ -150,6 +150,7 @@ impl Visit<'_> {
                 if found.doc.header.incarnation == due.incarnation
                     && found.doc.header.is_live() =>
             {
+                // A search marker asks only for a search for orphans.
                 if key::is_due_search(&due.key) && found.doc.has_marker() {
                     let search = Search {
                         sweeper: self.sweeper,
@@ -176,7 +177,7 @@ impl Visit<'_> {
         found: Option<Arc<ManifestVersion>>,
     ) -> Result<Option<Arc<ManifestVersion>>> {
         let due = self.due;
-        // Chunks that must be copied cannot wait for a feed, which may be far behind. The next visit collects the feed.
+        // Chunks that must be copied cannot wait for a feed, which may be far behind. The next visit lets it collect.
         let Some(version) = found.as_ref().filter(|version| {
             version.doc.header.feed_role().is_some()
                 && !has_pending_copies(&version.doc)
@@ -334,7 +335,7 @@ impl Visit<'_> {
         let base = &found.doc;
         let must_copy = has_pending_copies(base) && !self.sweeper.options.dry_run;
         if must_copy {
-            // Copies have permits of their own. Waiting for this one afterwards would delay the copies of other streams.
+            // Copies have permits of their own. Waiting for the memory permit after them would delay the copies of other streams.
             memory.stop_waiting();
         } else if !self.sweeper.try_reserve_memory(memory, base).await {
             return Ok(Compacted::Postponed(Progress::UNFINISHED));
@@ -357,6 +358,7 @@ impl Visit<'_> {
         }
         // Record only the trims that `base` has, so that a later trim gets another visit.
         progress.trimmed_to = Some(Removable::new(base, started_ms).trimmed_to());
+        // A visit with copies has not reserved memory yet, and an index needs the permit for a stream of any length.
         let builds_index = may_have_segments(base) && !self.sweeper.options.dry_run;
         if !self.sweeper.try_reserve_memory(memory, base).await
             || builds_index && !memory.try_acquire().await
@@ -423,6 +425,7 @@ impl Visit<'_> {
             let mut next = visited(now);
             next.maintenance.visited_to = next.log.next_seq_num;
             if results.has_orphans {
+                // This raises the collection epoch (I-12).
                 end_uploads(&mut next);
             }
             next

@@ -3,7 +3,7 @@
 //! A body of many tiny headers takes many times its size once it is decoded. So the headers are counted first, and the
 //! append waits for a [`Room`] of that size, which the request keeps until the append is decided.
 //!
-//! A JSON body may also name a retention by mistake. Such an append goes through [`append_with_retention`].
+//! A JSON body may also name a retention by mistake. Such an append goes through [`append_checking_retention`].
 
 use axum::body::Body;
 use http::HeaderMap;
@@ -54,7 +54,7 @@ pub(super) async fn read_json(api: &Api, headers: &HeaderMap, body: Body) -> Res
 }
 
 /// Appends a batch whose body names a retention, unless that would create the stream with another retention.
-pub(super) async fn append_with_retention(
+pub(super) async fn append_checking_retention(
     service: &Service,
     stream: &StreamRef,
     input: AppendInput,

@@ -21,7 +21,7 @@ use crate::api::http::respond::{json, json_bytes, to_json};
 use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::{Access, content};
 use crate::api::outage::check_briefly;
-use crate::api::s2::append_body::{self, AppendError, append_with_retention};
+use crate::api::s2::append_body::{self, AppendError, append_checking_retention};
 use crate::api::s2::forwarded_session::ForwardedSession;
 use crate::api::s2::read_session::{self, EventsRequest};
 use crate::api::s2::respond::{self, AppendReply};
@@ -106,7 +106,8 @@ pub(crate) async fn check_tail(
 
 /// `POST /v1/streams/{stream}/records`
 ///
-/// Checks the request, decodes its batch, and responds once `Records::append` has committed the batch.
+/// Checks the request, decodes its batch, and responds once `Records::append` has committed the batch. An append
+/// session gets its response at once, and acknowledges each batch in it.
 pub(crate) async fn append(
     State(api): State<Api>,
     access: Access,
@@ -132,9 +133,9 @@ pub(crate) async fn append(
                 .await
                 .map_err(Error::of_append)?;
             let coding = compression::accepted_coding(&parts.headers);
-            let trims = TrimAudit::line(&access, &stream);
+            let audit = TrimAudit::line(&access, &stream);
             return Ok(append_session::respond(
-                &api, session, access, trims, body, coding,
+                &api, session, access, audit, body, coding,
             ));
         }
     };
@@ -142,6 +143,7 @@ pub(crate) async fn append(
         // A trim deletes records, so a query parameter that would be ignored is refused.
         check_query_in(&stream.basin, &parts.uri, &[])?;
     }
+    // This frees the request before the wait for the commit.
     let reply = AppendReply::reusing(parts);
     content::check_records(&access, &input)?;
 
@@ -152,8 +154,12 @@ pub(crate) async fn append(
             .append(&stream, input)
             .await
             .map_err(AppendError::Service),
+        // A retention in the body is a mistake, which must not create a stream with another retention.
         Some(retention) => {
-            Box::pin(append_with_retention(service, &stream, input, retention)).await
+            Box::pin(append_checking_retention(
+                service, &stream, input, retention,
+            ))
+            .await
         }
     };
     audit.end(&appended);

@@ -93,7 +93,7 @@ impl<'a> Change<'a> {
 
     /// The base, if the next version may keep its due marker. That includes a stream in the state `Deleting`. Otherwise each
     /// failed tombstone would leave a marker that is due at once, and make the sweeper try again.
-    pub(super) fn base_with_marker(&self) -> Option<&'a Manifest> {
+    pub(super) fn base_unless_tombstone(&self) -> Option<&'a Manifest> {
         self.base
             .map(|base| &base.doc)
             .filter(|base| base.header.state != State::Tombstone)

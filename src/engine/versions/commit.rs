@@ -4,7 +4,7 @@
 //! here. Before the write come the markers by which the sweeper and the feed find the change (I-13, I-24). A crash after them
 //! leaves a marker without a change, which is harmless. [`DecidedCommit`] has the steps after the write.
 //!
-//! A small append to a plain stream usually needs only one of these requests: the PUT in [`CommitLock::write_manifest`].
+//! A small append to a plain stream usually needs no marker, so its only request is the PUT in [`CommitLock::write_manifest`].
 //!
 //! The lock only keeps the tasks of one process from racing each other. Between processes the conditional PUT decides, and
 //! the loser knows the current version when it returns. See `docs/design/commits.md`.
@@ -65,7 +65,12 @@ impl<'a> CommitLock<'a> {
         // Before the write: main or express store, the sweeper's due marker (I-13), the arrival times (I-32), manifest or
         // journal, and the feed's marker (I-24).
         change.choose_place(&shared.places);
-        let renewing = due::renew_marker(shared, identity, change.base_with_marker(), change.next);
+        let renewing = due::renew_marker(
+            shared,
+            identity,
+            change.base_unless_tombstone(),
+            change.next,
+        );
         versions.in_time(change.deadline, renewing).await?;
         let has_advanced_visit = may_advance_visit(&change) && {
             let advancing = due::advance_visit(shared, change.next);
@@ -138,10 +143,10 @@ impl<'a> CommitLock<'a> {
             shared, journal, ..
         } = self.versions;
         let deadline = change.deadline;
-        let keeps_journal = matches!(destination, Destination::ManifestKeepingJournal);
+        let needs_no_release = matches!(destination, Destination::ManifestKeepingJournal);
         if let Some(base) = change
             .base
-            .filter(|base| !keeps_journal && base.doc.journal.is_some())
+            .filter(|base| !needs_no_release && base.doc.journal.is_some())
         {
             // No other process may append to the journal, and the next version must have all records from there (I-19).
             let released = shared
@@ -234,7 +239,7 @@ struct DecidedCommit<'a> {
     change: &'a Change<'a>,
     destination: &'a Destination,
     outcome: CommitOutcome,
-    /// Whether an earlier due marker was written for the next version.
+    /// Whether the next version names a new due marker, which brings the sweeper's visit forward.
     has_advanced_visit: bool,
 }
 

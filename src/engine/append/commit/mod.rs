@@ -85,6 +85,7 @@ impl<'a> Committer<'a> {
         loop {
             match self.try_commit(&lock, group, route).await {
                 Ok(Some(attempt)) => return Ok(attempt),
+                // The base may have been outdated, so its rejections do not count.
                 Ok(None) => {
                     Box::pin(in_time(deadline, versions.refresh())).await?;
                 }
@@ -114,7 +115,7 @@ impl<'a> Committer<'a> {
         let base = in_time(deadline, self.choose_base(group, route.start())).await?;
         let manifest = &base.version.doc;
         if !group.keep_open(shared, manifest) {
-            // The group was submitted to the inbox, and this base no longer accepts that submission.
+            // Among many writers, the group was uploaded to the stream's inbox, and this base no longer accepts that upload.
             return Ok(Some(Attempt::Conflict));
         }
 
@@ -227,7 +228,8 @@ impl<'a> Committer<'a> {
         let now_ms = versions.shared.clock.now_ms();
         if group.has_submissions() {
             // A writer that takes turns does not list the inbox again unless it is asked to.
-            let continues = self.has_several(group) && !self.memory.tuning.contention.has_turn();
+            let continues =
+                self.has_several_callers(group) && !self.memory.tuning.contention.has_turn();
             let decided = group.decided(admission);
             next.edit().inbox.close(now_ms, continues, decided);
         } else if next.inbox.has_old_outcomes(now_ms) {
@@ -270,7 +272,7 @@ impl<'a> Committer<'a> {
             base: &base.doc,
             next: &proposal.next,
             outcome: &outcome,
-            has_several_callers: self.has_several(proposal.group),
+            has_several_callers: self.has_several_callers(proposal.group),
             pipeline: self.pipeline_report(proposal.group),
         };
         let tuning = &mut self.memory.tuning;
@@ -322,7 +324,7 @@ impl<'a> Committer<'a> {
     }
 
     /// Whether several callers of this process write the stream, so that it is likely to commit again soon.
-    fn has_several(&self, group: &BatchGroup) -> bool {
+    fn has_several_callers(&self, group: &BatchGroup) -> bool {
         group.own().len() > 1 || self.queue.len() > 0
     }
 
