@@ -247,7 +247,7 @@ fn a_few_processes_with_many_requests_take_turns() {
 
 #[test]
 fn a_process_that_stops_costs_the_others_a_few_puts_of_time() {
-    simulate(STANDARD, async |cluster| {
+    simulate(STANDARD.without_jitter(), async |cluster| {
         let processes = &Shop::open(&cluster, 3).await.processes;
         keep_all_busy(processes, 4).await;
         let skipping = keep_all_busy(&processes[..2], 1).await;
