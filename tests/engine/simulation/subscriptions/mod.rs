@@ -62,6 +62,11 @@ pub(super) fn check(site: &mut Site) {
     let has_faults = !site.plan.has_only_failing_receivers();
     // If only receivers fail, nothing may wait for a sweep.
     if has_faults {
+        // A sweep refuses to run on a machine whose clock is over a minute wrong.
+        if site.plan.incidents.contains(&Incident::ClockStep) {
+            let Client { network, host, .. } = site.client(0);
+            network.set_skew(&host, site.plan.skew_ms);
+        }
         site.advance(LATE_MS_MAX + MINUTE);
         site.disturb(0, Incident::Sweep, 0);
     }
