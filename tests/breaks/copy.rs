@@ -110,7 +110,7 @@ fn copy_changed(path: &Path, copy: &Path, breaks: &[Break]) {
             Ok(text) => {
                 let text = with_switches(path, text, breaks);
                 let text = with_original_includes(path, text);
-                adapt(path, text, breaks).into_bytes()
+                adapt(path, &text, breaks).into_bytes()
             }
             Err(binary) => binary.into_bytes(),
         };
@@ -153,13 +153,11 @@ fn with_original_includes(path: &Path, mut text: String) -> String {
 }
 
 /// Renames the package and its binary, adds the switch, and leaves out the engine tests that no break names, which take long to build.
-fn adapt(path: &Path, text: String, breaks: &[Break]) -> String {
+fn adapt(path: &Path, text: &str, breaks: &[Break]) -> String {
+    let text = text.replace("BIN_EXE_leat", &format!("BIN_EXE_{PACKAGE}"));
     let renamed = || text.replace(env!("CARGO_PKG_NAME"), PACKAGE);
     let disable = |text: String, test: &str| text.replace(test, &format!("#[cfg(any())] {test}"));
     match path.to_str() {
-        Some("tests/support/server.rs") => {
-            text.replace("BIN_EXE_leat", &format!("BIN_EXE_{PACKAGE}"))
-        }
         Some("Cargo.lock") => renamed(),
         Some("Cargo.toml") => {
             let is_needed = |table: &&str| {
