@@ -21,7 +21,7 @@ use crate::fixture::{
 use crate::support::client::Client;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 26] = [
+const RELEASES: [&str; 28] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -48,6 +48,8 @@ const RELEASES: [&str; 26] = [
     "d72cf235-folder",
     "52dd0874",
     "52dd0874-folder",
+    "6b754bbc",
+    "6b754bbc-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
