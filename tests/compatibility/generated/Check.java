@@ -1,14 +1,13 @@
-import java.io.IOException;
 import java.nio.file.Files;
 import java.util.*;
 import org.openapitools.client.*;
 import org.openapitools.client.api.*;
 import org.openapitools.client.model.*;
 
-/** Uses the generated Java client, and the class {@code Bookings} of docs/other-languages.md. */
+/** Uses the generated Java client. */
 public class Check {
-    static final String BASIN = Bookings.BASIN;
-    static final String STREAM = Bookings.STREAM;
+    static final String BASIN = "java-basin";
+    static final String STREAM = "concert";
     static final long DUE_AT = 4_000_000_000_000L;
     static final RetentionPolicy FOREVER = new RetentionPolicy().infinite(Map.of());
     static final ApiClient client = new ApiClient();
@@ -23,9 +22,8 @@ public class Check {
         assert streams.getStreamConfig(STREAM, BASIN, null).getRetentionPolicy().equals(FOREVER);
 
         recordsAreAppendedAndRead();
-        theSampleBooksASeat();
-        aCommandDecidesAgainAfter412();
-        aLostResponseStoresNothingTwice();
+        aConditionFailsAtTheFirstMatch();
+        aBatchAndANewValueOfAnEnumAreParsed();
         aTimerKeepsItsTime();
         aFeedKeepsTheSettingsThatAreLeftOut();
         aTokenIsListedWithItsScope();
@@ -46,38 +44,34 @@ public class Check {
         assert batch.getRecords().get(0).getBody().equals("hello");
     }
 
-    static void theSampleBooksASeat() throws Exception {
-        Bookings.main(new String[0]);
-        assert tagged("seat:14", "guest:ann").size() == 1;
+    static void aConditionFailsAtTheFirstMatch() throws Exception {
+        var events = new EventsApi(client);
+        var tags = List.of("seat:1", "guest:ann");
+        var query = List.of(new EventQueryInner().tags(tags));
+        var page = events.queryEvents(EventsApi.APIQueryEventsRequest.newBuilder()
+            .s2Basin(BASIN).stream2(STREAM).after(-1L).queryEventsRequest(new QueryEventsRequest().query(query)).build());
+        var body = new EventAppend()
+            .addEventsItem(new EventAppendEventsInner().type("booked").tags(tags))
+            .condition(new EventAppendCondition().failIfEventsMatch(query).after(page.getHead()).history(page.getHistory()));
+        var request = EventsApi.APIAppendEventsRequest.newBuilder().s2Basin(BASIN).stream(STREAM).eventAppend(body).build();
+        events.appendEvents(request);
+        try {
+            events.appendEvents(request);
+        } catch (ApiException error) {
+            assert error.getCode() == 412;
+        }
+        assert tagged("seat:1", "guest:ann").size() == 1;
     }
 
-    static void aCommandDecidesAgainAfter412() throws Exception {
-        var overtaken = new EventsApi(client) {
-            @Override
-            public EventsAppended appendEvents(APIAppendEventsRequest request) throws ApiException {
-                var rival = new EventAppendEventsInner().type("booked").tags(List.of("seat:1"));
-                appendEvents(STREAM, new EventAppend().addEventsItem(rival), BASIN, null, null);
-                return super.appendEvents(request);
-            }
-        };
-        assert !new Bookings(overtaken).book("seat:1", "guest:bob");
-        assert tagged("seat:1").size() == 1;
-    }
-
-    static void aLostResponseStoresNothingTwice() throws Exception {
-        var lossy = new EventsApi(client) {
-            int requests;
-
-            @Override
-            public EventsAppended appendEvents(APIAppendEventsRequest request) throws ApiException {
-                var appended = super.appendEvents(request);
-                if (++requests == 1) throw new ApiException(new IOException("the response is lost"));
-                return appended;
-            }
-        };
-        assert new Bookings(lossy).book("seat:2", "guest:bob");
-        assert lossy.requests == 2;
-        assert tagged("seat:2").size() == 1;
+    static void aBatchAndANewValueOfAnEnumAreParsed() throws Exception {
+        var json = client.getObjectMapper();
+        var batch = """
+            {"subscription_id":"s","basin":"b","feed":"f","history":"h","next_position":42,
+             "events":[{"position":41,"type":null,"tags":[],"expired":30}]}""";
+        assert json.readValue(batch, EventBatch.class).getEvents().get(0).getExpired() == 30;
+        var record = json.readValue("{\"position\":0,\"type\":\"new\"}", DeliveredRecord.class);
+        assert record.getType() == DeliveredRecord.TypeEnum.UNKNOWN_DEFAULT_OPEN_API;
+        assert json.readValue("\"new\"", MetricUnit.class) == MetricUnit.UNKNOWN_DEFAULT_OPEN_API;
     }
 
     static void aTimerKeepsItsTime() throws Exception {

@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log"
 	"net/http"
@@ -48,7 +49,19 @@ func main() {
 
 	checkRecords(ctx, client.RecordsAPI)
 	checkEvents(ctx, client.EventsAPI)
+	checkParsing()
 	must(client.StreamsAPI.DeleteStream(ctx, stream).Execute())
+}
+
+func checkParsing() {
+	body := `{"subscription_id":"s","basin":"b","feed":"f","history":"h","next_position":43,"events":[
+		{"position":41,"type":null,"tags":[],"expired":30},
+		{"position":42,"timestamp":1,"type":"paid","tags":[],"data":1541815603606036481}]}`
+	var batch leat.EventBatch
+	expect(json.Unmarshal([]byte(body), &batch) == nil, "a batch")
+	expect(string(batch.Events[1].GetData()) == "1541815603606036481", "an exact number")
+	var config leat.StreamConfig
+	expect(json.Unmarshal([]byte(`{"storage_class":"new"}`), &config) == nil, "that an enum accepts a new value")
 }
 
 func checkRecords(ctx context.Context, records *leat.RecordsAPIService) {
