@@ -23,6 +23,8 @@ use crate::support::server::ServerOptions;
 const RESTART: Duration = Duration::from_secs(5);
 /// A restart that outlasts one retry with the longest backoff, but never two.
 const SLOW_RESTART: Duration = Duration::from_secs(80);
+/// Time for which a bad event occupies a receiver that takes one request at a time. It outlasts several retries.
+const HANG: Duration = Duration::from_secs(120);
 
 /// How a call fails while the receiver is down.
 #[derive(Clone, Copy, Debug)]
@@ -75,12 +77,15 @@ impl Webhooks for Restarting {
         let batch: Value = serde_json::from_slice(&call.body).unwrap();
         let events = batch["events"].as_array().unwrap();
         if events.iter().any(|event| event["body"] == "poison") {
-            let restart = if call.url == "restarts slowly" {
-                SLOW_RESTART
-            } else {
-                RESTART
+            let restart = match call.url {
+                "restarts slowly" => SLOW_RESTART,
+                "hangs" => HANG,
+                _ => RESTART,
             };
             *self.up_at.lock() = Instant::now() + restart;
+            if call.url == "hangs" {
+                std::future::pending::<()>().await;
+            }
             return closed();
         }
         if call.url == "one a second" {
@@ -117,7 +122,7 @@ async fn resend(body: &str, mut change: Value, outage: Outage, down_secs: u64) -
 /// handled in the end, and the positions that are parked.
 async fn send(body: &str, change: Value, outage: Outage, down_secs: u64) -> (Value, Value) {
     let wait_secs = match change["url"].as_str() {
-        Some("crashes without events") => 4_500,
+        Some("crashes without events" | "hangs") => 4_500,
         Some("restarts slowly") => 1_200,
         _ => 300,
     };
@@ -199,6 +204,19 @@ async fn an_event_that_crashes_its_receiver_is_parked() {
                     "{url} {outage:?} {down_secs}"
                 );
             }
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_event_is_parked_although_its_receiver_responds_with_429_while_it_hangs() {
+    for park_after in [1, 3] {
+        // The receiver may also have reported its limit before the first hang.
+        for down_secs in [0, 100, 150] {
+            let change = json!({"park_after": park_after, "timeout_ms": 1_000, "url": "hangs"});
+            let outcome = send("poison", change, Outage::Status(429), down_secs).await;
+            let expected = (json!(["next"]), json!([0]));
+            assert_eq!(outcome, expected, "{park_after} {down_secs}");
         }
     }
 }

@@ -9,9 +9,9 @@
 //!
 //! A timeout may be caused by a bad event or by an outage, and only a bad event should be parked. If parking is
 //! enabled, the attempt tells them apart with a *probe*, which is an empty batch. The probe follows the failure, but
-//! precedes every second retry of a lone event, unless the receiver has reported a rate limit. Either order alone can
-//! block a subscription for good: an event that crashes its receiver fails each later probe, and an earlier probe can
-//! crash the receiver itself. See `docs/design/subscriptions.md`.
+//! precedes every second retry of a lone event, unless it has only met a rate limit. Either order alone can block a
+//! subscription for good: an event that crashes its receiver fails each later probe, and an earlier probe can crash
+//! the receiver itself. See `docs/design/subscriptions.md`.
 
 use std::time::Duration;
 
@@ -58,15 +58,18 @@ fn probes_first(doc: &Subscription) -> bool {
     retry > 0
         && has_turn
         && is_alone(&doc.settings, &doc.progress)
-        && !retries_after_rate_limit(doc)
+        && !waits_only_for_rate_limit(doc)
 }
 
-/// Whether the next attempt retries a batch that has got status 429. A probe would use up the request that the receiver
-/// allows next. A resend stores no status, so the stored one belongs to another batch.
-fn retries_after_rate_limit(doc: &Subscription) -> bool {
+/// Whether the next attempt retries a batch that has got status 429, and whose event is no suspect. A probe would use up
+/// the request that the receiver allows next.
+///
+/// A suspect may have caused the 429 itself, by occupying the receiver, and only a probe can lead to its parking. A resend
+/// stores no status, so the stored one belongs to another batch.
+fn waits_only_for_rate_limit(doc: &Subscription) -> bool {
     let batches = &doc.progress.batches;
     let status = batches.failed.as_ref().and_then(|failed| failed.status);
-    status == Some(TOO_MANY_REQUESTS) && batches.to_resend().is_none()
+    status == Some(TOO_MANY_REQUESTS) && !batches.has_suspects() && batches.to_resend().is_none()
 }
 
 /// The events that an attempt may send, unless it resends a parked one.

@@ -141,6 +141,11 @@ impl Batches {
             .clamp(1, BATCH_RECORDS_MAX as u64)
     }
 
+    /// Whether one of the next events may have made a batch fail.
+    pub(crate) fn has_suspects(&self) -> bool {
+        self.suspects > 0
+    }
+
     /// Records that the receiver has taken this many events.
     pub(crate) fn succeed(&mut self, events: u64) {
         self.taken = self.taken.max(events);
