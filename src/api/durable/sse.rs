@@ -341,7 +341,7 @@ impl Connection {
 
     /// Admits a `data` event if this response has room and time for it. No other response has more of either for its first event.
     fn try_admit(&mut self, data: &[u8]) -> bool {
-        if let (Some(throttle), Some(gateway)) = (&mut self.throttle, &mut self.gateway) {
+        if let (Some(throttle), Some(gateway)) = (&mut self.throttle, &self.gateway) {
             return throttle.admit(data.len() + CONTROL_BYTES, gateway).is_ok();
         }
         let bytes = self.sent_bytes + data.len() as u64;

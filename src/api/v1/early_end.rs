@@ -95,7 +95,7 @@ impl EarlyEnd {
         streamed_bytes: usize,
         buffered_bytes: impl FnOnce() -> usize,
     ) -> Result<(), HttpError> {
-        if let (Some(throttle), Some(gateway)) = (&mut self.throttle, &mut self.gateway) {
+        if let (Some(throttle), Some(gateway)) = (&mut self.throttle, &self.gateway) {
             throttle.admit(streamed_bytes, gateway)?;
         }
         let Some(Buffer {

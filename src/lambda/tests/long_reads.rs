@@ -1,4 +1,4 @@
-//! Tests that a live read with many bytes ends before the function's deadline, although Lambda throttles it.
+//! Tests that a live read with many bytes uses the function's time, but ends before its deadline, although Lambda throttles it.
 
 use super::*;
 use crate::tests::simulated_time;
@@ -38,9 +38,14 @@ async fn function_with_messages() -> Function {
 }
 
 /// Takes a response as Lambda does, and checks that its last byte is through at the deadline.
-async fn take_throttled(function: &Function, event: &Value, buffer: Duration) -> String {
+async fn take_throttled(
+    function: &Function,
+    event: &Value,
+    timeout: Duration,
+    buffer: Duration,
+) -> String {
     let began = monotonic();
-    let deadline_ms = function.clock.local_ms() + TIMEOUT.as_secs() * 1_000;
+    let deadline_ms = function.clock.local_ms() + timeout.as_secs() * 1_000;
     let handle = function
         .clone()
         .handle(event.to_string().into(), deadline_ms);
@@ -61,7 +66,7 @@ async fn take_throttled(function: &Function, event: &Value, buffer: Duration) ->
     }
     handled.afterwards.await;
     let took = through_at - began;
-    assert!(took < TIMEOUT, "{took:?} with {buffer:?} for {event}");
+    assert!(took < timeout, "{took:?} with {buffer:?} for {event}");
     String::from_utf8_lossy(&body).into_owned()
 }
 
@@ -71,7 +76,7 @@ async fn replay(function: &Function, target: &str, last_event: &str, buffer: Dur
     event["headers"]["accept"] = "text/event-stream".into();
     let mut numbers = Vec::new();
     while numbers.len() < MESSAGES {
-        let body = take_throttled(function, &event, buffer).await;
+        let body = take_throttled(function, &event, TIMEOUT, buffer).await;
         let (_, last) = body.trim_end().rsplit_once("\n\n").unwrap();
         assert!(last.contains(last_event), "{target}: {last:.200}");
         assert!(numbers_in(&body).next().is_some(), "{target}: {body:.200}");
@@ -113,13 +118,36 @@ fn a_replay_of_a_durable_stream_ends_in_time_and_resumes_without_a_gap() {
 }
 
 #[test]
+fn a_replay_that_needs_most_of_the_timeout_comes_in_one_response() {
+    // Lambda needs 3.9 s for the messages.
+    let timeout = Duration::from_secs(5);
+    simulated_time::run(Box::pin(async {
+        let function = function_with_messages().await;
+        for (target, last_event) in [
+            ("/v1/streams/s/records?seq_num=0&wait=0", "[DONE]"),
+            ("/v1/streams/s/events?wait=0", "[DONE]"),
+            ("/v1/stream/d?offset=-1&live=sse", "\"upToDate\":true"),
+        ] {
+            let mut event = get(Gateway::FunctionUrl, target);
+            event["headers"]["accept"] = "text/event-stream".into();
+            for buffer in BUFFERS {
+                let body = take_throttled(&function, &event, timeout, buffer).await;
+                assert_eq!(numbers_in(&body).count(), MESSAGES, "{target} {buffer:?}");
+                let (_, last) = body.trim_end().rsplit_once("\n\n").unwrap();
+                assert!(last.contains(last_event), "{target}: {last:.200}");
+            }
+        }
+    }));
+}
+
+#[test]
 fn a_binary_session_ends_in_time_with_its_terminal_frame() {
     simulated_time::run(Box::pin(async {
         let function = function_with_messages().await;
         let mut session = get(Gateway::FunctionUrl, "/v1/streams/s/records?seq_num=0");
         session["headers"]["content-type"] = "s2s/proto".into();
         for buffer in BUFFERS {
-            let body = take_throttled(&function, &session, buffer).await;
+            let body = take_throttled(&function, &session, TIMEOUT, buffer).await;
             let (_, last_frame) = body.rsplit_once("xxx").unwrap();
             assert!(last_frame.contains(DRAINING), "{last_frame}");
         }
