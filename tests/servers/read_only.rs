@@ -279,6 +279,31 @@ async fn a_feed_is_served_as_far_as_it_is_collected_and_says_when_it_may_lack_ch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_timers_of_a_feed_are_listed_as_far_as_it_is_collected() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = || ServerOptions::on_folder(folder.path());
+    let [writer] = start([options().flag("--sweep-interval-ms", "0")]).await;
+    writer.stream("s").await;
+    let feed = format!("/v1/basins/{BASIN}/feed");
+    let config = json!({"retention_policy": {"infinite": {}}});
+    send(&writer, "PUT", &feed, config).await.is(200);
+    let subscription = format!("/v1/basins/{BASIN}/subscriptions/p");
+    let settings = json!({"url": "http://127.0.0.1:1/", "when": "due"});
+    send(&writer, "PUT", &subscription, settings).await.is(201);
+    let timer = json!({"events": [{"type": "Due", "due_at": "2200-01-01T00:00:00Z"}]});
+    let appended = send(&writer, "POST", "/v1/streams/s/events", timer).await;
+    appended.is(200);
+
+    let timers = format!("{subscription}/timers");
+    let reader = join(options().read_only()).await;
+    for client in [&writer, &reader] {
+        let page = send(client, "GET", &timers, Value::Null).await.is(200);
+        assert_eq!(page.json()["timers"][0]["type"], "Due");
+    }
+    stop(reader.server);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_of_events_is_warned_when_changes_stay_uncollected() {
     let folder = tempfile::tempdir().unwrap();
     let options = || ServerOptions::on_folder(folder.path());

@@ -156,7 +156,7 @@ impl Management<'_> {
             return Ok(None);
         }
         let source = self.named_source(container, settings).await?;
-        timers::stream_to_index(&source, settings).await
+        timers::stream_to_index(&source.collected().await?, settings).await
     }
 
     /// Opens the feed or stream that stored or saved settings follow. Fails if a feed has taken the name of their
@@ -286,8 +286,7 @@ impl Management<'_> {
         cursor: Option<&str>,
         size: PageSize,
     ) -> Result<timers::TimerPage> {
-        let source = self.subscriptions.source_of(&doc).await?;
-        let source = source.ok_or_else(|| Error::NotFound(doc.name.clone()))?;
+        let source = self.subscriptions.collected_source(&doc).await?;
         let positions = Positions(&source);
         let history = positions.history()?;
         positions.check(&mut doc).await?;

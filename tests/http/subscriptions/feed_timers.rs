@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::restores::{restore, save};
 use super::timers::{HOUR, Timers};
-use super::{assert_has, column, wait};
+use super::{Setup, assert_has, column, wait};
 use crate::fake_store::Fault;
 
 const FEED: &str = "/v1/basins/test-basin/feed";
@@ -48,6 +48,63 @@ async fn the_timers_of_all_streams_are_listed_and_sent_by_their_times() {
         assert_eq!(column(&batches, "events"), json!([[listed[index]]]));
     }
     assert_eq!(timers.leat.sweep().await, 0);
+}
+
+/// A process on the same store that has not read the feed, and that delivers nothing, like a new function.
+fn new_process(timers: &Timers) -> Setup {
+    let leat = Setup::on(timers.leat.faults.clone());
+    leat.stop.send_replace(true);
+    leat
+}
+
+async fn listed_positions(leat: &Setup) -> Value {
+    column(&leat.show("s/timers").await["timers"], "position")
+}
+
+#[apply(simulated_test!)]
+async fn a_process_that_has_not_read_the_feed_lists_its_timers() {
+    let timers = subscribed("ok", json!({"types": ["t"]})).await;
+    timers.append("t", &[HOUR]).await;
+    timers.stop_server().await;
+    assert_eq!(listed_positions(&new_process(&timers)).await, json!([0]));
+}
+
+#[apply(simulated_test!)]
+async fn a_process_that_has_not_read_the_feed_subscribes_to_its_timers() {
+    let timers = subscribed("ok", json!({"types": ["t"]})).await;
+    timers.stop_server().await;
+    for status in [201, 200] {
+        let leat = new_process(&timers);
+        let settings = json!({"url": "ok", "when": "due"});
+        leat.of_basin("PUT", "other", settings).await.is(status);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_list_has_the_timers_that_no_delivery_has_collected() {
+    let timers = subscribed("ok", json!({"types": ["t"]})).await;
+    timers.leat.change(json!({"paused": true})).await;
+    timers.stop_server().await;
+    timers.append("t", &[HOUR]).await;
+    assert_eq!(listed_positions(&timers.leat).await, json!([0]));
+}
+
+#[apply(simulated_test!)]
+async fn a_blocked_feed_lists_the_timers_that_it_has() {
+    let timers = subscribed("ok", json!({"types": ["t"]})).await;
+    let leat = &timers.leat;
+    timers.append("t", &[HOUR]).await;
+    assert_eq!(leat.show("s").await["tail"], 1);
+    timers.stop_server().await;
+    leat.faults
+        .inject(Operation::GetRange, "data/", usize::MAX, Fault::Refused);
+    let large = "x".repeat(100_000);
+    leat.client.append_bodies("b", &[&large]).await;
+    let other = new_process(&timers);
+    for process in [&other, leat] {
+        assert_eq!(listed_positions(process).await, json!([0]));
+    }
+    assert_has(&other.show("s").await, json!({"status": "failed"}));
 }
 
 #[apply(simulated_test!)]

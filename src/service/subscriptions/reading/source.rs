@@ -36,6 +36,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Opens the feed or stream of a topic. A feed's manifest is not loaded, which spares each delivery a GET. So collect
+    /// or refresh it before you use its [version](Source::version).
     pub(crate) async fn open(subscriptions: &Subscriptions, topic: &Topic) -> Result<Option<Self>> {
         let began_ms = subscriptions.context.now_ms();
         let new = |stream, id, feed| Self {
