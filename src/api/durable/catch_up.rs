@@ -109,7 +109,8 @@ impl CatchUp<'_> {
         let known = headers::tags(self.headers, &header::IF_NONE_MATCH);
         let is_unchanged = is_cacheable && known.is_some_and(|tags| tags.contains(&tag));
         let response = if is_unchanged {
-            ResponseBuilder::empty(StatusCode::NOT_MODIFIED)
+            // A function labels a response that has no type, and a cache would give that label to its page.
+            ResponseBuilder::empty(StatusCode::NOT_MODIFIED).content_type(&properties.content_type)
         } else {
             ResponseBuilder::with_body(&properties.content_type, content.body)
         };

@@ -175,7 +175,7 @@ pub(crate) async fn append(
     content::check_messages(&access, content_type.as_ref(), &body).await?;
     let only_closes = body.is_empty();
     let append = Append {
-        content_type,
+        content_type: content_type.clone(),
         body,
         producer: producer.clone(),
         writer_seq,
@@ -195,7 +195,12 @@ pub(crate) async fn append(
         Outcome::Duplicate { epoch, seq } => (epoch, seq),
         _ => (producer.epoch, producer.seq),
     });
-    Ok(ResponseBuilder::empty(code)
+    // A function labels a response that has no type, and some clients send that label with their next append.
+    let response = match &content_type {
+        Some(content_type) => ResponseBuilder::empty(code).content_type(content_type),
+        None => ResponseBuilder::empty(code),
+    };
+    Ok(response
         .next_offset(appended.tag.tail)
         .incarnation(appended.tag.incarnation)
         .header(header::ETAG, position::state_tag(&appended.tag))

@@ -52,6 +52,34 @@ fn by(call: Call, epoch: u64, seq: u64) -> Call {
         .header("producer-seq", &seq.to_string())
 }
 
+/// Gateways label a response without a type, and clients and caches take that label for the type of the stream.
+#[tokio::test]
+async fn the_response_to_an_append_has_the_type_of_the_stream() {
+    let (client, path) = stream().await;
+    let produced = || by(client.add(&path, "b"), 0, 0);
+    for (append, status) in [
+        (client.add(&path, "a"), 204),
+        (produced(), 200),
+        (produced(), 204),
+        (client.add(&path, "c").header(CLOSED, "true"), 204),
+    ] {
+        let answer = append.send().await.is(status);
+        assert_eq!(answer.header("content-type"), "text/plain");
+    }
+}
+
+#[tokio::test]
+async fn a_304_has_the_type_of_the_stream() {
+    let (client, path) = stream().await;
+    client.add(&path, "a").send().await.is(204);
+    for method in ["HEAD", "GET"] {
+        let tag = client.root(method, &path).send().await.header("etag");
+        let again = client.root(method, &path).header("if-none-match", &tag);
+        let answer = again.send().await.is(304);
+        assert_eq!(answer.header("content-type"), "text/plain", "{method}");
+    }
+}
+
 #[tokio::test]
 async fn buckets_are_created_listed_and_deleted_when_empty() {
     let (client, bucket) = bucket().await;
