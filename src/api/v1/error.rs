@@ -17,6 +17,7 @@ use crate::api::http::request::uri::BadQuery;
 use crate::api::http::respond::{json_bytes, to_json};
 use crate::service::{DurableError, ServiceError};
 use crate::types::event::Declined;
+use crate::types::limits::ESCAPES_ADVICE;
 use crate::types::record::StreamPosition;
 
 /// Result of a handler.
@@ -102,6 +103,9 @@ impl Error {
     /// The error for a body that could not be read. `malformed` is the code for a corrupt body.
     pub(crate) fn from_body(error: &BodyError, malformed: Code) -> Self {
         let code = match error {
+            BodyError::TooLarge(_) if malformed == Code::BadJson => {
+                return Self::invalid(format!("{error}; in JSON, {ESCAPES_ADVICE}"));
+            }
             BodyError::TooLarge(_) => Code::Invalid,
             BodyError::TimedOut => Code::RequestTimeout,
             BodyError::OutOfMemory(_) => return Self::out_of_memory(),

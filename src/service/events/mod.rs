@@ -48,6 +48,7 @@ use crate::types::event::{
 };
 use crate::types::feed::FeedConfig;
 use crate::types::id::Incarnation;
+use crate::types::limits::ESCAPES_ADVICE;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::overload::SLOW_ID_SEARCH;
 use crate::types::query::{Pattern, Query};
@@ -605,7 +606,9 @@ fn to_input(
             .map_err(|Invalid(why)| Invalid(format!("event {index}: {why}")))?;
         records.push(record);
     }
+    // Only the size can be wrong here, and `data` is stored as it was written.
     AppendInput::new(records, None, None)
+        .map_err(|Invalid(why)| Invalid(format!("{why}; in `data`, {ESCAPES_ADVICE}")))
 }
 
 /// Whether the stream's event index is incomplete, so that searches must still read many records.

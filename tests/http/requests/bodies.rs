@@ -126,6 +126,35 @@ async fn bodies_over_2_mib_are_refused_before_and_after_decompression() {
 }
 
 #[tokio::test]
+async fn the_error_for_long_json_says_that_escapes_count() {
+    let client = Client::with_stream("s").await;
+    let text = |letters| "я".repeat(letters);
+    let of_records = json!({"records": vec![json!({"body": text(375)}); 1_000]});
+    let of_events = |count, letters| json!({"events": vec![json!({"type": "noted", "data": text(letters)}); count]});
+    for (path, batch) in [
+        ("/streams/s/records", of_records),
+        ("/streams/s/events", of_events(1_000, 375)),
+        // These bodies have less than 2 MiB, but events are stored with their escapes.
+        ("/streams/s/events", of_events(1_000, 250)),
+        ("/streams/s/events", of_events(1, 250_000)),
+    ] {
+        let escaped = batch.to_string().replace('я', "\\u044f");
+        let post = client.post(path).header("content-type", "application/json");
+        let mut answer = post.body(escaped).send().await;
+        for part in ["escapes", "UTF-8", "smaller batches"] {
+            answer = answer.refused(422, "invalid", part);
+        }
+        client.post(path).json(&batch).send().await.is(200);
+    }
+
+    let post = client.post(&records("s"));
+    let proto = post.header("content-type", "application/protobuf");
+    let answer = proto.body(vec![0; BODY_BYTES_MAX + 1]).send().await;
+    let text = answer.refused(422, "invalid", "2097152").text();
+    assert!(!text.contains("escapes"), "{text}");
+}
+
+#[tokio::test]
 async fn a_body_that_does_not_match_its_content_encoding_is_refused() {
     let client = Client::with_stream("s").await;
     let whole = gzip(&padded(100));
