@@ -1303,7 +1303,7 @@ paths:
         once, but one that is appended meanwhile may be missing.
 
         The list includes overdue, failing and erased timers, and those that were appended during a pause. It lacks parked, trimmed and
-        lost timers, which the status reports, and events without a due time.
+        lost timers, which the status reports, those that a blocked feed cannot collect, and events without a due time.
       tags: [Subscriptions]
       parameters:
         - { name: cursor, in: query, description: The `cursor` of the previous page, schema: { type: string } }
@@ -3440,7 +3440,7 @@ components:
       required: [indexed_to, tail, is_complete, last_bare_reference]
       properties:
         indexed_to: { type: integer, format: int64, description: The index has all events before this position }
-        tail: { type: integer, format: int64, description: Position of the next event }
+        tail: { type: integer, format: int64, description: 'Position of the next event. In a feed, it counts only the collected events' }
         is_complete: { type: boolean }
         last_bare_reference:
           description: In a feed, the last `reference` without type, tags and id
