@@ -6,35 +6,42 @@ use std::process::Output;
 use serde_json::{Value, json};
 
 use crate::support::client::Client;
-use crate::support::server::{Server, without_settings};
+use crate::support::server::{Server, ServerOptions, without_settings};
 use crate::sweep_and_inspect::{files, text};
 use crate::transfer::Folder;
 
 const MANUAL: &str = include_str!("../../docs/repair.md");
 const HEADING: &str = "Restore a stream of a feed";
 const RESTORE: &str = "restore --from ./leat-backup demo-basin orders";
+const TOKEN: &str = "root-token-of-this-test";
+/// Disarms the line of a trim, as the manual says.
+const EDIT_TRIM: &str = r#"sed -E '/"trim"/s/"body":"[^"]*"/"body":"AAAAAAAAAAA="/' newer.jsonl > edited && mv edited newer.jsonl"#;
 
 /// The blocks of commands in the section.
 struct Steps {
     restore_to_scratch: &'static str,
-    export_stream: &'static str,
     export_feed: &'static str,
+    export_stream: &'static str,
     replace: &'static str,
     clean_up: &'static str,
 }
 
-fn steps() -> Steps {
-    let (_, rest) = MANUAL.split_once(&format!("## {HEADING}\n")).unwrap();
+fn blocks_under(heading: &str) -> Vec<&'static str> {
+    let (_, rest) = MANUAL.split_once(&format!("## {heading}\n")).unwrap();
     let (section, _) = rest.split_once("\n## ").unwrap();
     let blocks = section.split("```sh\n").skip(1);
-    let blocks: Vec<_> = blocks
+    blocks
         .map(|block| block.split_once("```").unwrap().0)
-        .collect();
+        .collect()
+}
+
+fn steps() -> Steps {
+    let blocks = blocks_under(HEADING);
     assert_eq!(blocks.len(), 5);
     Steps {
         restore_to_scratch: blocks[0],
-        export_stream: blocks[1],
-        export_feed: blocks[2],
+        export_feed: blocks[1],
+        export_stream: blocks[2],
         replace: blocks[3],
         clean_up: blocks[4],
     }
@@ -50,12 +57,20 @@ struct Shop {
 
 impl Shop {
     async fn with_feed(settings: Value) -> Self {
+        Self::with(json!({}), settings).await
+    }
+
+    async fn with(stream_config: Value, feed_settings: Value) -> Self {
         let folder = Folder::new();
-        let server = folder.serve();
-        let client = Client::on(&server, "demo-basin");
-        let config = json!({"create_stream_on_append": true});
+        let server = ServerOptions::on_folder(&folder.0.path().join("leat-data"))
+            .variables(&[("LEAT_ROOT_TOKEN".to_owned(), TOKEN.to_owned())])
+            .flag("--webhook-hosts", "127.0.0.1")
+            .start();
+        let client = Client::on(&server, "demo-basin").with_token(TOKEN);
+        let config =
+            json!({"create_stream_on_append": true, "default_stream_config": stream_config});
         client.create_basin(config).await;
-        let feed = client.put("/basins/demo-basin/feed").json(&settings);
+        let feed = client.put("/basins/demo-basin/feed").json(&feed_settings);
         feed.send().await.is(200);
         let mut shop = Self {
             server,
@@ -69,11 +84,7 @@ impl Shop {
         shop.book("orders", json!({"data": 1000})).await;
         shop.book("orders", json!({"data": 1, "tags": ["private"]}))
             .await;
-        let saved = shop.folder.ok("backup --to ./leat-backup", "");
-        let generation = saved.split(' ').nth(2).unwrap();
-        generation
-            .trim_end_matches(':')
-            .clone_into(&mut shop.generation);
+        shop.back_up();
         shop.book("orders", json!({"data": -300, "id": "refund"}))
             .await;
         shop.book("other", json!({"data": 9})).await;
@@ -82,6 +93,14 @@ impl Shop {
         let binary = r#"{"seq_num":4,"headers":[["dHlwZQ==","Ym9va2Vk"],["aw==","/w=="]],"headers_encoding":"base64","body":"20"}"#;
         shop.folder.ok("import demo-basin orders", binary);
         shop
+    }
+
+    fn back_up(&mut self) {
+        let saved = self.folder.ok("backup --to ./leat-backup", "");
+        let generation = saved.split(' ').nth(2).unwrap();
+        generation
+            .trim_end_matches(':')
+            .clone_into(&mut self.generation);
     }
 
     async fn book(&self, stream: &str, mut event: Value) {
@@ -121,14 +140,16 @@ impl Shop {
         }
     }
 
+    /// Runs commands as a terminal does, which goes on after a failure.
     fn try_paste(&self, commands: &str) -> Output {
         let programs = Path::new(env!("CARGO_BIN_EXE_leat")).parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         let commands = commands.replace("127.0.0.1:4437", &self.server.address);
         without_settings("bash")
-            .args(["-ec", &commands])
+            .args(["-c", &commands])
             .current_dir(&self.folder.0)
             .env("PATH", path)
+            .env("LEAT_TOKEN", TOKEN)
             .env("GENERATION", &self.generation)
             .output()
             .unwrap()
@@ -137,9 +158,19 @@ impl Shop {
     #[track_caller]
     fn paste(&self, blocks: &[&str]) {
         for commands in blocks {
-            let output = self.try_paste(commands);
+            let output = self.try_paste(&format!("set -e\n{commands}"));
             assert!(output.status.success(), "{commands}: {}", text(&output));
         }
+    }
+
+    /// Checks that commands fail, say why, and leave the stream as it is.
+    async fn assert_stops(&self, commands: &str, why: &str) {
+        let read = || self.client.get("/streams/orders/events").send();
+        let before = read().await.is(200).json();
+        let output = self.try_paste(commands);
+        let said = text(&output);
+        assert!(!output.status.success() && said.contains(why), "{said}");
+        assert_eq!(read().await.is(200).json(), before);
     }
 
     /// Appends the amount 5, and checks that the stream and its feed then have each of these amounts once.
@@ -206,10 +237,97 @@ async fn a_trimmed_stream_returns_with_the_newer_records_of_its_export() {
     let steps = steps();
     let shop = Shop::with_feed(json!({})).await;
     shop.command("trim", "\0\0\0\0\0\0\0\u{2}").await;
-    let edit = "sed s/AAAAAAAAAAI=/AAAAAAAAAAA=/ newer.jsonl > edited && mv edited newer.jsonl";
-    shop.paste(&[steps.restore_to_scratch, steps.export_stream, edit]);
+    shop.paste(&[steps.restore_to_scratch, steps.export_stream, EDIT_TRIM]);
     shop.paste(&[steps.replace, steps.clean_up]);
     shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
+async fn a_stream_that_was_trimmed_to_its_end_returns_with_the_records_of_its_feed() {
+    let steps = steps();
+    let shop = Shop::with_feed(json!({})).await;
+    shop.command("trim", "\0\0\0\0\0\0\0\u{5}").await;
+    shop.paste(&[steps.restore_to_scratch, steps.export_feed, EDIT_TRIM]);
+    shop.paste(&[steps.replace, steps.clean_up]);
+    shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
+async fn own_subscriptions_return_as_they_were_saved_and_take_their_noted_positions() {
+    let steps = steps();
+    let mut shop = Shop::with_feed(json!({})).await;
+    let [older, newer] =
+        ["older", "newer"].map(|name| format!("/basins/demo-basin/subscriptions/{name}"));
+    let settings = json!({"url": "http://127.0.0.1:1/", "stream": "orders"});
+    shop.client.put(&older).json(&settings).send().await.is(201);
+    shop.back_up();
+    shop.client.put(&newer).json(&settings).send().await.is(201);
+    let pause = shop.client.patch(&older).json(&json!({"paused": true}));
+    pause.send().await.is(200);
+    shop.book("orders", json!({"data": 7})).await;
+    let noted = json!({"position": 6});
+    shop.client.patch(&older).json(&noted).send().await.is(200);
+
+    shop.paste(&[steps.restore_to_scratch, steps.export_feed, steps.replace]);
+    shop.client.get(&newer).send().await.is(404);
+    let restored = shop.client.get(&older).send().await.is(200).json();
+    assert_eq!(restored["position"], 5);
+    let moved = shop.client.patch(&older).json(&noted).send().await;
+    assert_eq!(moved.is(200).json()["position"], 6);
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
+async fn the_steps_stop_if_the_file_is_empty() {
+    let steps = steps();
+    let shop = Shop::with_feed(json!({})).await;
+    shop.paste(&[steps.restore_to_scratch, ": > newer.jsonl"]);
+    shop.assert_stops(steps.replace, "newer.jsonl").await;
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
+async fn the_steps_stop_each_time_if_the_import_has_replaced_timestamps() {
+    let steps = steps();
+    let shop = Shop::with(json!({"timestamping": {"mode": "arrival"}}), json!({})).await;
+    shop.paste(&[steps.restore_to_scratch, steps.export_feed]);
+    for _ in 0..2 {
+        shop.assert_stops(steps.replace, "Replaced 3 timestamps")
+            .await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
+async fn the_steps_stop_if_the_sweep_fails_and_use_no_earlier_file() {
+    let steps = steps();
+    let shop = Shop::with_feed(json!({})).await;
+    shop.paste(&[steps.restore_to_scratch, steps.export_feed]);
+    shop.book("orders", json!({"data": 7})).await;
+    let failing_sweep = r#"leat() { [ "$1" != sweep ] && command leat "$@"; }"#;
+    let commands = [failing_sweep, steps.export_feed, steps.replace].join("\n");
+    shop.assert_stops(&commands, "newer.jsonl").await;
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
+async fn the_steps_stop_if_the_deletion_is_refused_and_go_on_with_the_right_token() {
+    let steps = steps();
+    let shop = Shop::with_feed(json!({})).await;
+    let with_wrong_token = |commands| format!("LEAT_TOKEN=wrong\n{commands}");
+    shop.paste(&[steps.restore_to_scratch, steps.export_feed]);
+    shop.assert_stops(&with_wrong_token(steps.replace), "401")
+        .await;
+    shop.paste(&[steps.replace, steps.clean_up]);
+    shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+
+    let export_and_delete = blocks_under("A wrong retention or trim")[1];
+    shop.assert_stops(&with_wrong_token(export_and_delete), "401")
+        .await;
+    shop.paste(&["rm newer.jsonl", export_and_delete]);
+    shop.client.read("orders", "seq_num=0").await.is(404);
 }
 
 #[tokio::test]
