@@ -171,7 +171,7 @@ export function container(kind, name, query) {
     noun: "streams",
     query,
     load: (state) => (isBucket ? loadBucket(name, state) : loadBasin(name, state)),
-    columns: ["Stream", "Records", "Size", "Retention", "Last append"],
+    columns: ["Stream", "Stored records", "Size", "Retention", "Last append"],
     row: (item) =>
       h(
         "tr",

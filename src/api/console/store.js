@@ -185,7 +185,7 @@ function figures() {
   const [batches, groups] = [rates("leat_commit_batches_sum"), rates("leat_commit_batches_count")]
   const shared = batches.map(([at, amount], index) => [at, groups[index][1] === 0 ? 0 : amount / groups[index][1]])
   return [
-    plot({ title: "Requests to the store", about: "Each is billed. Writes cost twelve times as much as reads.", value: perSecond(last(reads) + last(writes)), format: perSecond, series: [{ name: "reads", points: reads }, { name: "writes", points: writes }] }),
+    plot({ title: "Requests to the store", about: "S3 bills each. Writes cost twelve times as much as reads.", value: perSecond(last(reads) + last(writes)), format: perSecond, series: [{ name: "reads", points: reads }, { name: "writes", points: writes }] }),
     plot({ title: "Cost per day", about: "Projected from the request rate, at the prices of S3 Standard, without storage.", value: usd(cost), format: precise, series: [{ name: "US dollars", points: costs }] }),
     plot({ title: "Latency of the store", about: "Median (p50) and 99th percentile (p99) of its requests, over the last 30 seconds.", value: median.length ? `p50 ${ms(last(median))}` : "–", format: ms, series: [{ name: "p50", points: median }, { name: "p99", points: slow }] }),
     plot({ title: "Conflicts", about: "Commits that lost against another process and were retried. Many are normal if several processes write one stream.", value: percent(last(share)), format: percent, series: [{ name: "conflict rate", points: share }] }),

@@ -169,7 +169,7 @@ class StreamPage {
     const retention = config.retention_policy
     const kept = retention.age === undefined ? "until trimmed" : duration(retention.age)
     const facts = [
-      ["Records", count(tail - found.first_seq_num), `Sequence numbers ${found.first_seq_num} to ${tail - 1}`],
+      ["Stored records", count(tail - found.first_seq_num), `Sequence numbers ${found.first_seq_num} to ${tail - 1}`],
       ["Rate", `${this.rate()} / s`, "Records per second in the last ten seconds"],
       ["Size", bytes(found.stored_bytes), "Bodies and headers, with 8 bytes for each record"],
       ["Monthly cost", usd((found.stored_bytes / 2 ** 30) * GB_MONTH_USD), "Of the storage in S3 Standard, without requests"],

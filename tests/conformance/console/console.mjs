@@ -237,6 +237,7 @@ await step("a stream can be configured, fenced and trimmed", async () => {
   await fill("First record to keep", "3")
   await press("Trim", dialog)
   await seen("Records before 3 are deleted")
+  await page.locator(".facts").getByText("Stored records", { exact: true }).waitFor()
 })
 
 await step("the programs for curl, TypeScript and Python work", async () => {
