@@ -5,7 +5,7 @@
 //! | everything | `just conformance repetitions` |
 //! | one SDK of S2 | `cargo test --test conformance typescript`, or `python`, or `rust` |
 //! | Durable Streams | `cargo test --test conformance durable_streams` |
-//! | Yjs and LiveStore | `cargo test --test conformance programs::` |
+//! | Yjs, LiveStore, and the manual's samples for official clients | `cargo test --test conformance programs::` |
 //! | the page of `examples/browser` | `cargo test --test conformance browser` |
 //! | the shop in Rust | `cargo test --test conformance rust_shop` |
 //! | the other examples | `cargo test --test conformance examples` |

@@ -29,7 +29,7 @@ repeated=(
     examples::
     rust_shop::
     unsafe_stores::
-    # Yjs and LiveStore build on the clients that other tests check.
+    # Yjs, LiveStore and the manual's samples on functions build on the clients that other tests check.
     programs::
 )
 
