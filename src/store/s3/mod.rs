@@ -237,7 +237,7 @@ fn build_store(
 }
 
 fn adapter(builder: &AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Adapter, Invalid> {
-    // The two clients share credentials and connections.
+    // The two clients share credentials and connections, but each opens its own session with a directory bucket.
     let build = |retry| {
         let client = builder.clone().with_retry(retry).build();
         client
