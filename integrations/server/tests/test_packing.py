@@ -119,4 +119,4 @@ def test_the_pages_of_the_clients_show_the_install_from_their_registry(tmp_path)
     for package, command in commands.items():
         text = (tmp_path / "integrations" / package / "README.md").read_text("utf-8")
         assert text.split("```")[1] == f"sh\n{command}\n"
-        assert "HOST/OWNER" not in text
+        assert "path/to/leat" not in text
