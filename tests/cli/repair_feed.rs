@@ -280,6 +280,21 @@ async fn own_subscriptions_return_as_they_were_saved_and_take_their_noted_positi
 
 #[tokio::test]
 #[ignore = "needs curl and jq: run `just conformance`"]
+async fn the_steps_without_a_scratch_store_import_nothing_if_the_restore_fails() {
+    let blocks = blocks_under("A wrong retention or trim");
+    let mut shop = Shop::with_feed(json!({})).await;
+    shop.paste(&[blocks[1]]);
+    shop.folder.ok("sweep", "");
+    // Without its first records, the file could create the stream alone.
+    shop.paste(&["tail -n 2 newer.jsonl > rest.jsonl && mv rest.jsonl newer.jsonl"]);
+    "2000-01-01T00:00:00Z".clone_into(&mut shop.generation);
+    let output = shop.try_paste(blocks[2]);
+    assert!(!output.status.success(), "{}", text(&output));
+    shop.client.get("/streams/orders").send().await.is(404);
+}
+
+#[tokio::test]
+#[ignore = "needs curl and jq: run `just conformance`"]
 async fn the_steps_stop_if_the_file_is_empty() {
     let steps = steps();
     let shop = Shop::with_feed(json!({})).await;
