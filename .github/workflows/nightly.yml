@@ -60,7 +60,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states, producers, retention, pipelining, hints]
+        subset: [everything, streams, damage, events, erasure, erasure_and_tools, marks, states, producers, retention, pipelining, hints, many_functions]
         seeds: [15000]
         include:
           - { subset: subscriptions, seeds: 2000 }

@@ -351,6 +351,24 @@
       old: Err(unknown("the stream was deleted before the append was seen to be committed"))
       new: Ok(WaitOutcome::Passed)
 
+- name: failed-commit-ends-stored-submission
+  invariant: none
+  description: A writer whose own commit fails reports a definite error, although its submission is in the inbox.
+  test: simulation::seeds_pass_with::many_functions
+  edits:
+    - file: src/engine/append/writer/submit.rs
+      old: submission.is_refused()
+      new: 'true'
+
+- name: failed-upload-counts-as-refused
+  invariant: none
+  description: A submission whose upload has failed counts as refused, although an attempt may have stored it.
+  test: many_writers::inbox::a_refusal_is_not_definite_if_an_earlier_attempt_may_have_stored_the_submission
+  edits:
+    - file: src/engine/contention/submission.rs
+      old: 'matches!(written, Err(store::Error::Refused { .. }))'
+      new: written.is_err()
+
 - name: batch-of-former-incarnation
   invariant: I-18
   description: A batch enters another incarnation than the one for which it was encrypted.

@@ -1,6 +1,6 @@
 //! Lets several processes append to one stream without losing most of their races for its manifest.
 //!
-//! A few busy writers commit in turns. Among more, a group of batches that cannot win a race is uploaded into the inbox of
+//! A few writers commit in turns. Among more, a group of batches that cannot win a race is uploaded into the inbox of
 //! its stream, as a submission, and some process commits all submissions together. `storage/format/inbox.rs` explains when a
 //! submission counts, and `docs/design/many-writers.md` has the whole design.
 //!
@@ -8,6 +8,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `pace` | whether the writer of this process is busy or occasional |
 //! | `policy` | whether a group takes a turn or uses the inbox, and how long it waits there |
 //! | `signature`, `turns`, `turn_timer` | who writes the stream, whose turn it is, and the wait for that turn |
 //! | `submission`, `commit_timer` | a submission of this process, and when this process commits it itself |
@@ -16,6 +17,7 @@
 
 mod commit_timer;
 mod inbox;
+mod pace;
 mod policy;
 mod signature;
 mod submission;
@@ -24,6 +26,7 @@ mod turns;
 mod yield_reader;
 
 pub(super) use inbox::{InboxReader, ListedSubmission, LoadedSubmission, SubmissionId};
+pub(super) use pace::Callers;
 pub(super) use policy::{Contention, InboxUse};
 pub(super) use submission::{Submission, WaitOutcome};
 pub(super) use turn_timer::{wait_for_turn, writers_ahead};

@@ -7,10 +7,10 @@
 //! A signature can be wrong: two writers may draw the same number, and one random id in 128 looks signed. So only
 //! waiting times may depend on it.
 
-/// Last byte of an id whose writer is busy.
-const BUSY: u8 = 0xb1;
+/// Last byte of an id whose writer asks for turns.
+const WANTS_TURNS: u8 = 0xb1;
 /// Last byte of any other signed id.
-const NOT_BUSY: u8 = 0xb0;
+const WANTS_NO_TURNS: u8 = 0xb0;
 
 /// A random number that names the writer of one stream in one process. Turns go by ascending number.
 pub(super) type WriterId = u16;
@@ -20,23 +20,27 @@ pub(super) type WriterId = u16;
 pub(super) struct Signature {
     pub(super) writer: WriterId,
     /// Whether the writer asks the others to leave it a turn.
-    pub(super) is_busy: bool,
+    pub(super) wants_turns: bool,
 }
 
 impl Signature {
     /// Reads the signature of an id. Lone writers, the sweeper and earlier releases do not sign theirs.
     pub(super) fn of(id: &[u8]) -> Option<Self> {
         let [high, low, state] = *id.last_chunk()?;
-        matches!(state, BUSY | NOT_BUSY).then_some(Self {
+        matches!(state, WANTS_TURNS | WANTS_NO_TURNS).then_some(Self {
             writer: WriterId::from_be_bytes([high, low]),
-            is_busy: state == BUSY,
+            wants_turns: state == WANTS_TURNS,
         })
     }
 
     /// Overwrites the end of a random id. The inbox is listed in the order of ids, so their start must stay random.
     pub(super) fn sign<const BYTES: usize>(self, mut id: [u8; BYTES]) -> [u8; BYTES] {
         let [high, low] = self.writer.to_be_bytes();
-        let state = if self.is_busy { BUSY } else { NOT_BUSY };
+        let state = if self.wants_turns {
+            WANTS_TURNS
+        } else {
+            WANTS_NO_TURNS
+        };
         if let Some(end) = id.last_chunk_mut() {
             *end = [high, low, state];
         }
@@ -51,10 +55,10 @@ mod tests {
     #[test]
     fn a_signature_is_read_back_and_leaves_the_rest_of_an_id() {
         assert_eq!(Signature::of(&[7; 12]), None);
-        for is_busy in [false, true] {
+        for wants_turns in [false, true] {
             let signature = Signature {
                 writer: 0x1234,
-                is_busy,
+                wants_turns,
             };
             let id = signature.sign([7; 12]);
             assert_eq!(Signature::of(&id), Some(signature));

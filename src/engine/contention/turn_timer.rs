@@ -7,9 +7,17 @@
 use std::time::Duration;
 
 use crate::engine::Shared;
+use crate::engine::contention::pace::Pace;
 use crate::engine::contention::policy::Contention;
 use crate::engine::versions::Versions;
 use crate::types::time::{Deadline, monotonic};
+
+/// Time without a commit after which a writer skips the one before it, in durations of a PUT.
+const SILENCE_PUTS: f64 = 1.75;
+/// Replaces [`SILENCE_PUTS`] for a writer that hardly ever pauses.
+const SATURATED_SILENCE_PUTS: f64 = 3.0;
+/// Additional silence for each further writer that is skipped, in durations of a PUT.
+const STAGGER_PUTS: f64 = 0.75;
 
 /// Waits for the turn of this process if the writers of the stream take turns, and notes in `contention` that it has come.
 /// `deadline` is the earliest one of the queued batches. Most of its time is left for their commit.
@@ -36,8 +44,7 @@ fn suits_turns(versions: &Versions, contention: &Contention) -> bool {
     let Some(known) = versions.known() else {
         return false;
     };
-    let writers =
-        contention.count_writers(&known.doc, clock.now_ms(), versions.latency().estimate());
+    let writers = contention.count_writers(&known.doc, clock.now_ms());
     let inline_max = options.manifest_limits.inline_bytes_max;
     versions.own_journal().is_none()
         && options.conflicts_before_inbox > 0
@@ -47,11 +54,7 @@ fn suits_turns(versions: &Versions, contention: &Contention) -> bool {
 /// The number of writers whose turns come first in the known version, or `None` if this process takes no turns.
 pub(crate) fn writers_ahead(versions: &Versions, contention: &Contention) -> Option<usize> {
     let known = versions.known_live().ok()?;
-    contention.writers_ahead(
-        &known.doc,
-        versions.shared.clock.now_ms(),
-        versions.latency().estimate(),
-    )
+    contention.writers_ahead(&known.doc, versions.shared.clock.now_ms())
 }
 
 /// Returns `None` as soon as a version shows that this process takes no turns, or if the stream cannot be loaded.
@@ -66,12 +69,9 @@ async fn wait(versions: &Versions, contention: &mut Contention) -> Option<()> {
     // The silence may have begun while this writer was idle. The last commit ended about a PUT after its arrival time.
     let arrival_ms = versions.known()?.doc.log.last_arrival_ms;
     let age = Duration::from_millis(versions.shared.clock.now_ms().saturating_sub(arrival_ms));
-    let silence = age.saturating_sub(put).min(contention.pause());
-    let mut skip_at = monotonic()
-        + contention
-            .turns
-            .silence_max(ahead, put)
-            .saturating_sub(silence);
+    let silence = age.saturating_sub(put).min(contention.pace.pause());
+    let mut skip_at =
+        monotonic() + silence_max(&contention.pace, ahead, put).saturating_sub(silence);
     while monotonic() < skip_at {
         let delay = if ahead > 1 { put / 4 } else { put / 16 };
         // A GET may finish after the silence has ended, because cancelling it would close its connection.
@@ -90,9 +90,24 @@ async fn wait(versions: &Versions, contention: &mut Contention) -> Option<()> {
             break;
         }
         ahead = still_ahead;
-        skip_at = monotonic() + contention.turns.silence_max(ahead, put);
+        skip_at = monotonic() + silence_max(&contention.pace, ahead, put);
     }
     Some(())
+}
+
+/// The time without a commit after which a writer skips the writers ahead of it. A turn usually takes little more than a
+/// PUT. The times are staggered, so that the waiting writers do not all commit at once.
+fn silence_max(pace: &Pace, writers_ahead: usize, put: Duration) -> Duration {
+    let Some(further) = writers_ahead.checked_sub(1) else {
+        return Duration::ZERO;
+    };
+    // If this writer always has batches, the others probably do too, and a silent one is late rather than idle.
+    let puts = if pace.mean_pause() < put / 4 {
+        SATURATED_SILENCE_PUTS
+    } else {
+        SILENCE_PUTS
+    };
+    put.mul_f64(puts + STAGGER_PUTS * further as f64)
 }
 
 /// Loads the manifest after `delay`, unless a reader in this process finds a new version first.

@@ -1,6 +1,6 @@
 //! Reads the yield requests that slower processes leave for a busy writer.
 //!
-//! A writer that wins every race never learns from its commits that others wait. So while it is busy, it polls the stream's
+//! A writer that wins every race never learns from its commits that others wait. So while it keeps committing, it polls the stream's
 //! [`YieldRequest`] in the background. A read that fails is ignored, and so is an old yield request, whose sender no longer waits.
 
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::types::time::monotonic;
 /// Age at which the first yield request that a writer reads counts as a leftover. Later yield requests are recognised by their ETag.
 const IGNORED_AFTER_MS: u64 = 3_000;
 
-/// A writer is busy if it commits again within this time.
-const BUSY: Duration = Duration::from_secs(1);
-/// Time between two reads of the yield request by a busy writer.
+/// A writer reads yield requests if it commits again within this time.
+const ACTIVE: Duration = Duration::from_secs(1);
+/// Time between two reads of the yield request.
 const READ_EVERY: Duration = Duration::from_millis(200);
 
 /// Fetches the object unless its ETag is still `last`. Returns its ETag, and its yield request if that is recent and valid.
@@ -59,7 +59,7 @@ pub(crate) struct YieldReader {
     /// ETag of the object at the last read, so that each yield request is followed once.
     seen: Option<ETag>,
     reading: Option<ReadTask>,
-    /// Time of the last read, or since when the writer has been busy.
+    /// Time of the last read, or since when the writer has kept committing.
     read_at: Option<Instant>,
     committed_at: Option<Instant>,
 }
@@ -70,14 +70,14 @@ impl YieldReader {
         self.committed_at = Some(monotonic());
     }
 
-    /// While the writer is busy, reads new yield requests now and then. The read runs beside a commit, because the answer of a function
+    /// While the writer keeps committing, reads new yield requests now and then. The read runs beside a commit, because the answer of a function
     /// would wait for one that follows it.
-    pub(crate) fn read_if_busy(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
+    pub(crate) fn read_if_active(&mut self, shared: &Arc<Shared>, manifest: &Manifest) {
         let now = monotonic();
         let is_older = |at: Option<Instant>, than| {
             at.is_none_or(|at| now.saturating_duration_since(at) >= than)
         };
-        if is_older(self.committed_at, BUSY) {
+        if is_older(self.committed_at, ACTIVE) {
             self.read_at = Some(now);
         }
         if self.reading.is_none() && is_older(self.read_at, READ_EVERY) {
@@ -103,6 +103,6 @@ impl YieldReader {
         self.seen = Some(seen);
         let request = request?;
         let age = monotonic().saturating_duration_since(self.read_at?);
-        (age < BUSY).then_some(request)
+        (age < ACTIVE).then_some(request)
     }
 }

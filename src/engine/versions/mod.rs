@@ -68,7 +68,7 @@ use crate::storage::key;
 use crate::store::{self, OUTAGE_WAIT, Operation, SharedWork, Trouble, watched};
 use crate::types::id::StreamHash;
 use crate::types::owner_hint::OwnerHint;
-use crate::types::time::Deadline;
+use crate::types::time::{Deadline, monotonic};
 
 /// Versions that a load tries while the stream changes.
 const VERSIONS_MAX: usize = 16;
@@ -95,6 +95,8 @@ pub(crate) struct Versions {
     committing: Mutex<()>,
     /// Whether this process has committed the stream, and has seen no append of another process since.
     is_last_writer: AtomicBool,
+    /// Duration of the last load of the manifest.
+    load_time: parking_lot::Mutex<Duration>,
     /// For the task of a load, which can outlive its first caller.
     this: Weak<Self>,
 }
@@ -104,7 +106,7 @@ impl Versions {
         let hash = identity.hash();
         let newest = Newest::new(on_resize);
         let journal = StreamJournal::new(shared.clone(), hash);
-        let (copies, spare, loads, committing, is_last_writer) = Default::default();
+        let (copies, spare, loads, committing, is_last_writer, load_time) = Default::default();
         Arc::new_cyclic(|this| Self {
             shared,
             identity,
@@ -116,6 +118,7 @@ impl Versions {
             loads,
             committing,
             is_last_writer,
+            load_time,
             this: this.clone(),
         })
     }
@@ -200,6 +203,16 @@ impl Versions {
         self.shared
             .places
             .latency(self.shared.places.of_appends(&config))
+    }
+
+    /// The duration of a PUT by which a submission waits: the [estimate](Self::latency), or the last load if that took longer.
+    ///
+    /// The estimate learns only from the successful commits of this process. A new function has none, and would be too
+    /// impatient for a slow store. A load that was throttled or frozen says little, so its duration is capped.
+    pub(crate) fn put_time(&self) -> Duration {
+        let load_time = *self.load_time.lock();
+        let capped = load_time.min(self.shared.options.write_timeout / 8);
+        self.latency().estimate().max(capped)
     }
 
     /// Whether an append to this version writes it to another store.
@@ -403,7 +416,9 @@ impl Versions {
                 last.as_ref().map(|last| &last.etag),
             )
         };
+        let sent = monotonic();
         let loaded: Reloaded<Manifest> = hedged(self.shared.latency.hedge_after(), read).await?;
+        *self.load_time.lock() = monotonic().saturating_duration_since(sent);
         count_cache("manifest", matches!(loaded, Reloaded::Unchanged));
         let Reloaded::Current(found) = loaded else {
             return Ok(last);

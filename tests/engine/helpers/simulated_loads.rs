@@ -45,6 +45,22 @@ pub(crate) fn simulate_with_seed<T>(
     })
 }
 
+/// The results of a load with five seeds. A single seed may be lucky or unlucky, so tests of loads judge their medians.
+#[derive(Debug)]
+pub(crate) struct FiveSeeds<M>(pub(crate) [M; 5]);
+
+impl<M> FiveSeeds<M> {
+    pub(crate) fn measure(with_seed: impl Fn(u64) -> M) -> Self {
+        Self([1, 2, 3, 4, 5].map(with_seed))
+    }
+
+    pub(crate) fn median<T: Copy + PartialOrd>(&self, figure: impl Fn(&M) -> T) -> T {
+        let mut figures = self.0.each_ref().map(figure);
+        figures.sort_by(|a, b| a.partial_cmp(b).expect("a number"));
+        figures[2]
+    }
+}
+
 pub(crate) async fn server(cluster: &Cluster) -> Arc<Process> {
     let options = engine::Options {
         journal: Some(JournalOptions::default()),

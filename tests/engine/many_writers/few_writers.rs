@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::helpers::cluster::{Cluster, Process, basin, name, target};
 use crate::helpers::fake_store::Faulty;
 use crate::helpers::fake_store::latencies::STANDARD;
-use crate::helpers::simulated_loads::{simulate, simulate_with_seed};
+use crate::helpers::simulated_loads::{FiveSeeds, simulate, simulate_with_seed};
 
 /// Time in which the processes find each other, before a measurement begins.
 const WARM_UP: Duration = Duration::from_secs(4);
@@ -153,8 +153,8 @@ fn percentile(sorted: &[u128], percent: usize) -> u128 {
     sorted[(sorted.len() - 1) * percent / 100]
 }
 
-fn measure(load: Load) -> Measured {
-    simulate(STANDARD, async |cluster| {
+fn measure(load: Load, seed: u64) -> Measured {
+    simulate_with_seed(seed, STANDARD, async |cluster| {
         let shop = Shop::open(&cluster, load.processes).await;
         shop.sell(load.commands_per_sec, WARM_UP).await;
         let delays = shop.open_pages(load.pages);
@@ -234,14 +234,19 @@ fn inbox_puts(processes: &[Arc<Process>]) -> usize {
 fn a_few_processes_with_many_requests_take_turns() {
     for (processes, p50_ms_max, p99_ms_max, dollars_max) in [(2, 156, 400, 1.9), (4, 225, 500, 2.5)]
     {
-        let m = measure(Load {
+        let load = Load {
             processes,
             commands_per_sec: 100.0,
             pages: 0,
             secs: 5,
-        });
-        assert!(m.p50_ms <= p50_ms_max && m.p99_ms <= p99_ms_max, "{m:?}");
-        assert!(m.dollars_per_million <= dollars_max, "{m:?}");
+        };
+        let runs = FiveSeeds::measure(|seed| measure(load, seed));
+        assert!(runs.median(|m| m.p50_ms) <= p50_ms_max, "{runs:?}");
+        assert!(runs.median(|m| m.p99_ms) <= p99_ms_max, "{runs:?}");
+        assert!(
+            runs.median(|m| m.dollars_per_million) <= dollars_max,
+            "{runs:?}"
+        );
     }
 }
 
@@ -362,12 +367,13 @@ fn measure_few_writers() {
         (8, 100.0, 0, 20),
         (4, 100.0, 100, 10),
     ] {
-        let m = measure(Load {
+        let load = Load {
             processes,
             commands_per_sec,
             pages,
             secs,
-        });
+        };
+        let m = measure(load, 1);
         println!(
             "{processes:9} {commands_per_sec:11} {pages:6} {:4} / {:6} {:8} {:13.2} {:5.2} {:10.2}",
             m.p50_ms,

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use crate::helpers::cluster::{Process, target};
 use crate::helpers::fake_store::latencies::{OF_COSTS, STANDARD};
-use crate::helpers::simulated_loads::simulate;
+use crate::helpers::simulated_loads::{FiveSeeds, simulate, simulate_with_seed};
 
 /// Prices of a function of 512 MB.
 const DOLLARS_PER_CALL: f64 = 0.2e-6;
@@ -76,8 +76,8 @@ async fn append(process: &Process, number: usize, head: Option<u64>) {
     appended.expect("answered").expect("stored");
 }
 
-fn measure(count: usize, per_sec: f64, commands: usize) -> Measured {
-    simulate(OF_COSTS, async |cluster| {
+fn measure(count: usize, per_sec: f64, commands: usize, seed: u64) -> Measured {
+    simulate_with_seed(seed, OF_COSTS, async |cluster| {
         let first = cluster.process_with_basin().await;
         append(&first, commands, None).await;
         let functions = Arc::new(Functions {
@@ -113,10 +113,10 @@ fn measure(count: usize, per_sec: f64, commands: usize) -> Measured {
 /// If they stay in the inbox once they have met, a million commands cost $15.
 #[test]
 fn occasional_writers_leave_the_inbox_again() {
-    let measured = measure(8, 5.0, 400);
+    let runs = FiveSeeds::measure(|seed| measure(8, 5.0, 400, seed));
     assert!(
-        measured.dollars_per_million < 12.0 && measured.p50_ms < 170,
-        "{measured:?}"
+        runs.median(|m| m.dollars_per_million) < 12.0 && runs.median(|m| m.p50_ms) < 170,
+        "{runs:?}"
     );
 }
 

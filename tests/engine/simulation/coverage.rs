@@ -1,9 +1,10 @@
-//! Counts how often seeds reach shared commits and hints.
+//! Counts how often seeds reach shared commits, hints and the inbox.
 //!
-//! Both need a narrow course of events, so a change of the tuning could keep all seeds from reaching them. The seeds would
+//! Each needs a narrow course of events, so a change of the tuning could keep all seeds from reaching it. The seeds would
 //! then still pass.
 
 use std::collections::HashMap;
+use std::ops::AddAssign;
 
 use leat::storage::format::manifest::Manifest;
 use leat::store::ETag;
@@ -20,6 +21,25 @@ pub(super) struct Coverage {
     pub(super) during_erasure: usize,
     /// The hints that followers have received.
     pub(super) hints: usize,
+    pub(super) inbox: InboxCoverage,
+}
+
+/// The uploads of submissions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct InboxCoverage {
+    pub(super) submissions: usize,
+    /// Uploads by a new process that has loaded the manifest once, and has not tried to commit.
+    pub(super) after_first_load: usize,
+    /// Uploads that the store has refused.
+    pub(super) refused: usize,
+}
+
+impl AddAssign for InboxCoverage {
+    fn add_assign(&mut self, other: Self) {
+        self.submissions += other.submissions;
+        self.after_first_load += other.after_first_load;
+        self.refused += other.refused;
+    }
 }
 
 /// One PUT of a shared commit.

@@ -456,6 +456,49 @@ pub(super) fn hints() -> Plan {
     plan
 }
 
+/// Eight functions write one stream at random times, and meet in its inbox. New functions keep replacing old ones.
+pub(super) fn many_functions() -> Plan {
+    let mut plan = Plan::mixed();
+    plan.roles = vec![Role::Function; 8];
+    plan.prefers_idle_processes = true;
+    plan.appends_per_stray = 1;
+    plan.conflicts_before_inbox = 2;
+    plan.creates_on_use = true;
+    plan.actions = [
+        vec![Append; 20],
+        vec![SessionOrProducer; 3],
+        vec![AppendAtTail, Read],
+        subset(&[FenceOrWriterSeq, TrimOrSnapshot, Delete]),
+    ]
+    .concat();
+    plan.streams = vec![KEPT];
+    if one_in(3) {
+        plan.streams[0] = Kind::Durable {
+            is_json: one_in(2),
+            idle_ms: None,
+        };
+        plan.actions.push(Pipeline);
+    }
+    plan.bursts = 1..3;
+    plan.calls = 40..60;
+    // An express store is six times as fast, so its appends must come closer to overlap.
+    plan.gap_ms_max = match plan.has_express_store {
+        true => 12,
+        false => pick(&[60, 100, 150]),
+    };
+    plan.pauses_ms = &[SECOND, 5 * MINUTE];
+    plan.incidents.retain(|incident| *incident != Backup);
+    plan.incidents.extend([Restart, Restart, RefusedWrites]);
+    plan.calls_per_incident = pick(&[3, 6]);
+    plan.incident_ms = one_in(2).then_some(100..1_500);
+    plan.weak_keys = pick(&["inbox/", "inbox/", "manifest/"]);
+    match fastrand::u32(..6) {
+        0 => plan.with_feeds(),
+        1 | 2 if plan.streams[0] == KEPT => with_events(plan),
+        _ => plan,
+    }
+}
+
 /// Makes the first stream one whose records can be searched. The product refuses that for encrypted streams.
 fn with_searches(mut plan: Plan) -> Plan {
     if plan.streams[0].is_durable() {

@@ -11,7 +11,7 @@
 //! | `ledger` | which records were acknowledged, removed and erased |
 //! | `model`, `linearize`, `sightings`, `reads`, `bucket`, `remains` | the checks of streams |
 //! | `feed`, `events`, `erasure`, `subscriptions`, `backup`, `damage`, `hints` | the actions and checks of one feature each |
-//! | `coverage` | how often seeds reach shared commits and hints |
+//! | `coverage` | how often seeds reach shared commits, hints and the inbox |
 
 mod backup;
 mod bucket;
@@ -166,6 +166,7 @@ subsets! {
     feed_timers,
     pipelining,
     hints,
+    many_functions,
 }
 
 /// Runs the first seeds of a subset until they have reached enough, or else all that are given.
@@ -196,6 +197,14 @@ fn seeds_reach_shared_commits_with_each_kind_of_trouble() {
 #[test]
 fn seeds_reach_followers_with_hints() {
     assert_reaches(features::hints, |reached| reached.hints >= 200);
+}
+
+#[test]
+fn seeds_reach_the_inbox_on_new_functions_and_with_refusals() {
+    assert_reaches(features::many_functions, |reached| {
+        let inbox = reached.inbox;
+        inbox.submissions >= 200 && inbox.after_first_load >= 10 && inbox.refused >= 10
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ use leat::types::time::Clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::coverage::CommitLog;
+use super::coverage::{CommitLog, InboxCoverage};
 use super::plan::{Plan, Role, millis};
 use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
@@ -47,6 +47,7 @@ pub(super) struct Network {
     pub(super) trace: Trace,
     /// It stays empty unless the seed has pipelining.
     pub(super) commits: Arc<Mutex<CommitLog>>,
+    pub(super) inbox: Mutex<InboxCoverage>,
 }
 
 impl Network {
@@ -63,6 +64,7 @@ impl Network {
             has_faults,
             trace,
             commits: Arc::default(),
+            inbox: Mutex::default(),
         }
     }
 
@@ -139,7 +141,7 @@ fn delays_ms(operation: Operation, key: &str, fault: Option<Fault>) -> (u64, u64
             fastrand::u64(1..pick(&[300, 10 * SECOND, 5 * MINUTE, LATE_MS_MAX])),
             response_ms,
         ),
-        Fault::Conflict | Fault::SentTwice => (arrival_ms, response_ms),
+        Fault::Conflict | Fault::SentTwice | Fault::Refused => (arrival_ms, response_ms),
         _ => panic!("the simulation cannot inject {fault:?}"),
     }
 }
@@ -160,10 +162,29 @@ impl Connection {
                 Fault::Unavailable
             });
         }
+        let is_read = matches!(
+            operation,
+            Operation::Get | Operation::GetRange | Operation::List
+        );
+        if !is_read && now_ms < self.host.state.lock().refused_ms {
+            return Some(Fault::Refused);
+        }
         let requests = plan.requests_per_fault / if key.contains(plan.weak_keys) { 5 } else { 1 };
         let fault = (!plan.faults.is_empty() && one_in(requests)).then(|| pick(&plan.faults));
         let is_conditional = matches!(operation, Operation::Create | Operation::Replace);
         fault.filter(|fault| is_conditional || !matches!(fault, Fault::Conflict | Fault::SentTwice))
+    }
+
+    /// Counts a request in the [`InboxCoverage`], if it uploads a submission.
+    fn count_for_coverage(&self, operation: Operation, key: &str, fault: Option<Fault>) {
+        let mut state = self.host.state.lock();
+        state.manifest_requests += u32::from(key.contains("manifest/"));
+        if operation == Operation::Put && key.contains("inbox/") && !key.ends_with("hint") {
+            let mut inbox = self.network.inbox.lock();
+            inbox.submissions += 1;
+            inbox.after_first_load += usize::from(state.manifest_requests == 1);
+            inbox.refused += usize::from(fault == Some(Fault::Refused));
+        }
     }
 
     /// Carries the conditional PUT that replaces the manifest `base` by `next`, and notes in the [`CommitLog`] what becomes of it.
@@ -206,6 +227,7 @@ impl Connection {
         let sent_ms = self.host.now_ms();
         let observe = self.clock.expect_date();
         let fault = self.choose_fault(operation, &key, sent_ms);
+        self.count_for_coverage(operation, &key, fault);
         let error = fault.and_then(|fault| request.error_of(fault));
         let (arrival_ms, response_ms) = delays_ms(operation, &key, fault);
         let is_weak = key.contains(self.network.plan.weak_keys);
@@ -221,7 +243,10 @@ impl Connection {
         let host = self.host.clone();
         let own_key = key.clone();
         let execute = move |trace: &Trace| {
-            let is_executed = !matches!(fault, Some(Fault::Unavailable | Fault::Conflict));
+            let is_executed = !matches!(
+                fault,
+                Some(Fault::Unavailable | Fault::Conflict | Fault::Refused)
+            );
             let execution = || bucket.execute(request).now_or_never().expect("in memory");
             let outcome = is_executed.then(execution);
             if let Some(outcome) = &outcome {

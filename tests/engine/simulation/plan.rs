@@ -123,6 +123,8 @@ pub(super) enum Incident {
     Congestion,
     /// Its requests for the weak keys are executed, and their responses arrive together after some seconds.
     HeldResponses,
+    /// The store refuses its writes, as it would after a change of the permissions.
+    RefusedWrites,
     ClockStep,
     Sweep,
     /// A client does this.
@@ -190,6 +192,8 @@ pub(super) struct Plan {
     pub(super) record_sizes: &'static [u32],
     /// One of so many appends goes to any process, the others to the first.
     pub(super) appends_per_stray: u32,
+    /// Whether each call goes to an idle process instead, if there is one, as on Lambda.
+    pub(super) prefers_idle_processes: bool,
     /// One of so many calls chooses its stream anew, and the others stay with the last one.
     pub(super) calls_per_choice: u32,
     /// Number of different tags.
@@ -425,6 +429,7 @@ impl Plan {
                 &[300, 1_200],
             ]),
             appends_per_stray: pick(&[1, 5, 30]),
+            prefers_idle_processes: false,
             calls_per_choice: 1,
             tags: 5,
             bursts: 2..4,
@@ -521,7 +526,7 @@ impl Plan {
         let delays = |incident| {
             matches!(
                 incident,
-                &(Freeze | CutOff | PartlyCutOff | Congestion | HeldResponses)
+                &(Freeze | CutOff | PartlyCutOff | Congestion | HeldResponses | RefusedWrites)
             )
         };
         self.faults.is_empty()

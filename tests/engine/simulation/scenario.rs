@@ -257,6 +257,9 @@ impl Scenario {
         } else {
             self.site.any_process()
         };
+        if self.plan.prefers_idle_processes {
+            process = self.site.world.any_idle_process().unwrap_or(process);
+        }
         if self.plan.has_cold_readers && matches!(job, Job::Call(Request::Read { .. })) {
             process = 1;
             self.inject(process, Incident::Restart, 0);

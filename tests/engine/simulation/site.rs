@@ -177,6 +177,7 @@ impl Site {
     pub(super) fn add_to(&self, coverage: &mut Coverage) {
         let commits = self.world.network.commits.lock();
         commits.add_to(coverage, &self.ledger.lock().erasures);
+        coverage.inbox += *self.world.network.inbox.lock();
         coverage.hints += self.hints.as_ref().map_or(0, |hints| hints.delivered);
     }
 
@@ -246,6 +247,7 @@ impl Site {
             }
             Incident::PartlyCutOff => host.state.lock().cut_off = (self.plan.weak_keys, until_ms),
             Incident::HeldResponses => host.state.lock().held_ms = until_ms,
+            Incident::RefusedWrites => host.state.lock().refused_ms = until_ms,
             Incident::Congestion => host.state.lock().congested_ms = until_ms,
             Incident::ClockStep => {
                 let max_ms = pick(&[300, 3 * SECOND, SKEW_MS_MAX - SHARED_SKEW_MS_MAX]) as i64;

@@ -87,6 +87,10 @@ pub(super) struct HostState {
     pub(super) congested_ms: u64,
     /// Their responses wait until this time.
     pub(super) held_ms: u64,
+    /// The store refuses its writes until this time.
+    pub(super) refused_ms: u64,
+    /// The number of requests that it has sent for manifests.
+    pub(super) manifest_requests: u32,
     /// Whether its commits drop the list of erased positions.
     pub(super) earlier_release: Option<super::events::Release>,
 }
@@ -286,6 +290,16 @@ impl World {
     pub(super) fn running(&self) -> impl Iterator<Item = &Process> {
         let processes = self.processes.iter();
         processes.filter(|process| process.now_ms == self.now_ms)
+    }
+
+    /// A random one of the processes that are not frozen and have no task.
+    pub(super) fn any_idle_process(&self) -> Option<usize> {
+        let is_idle = |index: &usize| {
+            let tasks = self.processes[*index].runtime.metrics().num_alive_tasks();
+            tasks == 0 && self.frozen_ms(*index) == 0
+        };
+        let idle: Vec<_> = (0..self.network.plan.roles.len()).filter(is_idle).collect();
+        fastrand::choice(idle)
     }
 
     pub(super) fn run_for(&mut self, ms: u64) {

@@ -18,6 +18,10 @@ pub(crate) struct Class {
     /// Dollars per million writes or LISTs, and per million GETs.
     prices: (f64, f64),
     uplink: Uplink,
+    /// Time that comes on top of each request, in milliseconds.
+    added_ms: f64,
+    /// The share of a PUT's duration after which the store evaluates it.
+    put_evaluated_at: f64,
 }
 
 /// The bandwidth for unconditional PUTs, such as those of chunks, in MiB a second.
@@ -39,6 +43,8 @@ pub(crate) const STANDARD: Class = Class {
     list: (30.0, 100.0),
     prices: (5.0, 0.4),
     uplink: Uplink::Unlimited,
+    added_ms: 0.0,
+    put_evaluated_at: 0.5,
 };
 /// S3 Standard with the latencies that `infra/COSTS.md` assumes.
 pub(crate) const OF_COSTS: Class = Class {
@@ -53,7 +59,7 @@ pub(crate) const EXPRESS: Class = Class {
     get: (4.0, 12.0),
     list: (8.0, 25.0),
     prices: (1.13, 0.03),
-    uplink: Uplink::Unlimited,
+    ..STANDARD
 };
 
 impl Class {
@@ -80,6 +86,27 @@ impl Class {
         }
     }
 
+    /// This class with another median for PUTs. Their 99th percentile keeps its ratio to the median.
+    pub(crate) fn with_put_ms(self, median: f64) -> Self {
+        Self {
+            put: (median, median * self.put.1 / self.put.0),
+            ..self
+        }
+    }
+
+    /// This class with a store that evaluates a PUT shortly before its response.
+    pub(crate) fn evaluating_puts_late(self) -> Self {
+        Self {
+            put_evaluated_at: 0.9,
+            ..self
+        }
+    }
+
+    /// This class with requests that all take this much longer.
+    pub(crate) fn slower_by_ms(self, added_ms: f64) -> Self {
+        Self { added_ms, ..self }
+    }
+
     /// Duration of a request in milliseconds, with a log-normal distribution. `random` yields numbers above 0 and at most 1.
     pub(crate) fn latency_ms(
         self,
@@ -98,7 +125,7 @@ impl Class {
             Operation::List => class.list,
         };
         let normal = (-2.0 * random().ln()).sqrt() * (std::f64::consts::TAU * random()).cos();
-        median * (normal * (slowest / median).ln() / 2.326).exp()
+        self.added_ms + median * (normal * (slowest / median).ln() / 2.326).exp()
     }
 
     /// Price of these requests in dollars.
@@ -184,10 +211,14 @@ impl Latencies {
         request: impl Future<Output = T>,
     ) -> T {
         let ms = self.class.latency_ms(operation, key, || self.random());
-        let half = Duration::from_secs_f64(ms / 2_000.0) + self.distance / 2;
-        tokio::time::sleep(half).await;
+        let evaluated_at = match operation {
+            Operation::Put | Operation::Create | Operation::Replace => self.class.put_evaluated_at,
+            _ => 0.5,
+        };
+        let part = |share: f64| Duration::from_secs_f64(ms * share / 1_000.0) + self.distance / 2;
+        tokio::time::sleep(part(evaluated_at)).await;
         let answer = request.await;
-        tokio::time::sleep(half).await;
+        tokio::time::sleep(part(1.0 - evaluated_at)).await;
         answer
     }
 }
