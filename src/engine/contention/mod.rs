@@ -13,7 +13,7 @@
 //! | `signature`, `turns`, `turn_timer` | who writes the stream, whose turn it is, and the wait for that turn |
 //! | `submission`, `commit_timer` | a submission of this process, and when this process commits it itself |
 //! | `inbox` | lists and loads the submissions of other processes |
-//! | `yield_reader` | requests of slower processes to a busy one |
+//! | `yield_reader` | requests of slower processes to an active one |
 
 mod commit_timer;
 mod inbox;

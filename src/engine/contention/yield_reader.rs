@@ -1,4 +1,4 @@
-//! Reads the yield requests that slower processes leave for a busy writer.
+//! Reads the yield requests that slower processes leave for an active writer.
 //!
 //! A writer that wins every race never learns from its commits that others wait. So while it keeps committing, it polls the stream's
 //! [`YieldRequest`] in the background. A read that fails is ignored, and so is an old yield request, whose sender no longer waits.

@@ -1,7 +1,7 @@
-//! Yield requests, which ask busy writers to let slower processes commit, too.
+//! Yield requests, which ask active writers to let slower processes commit, too.
 //!
-//! A writer that commits a stream without a pause may win every race, above all against processes that are further from
-//! the store. The losers overwrite one small object in the inbox of the stream, and busy writers read it five times a
+//! An *active* writer commits a stream again and again, and may win every race, above all against processes that are further from
+//! the store. The losers overwrite one small object in the inbox of the stream, and active writers read it five times a
 //! second (`contention/yield_reader.rs`). A yield request may be lost or overwritten, so only waiting times depend on it, and a process
 //! that keeps losing sends it again.
 
@@ -12,12 +12,12 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::types::id::random_hex;
 
-/// Conflicts after which a process asks busy writers to let it commit, or to take its submissions.
+/// Conflicts after which a process asks active writers to let it commit, or to take its submissions.
 pub(crate) const CONFLICTS_BEFORE_YIELD_REQUEST: u32 = 2;
-/// Longest pause that a busy writer makes for another process.
+/// Longest pause that an active writer makes for another process.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What a process asks busy writers of a stream to do.
+/// What a process asks active writers of a stream to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum YieldRequest {
     /// Commit the submissions in the inbox.
@@ -47,7 +47,7 @@ impl YieldRequest {
     }
 }
 
-/// Writes a yield request for the busy writers of a stream, in the background.
+/// Writes a yield request for the active writers of a stream, in the background.
 pub(crate) fn request_yield(shared: &Shared, manifest: &Manifest, request: YieldRequest) {
     let key = key::hint(&shared.places.inbox(manifest));
     // The content must differ each time, because its ETag may be a hash.

@@ -243,9 +243,9 @@ impl BatchGroup {
     }
 
     /// Adds batches that came after those of a submission. If nobody knows what became of it, they must not be committed.
-    pub(crate) fn add_later(&mut self, later: Vec<QueuedBatch>, is_decided: bool) {
+    pub(crate) fn add_later(&mut self, later: Vec<QueuedBatch>, is_outcome_known: bool) {
         for batch in later {
-            if is_decided {
+            if is_outcome_known {
                 self.batches.push(batch);
             } else {
                 batch.fail(Error::Overloaded(

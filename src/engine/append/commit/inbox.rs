@@ -23,7 +23,7 @@ pub(super) struct InboxStep<'a> {
 impl InboxStep<'_> {
     /// Leaves out the submissions of other processes that `base` no longer accepts. Returns whether the attempt goes on.
     ///
-    /// It ends if `base` no longer accepts the group's own submission, or if the group should be submitted after all. A
+    /// The attempt ends if `base` no longer accepts the group's own submission, or if the group should be submitted after all. A
     /// new process has chosen its route before it knew the stream, and its direct commit would overtake the inbox.
     pub(super) fn try_begin(&self, group: &mut BatchGroup, route: &Route, base: &Manifest) -> bool {
         let overtakes_inbox = matches!(route, Route::Direct(_))
