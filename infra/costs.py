@@ -147,8 +147,8 @@ WEB_ENVIRONMENTS, WEB_IDLE_SECONDS = 2, 375
 # Metrics in the alarms of infra/web-function.yaml, and the seconds of a live read with its default Timeout.
 WEB_ALARM_METRICS, WEB_LIVE_READ_SECONDS = 12, 54
 # 20 commands a second on one stream: dollars per million for S3 with classic functions, two processes and one, and the
-# milliseconds of a command on classic functions: `just bench-few-writers`.
-SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS, SALE_FUNCTION_MS = 10.77, 5.06, 4.03, 314
+# milliseconds of a command on classic functions: `just bench-few-writers`, and `measure_tail_latency` for the functions.
+SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS, SALE_FUNCTION_MS = 18.6, 5.06, 4.03, 215
 
 FUNCTION_SECOND = MEMORY_GB * LAMBDA_GB_SECOND
 
