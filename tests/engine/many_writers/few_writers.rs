@@ -156,6 +156,7 @@ fn percentile(sorted: &[u128], percent: usize) -> u128 {
 fn measure(load: Load, seed: u64) -> Measured {
     simulate_with_seed(seed, STANDARD, async |cluster| {
         let shop = Shop::open(&cluster, load.processes).await;
+        shop.random.lock().seed(seed);
         shop.sell(load.commands_per_sec, WARM_UP).await;
         let delays = shop.open_pages(load.pages);
         sleep(Duration::from_secs(1)).await;
@@ -238,7 +239,7 @@ fn a_few_processes_with_many_requests_take_turns() {
             processes,
             commands_per_sec: 100.0,
             pages: 0,
-            secs: 5,
+            secs: 12,
         };
         let runs = FiveSeeds::measure(|seed| measure(load, seed));
         assert!(runs.median(|m| m.p50_ms) <= p50_ms_max, "{runs:?}");
