@@ -12,7 +12,7 @@ fn the_browser_example_follows_its_stream_when_servers_are_replaced() {
     let mut script = tools::node_script("tests/conformance/browser", "page.mjs");
     script
         .env("LEAT_PAGE", tools::node_packages("examples/browser"))
-        .env("LEAT_CHROMIUM", tools::chromium());
+        .envs(tools::chromium_variables());
     let options = ServerOptions::on_folder(folder.path());
     ReplaceableServer::start(&options, Replacement::ByShutdown).run(script, STEPS);
 }

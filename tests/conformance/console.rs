@@ -16,7 +16,7 @@ fn script(name: &str) -> (Command, Server) {
     let token = ("LEAT_ROOT_TOKEN".to_owned(), ROOT_TOKEN.to_owned());
     let closed = ServerOptions::on("memory:").variables(&[token]).start();
     let mut script = tools::node_script(FOLDER, name);
-    script.env("LEAT_CHROMIUM", tools::chromium());
+    script.envs(tools::chromium_variables());
     script
         .env("LEAT_CLOSED_URL", &closed.url)
         .env("LEAT_CLOSED_TOKEN", ROOT_TOKEN);
@@ -62,7 +62,7 @@ fn the_console_queries_and_appends_events() {
     script
         .env("LEAT_FOLDER", folder.path())
         .env("LEAT_INTEGRATIONS", integrations)
-        .env("LEAT_TSC", packages.join("node_modules/.bin/tsc"))
+        .env("LEAT_NODE_MODULES", packages.join("node_modules"))
         .env("LEAT_PYTHON", python.get_program());
     ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 19);
 }

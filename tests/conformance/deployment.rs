@@ -32,7 +32,7 @@ fn shop_script(example: &str) -> Command {
         .env("LEAT_SHOP", example)
         .env("LEAT_BINARY", env!("CARGO_BIN_EXE_leat"))
         .env("LEAT_MINISTACK", tools::ministack())
-        .env("LEAT_CHROMIUM", tools::chromium())
+        .envs(tools::chromium_variables())
         .env(
             "LEAT_BROWSER_TESTS",
             tools::node_packages("tests/conformance/browser"),

@@ -42,14 +42,14 @@ pub(crate) fn run(mut script: Command, steps: usize) {
 #[test]
 fn the_order_service_loses_no_event_when_processes_are_killed() {
     let mut script = script("orders.mjs", "examples/orders");
-    script.env("LEAT_CHROMIUM", tools::chromium());
+    script.envs(tools::chromium_variables());
     run(script, ORDERS_STEPS);
 }
 
 #[test]
 fn the_chat_continues_its_answers_when_processes_are_killed() {
     let mut script = script("chat.mjs", "examples/chat");
-    script.env("LEAT_CHROMIUM", tools::chromium());
+    script.envs(tools::chromium_variables());
     run(script, CHAT_STEPS);
 }
 
@@ -59,7 +59,7 @@ fn script_with_client(name: &str) -> Command {
     let mut script = script(name, "integrations/typescript");
     script
         .env("LEAT_CLIENT", client)
-        .env("LEAT_CHROMIUM", tools::chromium());
+        .envs(tools::chromium_variables());
     script
 }
 

@@ -1,5 +1,6 @@
 //! Runs scripts of other languages against a server that the script can replace.
 
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -50,10 +51,12 @@ impl ReplaceableServer {
 
     /// Runs the script, and checks that all its steps passed.
     pub(crate) fn run(mut self, mut script: Command, steps: usize) {
-        // The script writes the failed step to stderr, which is shown at once.
+        // A file keeps the errors for the failure message. An inherited pipe would be made non-blocking by Node, for all tests.
+        let errors = tempfile::NamedTempFile::new().expect("a temporary file");
         endpoints(&mut script, &self.relay.url)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
+            .stdout(Stdio::piped())
+            .stderr(errors.reopen().expect("a temporary file"));
         let mut child = script
             .spawn()
             .unwrap_or_else(|error| panic!("cannot run {script:?}: {error}"));
@@ -81,8 +84,9 @@ impl ReplaceableServer {
         let printed = printed.join("\n");
         assert!(
             status.success(),
-            "{printed}\n--- server log ---\n{}",
-            self.server.log()
+            "{printed}\n--- server log ---\n{}\n--- stderr of the script, which ended with {status} ---\n{}",
+            self.server.log(),
+            String::from_utf8_lossy(&fs::read(&errors).expect("a temporary file"))
         );
         let last = printed.lines().last().unwrap_or_default();
         assert_eq!(last, format!("{steps} steps passed"), "{printed}");

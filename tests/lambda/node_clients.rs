@@ -26,7 +26,7 @@ fn sdk() -> Command {
 
 fn console() -> Command {
     let mut node = tools::node_script("tests/conformance/console", "function.mjs");
-    node.env("LEAT_CHROMIUM", tools::chromium());
+    node.envs(tools::chromium_variables());
     node
 }
 

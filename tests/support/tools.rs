@@ -3,6 +3,7 @@
 //! A lock file per tool prevents that two test processes install it at the same time. A stamp file has the installed
 //! versions, so that a changed version is installed again.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -195,8 +196,18 @@ fn cargo() -> Command {
     Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
+/// The environment variables of a script that starts Chromium.
+///
+/// Playwright reports a crashed browser only as "closed". With `DEBUG`, it also writes the browser's log and exit signal to stderr.
+pub fn chromium_variables() -> [(&'static str, OsString); 2] {
+    [
+        ("LEAT_CHROMIUM", chromium().into()),
+        ("DEBUG", "pw:browser".into()),
+    ]
+}
+
 /// The system's Chromium.
-pub fn chromium() -> PathBuf {
+fn chromium() -> PathBuf {
     if let Some(given) = std::env::var_os(CHROMIUM_VARIABLE).map(PathBuf::from) {
         assert!(
             given.is_file(),
