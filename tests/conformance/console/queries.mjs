@@ -429,12 +429,14 @@ await step("a feed has queries, too", async () => {
 
 await step("the programs for curl and the clients for events work, with a token", async () => {
   const installed = `${folder}/node_modules/leat-events`
+  await cp(`${integrations}/typescript/package.json`, `${installed}/package.json`)
   // The compiler looks for packages beside the sources, and a new checkout has none.
+  const sources = `${folder}/sources`
   for (const name of ["package.json", "tsconfig.json", "src"]) {
-    await cp(`${integrations}/typescript/${name}`, `${installed}/${name}`, { recursive: true })
+    await cp(`${integrations}/typescript/${name}`, `${sources}/${name}`, { recursive: true })
   }
-  await symlink(nodeModules, `${installed}/node_modules`)
-  await run(`${nodeModules}/.bin/tsc`, ["--project", installed])
+  await symlink(nodeModules, `${sources}/node_modules`)
+  await run(`${nodeModules}/.bin/tsc`, ["--project", sources, "--outDir", `${installed}/dist`])
   process.env.PYTHONPATH = `${integrations}/python`
   process.env.LEAT_TOKEN = root
   await press("Copy as…")
