@@ -62,7 +62,7 @@ fn the_console_queries_and_appends_events() {
     script
         .env("LEAT_FOLDER", folder.path())
         .env("LEAT_INTEGRATIONS", integrations)
-        .env("LEAT_NODE_MODULES", packages.join("node_modules"))
+        .env("LEAT_TSC", packages.join("node_modules/.bin/tsc"))
         .env("LEAT_PYTHON", python.get_program());
     ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 19);
 }

@@ -18,7 +18,7 @@ export async function step(name, body) {
 /** Ends the process with an error after this time. */
 export function watchdog(ms) {
   setTimeout(() => {
-    console.error(`FAILED: no end after ${ms} ms`)
+    console.error(`FAILED: no end after ${ms} ms; still active: ${process.getActiveResourcesInfo().join(", ")}`)
     process.exit(1)
   }, ms)
 }

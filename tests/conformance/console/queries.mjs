@@ -1,19 +1,18 @@
 // Tests queries by tag and type, and appends of events, with an open server at `LEAT_URL` and a closed one at
 // `LEAT_CLOSED_URL`.
 //
-// `LEAT_INTEGRATIONS` has the sources of the clients for events, which need `LEAT_NODE_MODULES` and `LEAT_PYTHON`.
-// `LEAT_FOLDER` is empty.
+// `LEAT_INTEGRATIONS` has the sources of the clients for events, which need `LEAT_TSC` and `LEAT_PYTHON`. `LEAT_FOLDER`
+// is empty.
 
 import assert from "node:assert/strict"
-import { cp, readFile, symlink } from "node:fs/promises"
+import { cp, readFile } from "node:fs/promises"
 import { run, runPrograms } from "./programs.mjs"
 import { client } from "./shared.mjs"
 import { step } from "./steps.mjs"
 import { checkFirstScreen, checkLayout, dialog, go, leave, page, press, seen, shows } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_CLOSED_URL: closed, LEAT_CLOSED_TOKEN: root } = process.env
-const { LEAT_INTEGRATIONS: integrations, LEAT_NODE_MODULES: nodeModules } = process.env
-const { LEAT_PYTHON: python, LEAT_FOLDER: folder } = process.env
+const { LEAT_INTEGRATIONS: integrations, LEAT_TSC: tsc, LEAT_PYTHON: python, LEAT_FOLDER: folder } = process.env
 const ask = client(url)
 const BASIN = { basin: "ticket-shop", config: { create_stream_on_append: true } }
 const IN_BASIN = { "s2-basin": "ticket-shop" }
@@ -430,13 +429,8 @@ await step("a feed has queries, too", async () => {
 await step("the programs for curl and the clients for events work, with a token", async () => {
   const installed = `${folder}/node_modules/leat-events`
   await cp(`${integrations}/typescript/package.json`, `${installed}/package.json`)
-  // The compiler looks for packages beside the sources, and a new checkout has none.
-  const sources = `${folder}/sources`
-  for (const name of ["package.json", "tsconfig.json", "src"]) {
-    await cp(`${integrations}/typescript/${name}`, `${sources}/${name}`, { recursive: true })
-  }
-  await symlink(nodeModules, `${sources}/node_modules`)
-  await run(`${nodeModules}/.bin/tsc`, ["--project", sources, "--outDir", `${installed}/dist`])
+  // A new checkout lacks the types of React beside the sources.
+  await run(tsc, ["--project", `${integrations}/typescript`, "--outDir", `${installed}/dist`, "--noCheck"])
   process.env.PYTHONPATH = `${integrations}/python`
   process.env.LEAT_TOKEN = root
   await press("Copy as…")
