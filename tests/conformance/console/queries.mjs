@@ -429,7 +429,7 @@ await step("a feed has queries, too", async () => {
 await step("the programs for curl and the clients for events work, with a token", async () => {
   const installed = `${folder}/node_modules/leat-events`
   await cp(`${integrations}/typescript/package.json`, `${installed}/package.json`)
-  // A new checkout lacks the types of React beside the sources.
+  // The type check is skipped, because it needs React's types, which a new checkout has not installed.
   await run(tsc, ["--project", `${integrations}/typescript`, "--outDir", `${installed}/dist`, "--noCheck"])
   process.env.PYTHONPATH = `${integrations}/python`
   process.env.LEAT_TOKEN = root
