@@ -9,7 +9,6 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::Shared;
 use crate::engine::contention::policy::Contention;
 use crate::engine::versions::Versions;
 use crate::storage::format::inbox::Inbox;
@@ -111,24 +110,27 @@ impl<'a> CommitTimer<'a> {
         shortest + random
     }
 
-    /// The shortest time to wait for others, and a random time on top. Both shrink as the deadline comes near.
+    /// The shortest time to wait for others, and a random time on top. Together they leave half of the remaining time for
+    /// the commit.
     fn draw(&self, contention: &Contention) -> (Duration, Duration) {
         let put = self.versions.put_time();
-        if self.hurries {
+        let (shortest, random) = if self.hurries {
             // On average, one of the writers starts at once, and another after each step.
             let step = put.mul_f64(HURRIED_STEP_PUTS);
-            let random = random_time(step.mul_f64(self.writers as f64)).saturating_sub(step);
-            return (Duration::ZERO, random.min(self.deadline.remaining() / 2));
-        }
-        let Shared { clock, options, .. } = &*self.versions.shared;
-        let Some(known) = self.versions.known() else {
-            return Default::default();
+            let random = random_time(step.mul_f64(self.writers as f64));
+            (Duration::ZERO, random.saturating_sub(step))
+        } else {
+            let Some(known) = self.versions.known() else {
+                return Default::default();
+            };
+            let now_ms = self.versions.shared.clock.now_ms();
+            let (shortest, spread) =
+                contention.patience(&known.doc.inbox, self.writers, now_ms, put * 2);
+            (shortest, random_time(spread))
         };
-        let (shortest, spread) =
-            contention.patience(&known.doc.inbox, self.writers, clock.now_ms(), put * 2);
-        let left = self.deadline.remaining().as_secs_f64() / options.write_timeout.as_secs_f64();
-        let left = left.min(1.0).powi(2);
-        (shortest.mul_f64(left), random_time(spread).mul_f64(left))
+        let longest = self.deadline.remaining() / 2;
+        let shortest = shortest.min(longest);
+        (shortest, random.min(longest - shortest))
     }
 }
 
