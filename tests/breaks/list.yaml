@@ -294,8 +294,8 @@
   edits:
     - file: src/engine/versions/due.rs
       function: mark_for_upload
-      old: '!next.has_marker()'
-      new: 'false'
+      old: next.has_marker()
+      new: 'true'
 
 - name: retention-keeps-marker
   invariant: I-14

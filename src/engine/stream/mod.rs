@@ -170,7 +170,12 @@ impl Stream {
             next: &mut next.clone().into(),
             deadline,
         };
-        let outcome = self.versions.lock(deadline).await?.commit(change).await?;
+        let outcome = self
+            .versions
+            .lock(deadline)
+            .await?
+            .commit_afresh(change)
+            .await?;
         Ok(outcome.attempt())
     }
 

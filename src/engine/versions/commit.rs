@@ -22,6 +22,7 @@ use crate::engine::objects::upload::discard;
 use crate::engine::places;
 use crate::engine::versions::attachment::{Base, Destination, keeps_journal};
 use crate::engine::versions::commit_times::CommitTimes;
+use crate::engine::versions::due::KeptMarkers;
 use crate::engine::versions::{Change, CommitOutcome, ManifestVersion, Purpose, Versions, due};
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::{COMMITS, frequent};
@@ -53,8 +54,20 @@ impl<'a> CommitLock<'a> {
         }
     }
 
+    /// Like [`Self::commit`], for a caller that keeps no markers after a lost race.
+    pub(crate) async fn commit_afresh(&self, change: Change<'_>) -> StorageResult<CommitOutcome> {
+        let mut markers = KeptMarkers::default();
+        let outcome = self.commit(change, &mut markers).await;
+        markers.discard_unused(&self.versions.shared);
+        outcome
+    }
+
     /// Tries once to commit a version. An error that is not indefinite means that the version was not written.
-    pub(crate) async fn commit(&self, mut change: Change<'_>) -> StorageResult<CommitOutcome> {
+    pub(crate) async fn commit(
+        &self,
+        mut change: Change<'_>,
+        markers: &mut KeptMarkers,
+    ) -> StorageResult<CommitOutcome> {
         let versions @ Versions {
             shared, identity, ..
         } = self.versions;
@@ -73,7 +86,7 @@ impl<'a> CommitLock<'a> {
         );
         versions.in_time(change.deadline, renewing).await?;
         let has_advanced_visit = may_advance_visit(&change) && {
-            let advancing = due::advance_visit(shared, change.next);
+            let advancing = due::advance_visit(shared, change.next, markers);
             versions.in_time(change.deadline, advancing).await?
         };
         let live = change.live_base();
@@ -108,7 +121,7 @@ impl<'a> CommitLock<'a> {
                 .wait_and_notify(shared, identity.container, &versions.hash)
                 .await;
         }
-        decided.discard_unused();
+        decided.discard_unused(markers);
         decided.save_express_copy();
         if decided.adopt(current, sent, age) == KnownVersion::InDoubt {
             Box::pin(decided.reload()).await?;
@@ -264,9 +277,9 @@ impl DecidedCommit<'_> {
         }
     }
 
-    /// Removes the due marker and the side objects that no version names any more. After an unconfirmed conflict, that is
-    /// not known, so the sweeper is asked to search.
-    fn discard_unused(&self) {
+    /// Removes the due marker and the side objects that no version names any more, or keeps the marker for the next attempt.
+    /// After an unconfirmed conflict, a version may name them, so the sweeper is asked to search.
+    fn discard_unused(&self, markers: &mut KeptMarkers) {
         let Some(base) = self.change.live_base() else {
             return;
         };
@@ -280,15 +293,16 @@ impl DecidedCommit<'_> {
                 places::discard_replaced(shared, base, next);
             }
             CommitOutcome::Conflict(Conflict::Confirmed) if self.has_advanced_visit => {
-                discard(shared, next.due.clone());
+                markers.keep_for_visit(next);
             }
-            // The sweeper writes a search marker of its own before it uploads.
-            CommitOutcome::Conflict(Conflict::Unconfirmed)
-                if self.change.purpose != Purpose::Maintenance && names_uploads(base, next) =>
-            {
-                due::leave_to_search(shared, &self.versions.identity, base.header.incarnation);
+            CommitOutcome::Conflict(Conflict::Confirmed) => {}
+            CommitOutcome::Conflict(Conflict::Unconfirmed) => {
+                markers.forget_for_upload();
+                // The sweeper writes a search marker of its own before it uploads.
+                if self.change.purpose != Purpose::Maintenance && names_uploads(base, next) {
+                    due::leave_to_search(shared, &self.versions.identity, base.header.incarnation);
+                }
             }
-            CommitOutcome::Conflict(_) => {}
         }
     }
 

@@ -3,9 +3,11 @@
 //! The sweeper visits only streams whose marker is due. So a commit that creates work sooner than planned, such as a
 //! trim, first writes an earlier marker, and then names it in the manifest (I-13). A crash between the two leaves a
 //! spare marker, which the sweeper removes. A process that was frozen between them writes its marker again, because the
-//! first may be gone. See `docs/design/sweeper.md`.
+//! first may be gone. After a lost race, the next attempt names the same marker ([`KeptMarkers`]). See
+//! `docs/design/sweeper.md`.
 
 use crate::engine::Shared;
+use crate::engine::objects::upload::discard;
 use crate::runtime::priority::Priority;
 use crate::storage::format::{
     draft::Draft, due_marker::DueMarker, expiry::next_visit_ms, identity::Identity,
@@ -26,6 +28,59 @@ const OVERDUE_MS_MAX: u64 = 2 * 60 * 60 * 1_000;
 const SEARCH_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
 /// Shortest time between two such searches of a stream. Each lists all its objects.
 const SEARCH_INTERVAL_MS: u64 = 60 * 60 * 1_000;
+
+/// The due markers that a change keeps across its lost races.
+///
+/// A commit loses to any other one that arrives after it has loaded its base. If each attempt wrote a marker in that
+/// time, a busy stream's other commits would always come first.
+#[derive(Debug, Default)]
+pub(crate) struct KeptMarkers {
+    /// The marker that preceded an upload. It is never removed here, because the sweeper finds the upload by it.
+    for_upload: Option<KeptMarker>,
+    /// A marker for an earlier visit. No version names it, and no commit that is under way.
+    for_visit: Option<KeptMarker>,
+}
+
+impl KeptMarkers {
+    /// Keeps the marker that [`advance_visit`] has named in a version, which has certainly lost its race.
+    pub(super) fn keep_for_visit(&mut self, lost: &Manifest) {
+        self.for_visit = Some(KeptMarker::of(lost));
+    }
+
+    /// Forgets the marker of an upload, because a version may have named it, and a later one may have removed it.
+    pub(super) fn forget_for_upload(&mut self) {
+        self.for_upload = None;
+    }
+
+    /// Removes the marker that only a further attempt would have needed.
+    pub(crate) fn discard_unused(&mut self, shared: &Shared) {
+        if let Some(unused) = self.for_visit.take() {
+            discard(shared, unused.key);
+        }
+    }
+}
+
+/// A stored due marker of one incarnation.
+#[derive(Debug)]
+struct KeptMarker {
+    incarnation: Incarnation,
+    key: String,
+}
+
+impl KeptMarker {
+    fn of(version: &Manifest) -> Self {
+        Self {
+            incarnation: version.header.incarnation,
+            key: version.due.clone(),
+        }
+    }
+
+    /// Whether this version may name the marker. The sweeper may have removed a marker that is due.
+    fn suits(&self, next: &Manifest, now_ms: u64) -> bool {
+        self.incarnation == next.header.incarnation
+            && key::due_at_ms(&self.key).is_some_and(|at_ms| at_ms > now_ms)
+    }
+}
 
 /// Asks the sweeper for a visit, not before `at_ms`. Returns the key of the marker.
 pub(crate) async fn put_marker(
@@ -57,22 +112,31 @@ pub(crate) async fn mark_for_upload(
     shared: &Shared,
     identity: &Identity,
     next: &mut Draft,
+    kept: &mut KeptMarkers,
 ) -> store::Result<()> {
-    if !next.has_marker() {
-        let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.edit().due = put_marker(
-            shared,
-            &marker,
-            key::due_not_before(shared.clock.now_ms() + FIRST_UPLOAD_VISIT_MS),
-        )
-        .await?;
+    if next.has_marker() {
+        return Ok(());
     }
+    let now_ms = shared.clock.now_ms();
+    next.edit().due = match kept.for_upload.take_if(|it| it.suits(next, now_ms)) {
+        Some(written) => written.key,
+        None => {
+            let marker = DueMarker::stream(identity, next.header.incarnation, false);
+            let at_ms = key::due_not_before(now_ms + FIRST_UPLOAD_VISIT_MS);
+            put_marker(shared, &marker, at_ms).await?
+        }
+    };
+    kept.for_upload = Some(KeptMarker::of(next));
     Ok(())
 }
 
 /// Names an earlier due marker in the next version of a stream, if the planned visit would be too late for it. Returns whether
 /// it does.
-pub(super) async fn advance_visit(shared: &Shared, next: &mut Draft) -> Result<bool, Error> {
+pub(super) async fn advance_visit(
+    shared: &Shared,
+    next: &mut Draft,
+    kept: &mut KeptMarkers,
+) -> Result<bool, Error> {
     if !next.header.is_live() {
         return Ok(false);
     }
@@ -82,16 +146,27 @@ pub(super) async fn advance_visit(shared: &Shared, next: &mut Draft) -> Result<b
     if !next.has_marker() && !next.needs_marker() {
         return Ok(false);
     }
-    let at_ms = next_visit_ms(next, shared.clock.now_ms());
-    let is_late = key::due_at_ms(&next.due)
-        .is_some_and(|planned_ms| planned_ms > at_ms.saturating_add(TOLERANCE_MS));
-    if is_late {
-        let marker = DueMarker::stream(identity, next.header.incarnation, false);
-        next.edit().due = put_marker(shared, &marker, key::due_not_before(at_ms))
-            .await
-            .map_err(Error::Store)?;
+    let now_ms = shared.clock.now_ms();
+    let at_ms = next_visit_ms(next, now_ms);
+    let is_late = |marker: &str| {
+        key::due_at_ms(marker)
+            .is_some_and(|planned_ms| planned_ms > at_ms.saturating_add(TOLERANCE_MS))
+    };
+    if !is_late(&next.due) {
+        return Ok(false);
     }
-    Ok(is_late)
+    let is_usable = |it: &mut KeptMarker| it.suits(next, now_ms) && !is_late(&it.key);
+    next.edit().due = match kept.for_visit.take_if(is_usable) {
+        Some(written) => written.key,
+        None => {
+            kept.discard_unused(shared);
+            let marker = DueMarker::stream(identity, next.header.incarnation, false);
+            put_marker(shared, &marker, key::due_not_before(at_ms))
+                .await
+                .map_err(Error::Store)?
+        }
+    };
+    Ok(true)
 }
 
 /// Replaces a new marker of the next version if it may be gone, because this process was frozen after it wrote it (I-13).

@@ -522,7 +522,7 @@ impl Versions {
                 return Ok(Updated::Unchanged(base));
             };
             match lock
-                .commit(Change {
+                .commit_afresh(Change {
                     purpose,
                     base: Some(&base),
                     next: &mut next,

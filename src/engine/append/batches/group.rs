@@ -26,6 +26,7 @@ use crate::engine::append::batches::queue::{QueuedBatch, Session};
 use crate::engine::contention::{LoadedSubmission, SubmissionId};
 use crate::engine::error::{AppendFailure, AppendOutcome, Error};
 use crate::engine::freshness::Ticket;
+use crate::engine::versions::due::KeptMarkers;
 use crate::runtime::priority::Priority;
 use crate::storage::format::inbox::{BatchOutcome, PendingSubmission};
 use crate::storage::format::manifest::Manifest;
@@ -60,6 +61,8 @@ pub(crate) struct BatchGroup {
     pub(crate) ticket: Ticket,
     /// Upload of the records, if they are too large for the inline tail.
     pub(crate) chunk: GroupChunk,
+    /// The sweeper's due markers that earlier attempts have written.
+    pub(crate) markers: KeptMarkers,
 }
 
 /// A submission of another process that is committed with a group.
@@ -81,6 +84,7 @@ impl BatchGroup {
             arrival_ms,
             ticket,
             chunk: GroupChunk::default(),
+            markers: KeptMarkers::default(),
         }
     }
 

@@ -41,7 +41,8 @@ impl NextVersion<'_> {
             .as_ref()
             .map(|commit| versions.tail_bytes(&next.tail) + commit.bytes_max());
         if tail_bytes.is_none_or(|bytes| is_worth_a_chunk(shared, bytes)) {
-            mark_for_upload(shared, &versions.identity, &mut next).await?;
+            let kept = &mut self.group.markers;
+            mark_for_upload(shared, &versions.identity, &mut next, kept).await?;
         }
         let log = self.admission.log.clone();
         match inline {
