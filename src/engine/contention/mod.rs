@@ -10,12 +10,14 @@
 //! |---|---|
 //! | `pace` | whether the writer of this process is busy or occasional |
 //! | `policy` | whether a group takes a turn or uses the inbox, and how long it waits there |
+//! | `congestion` | the mark on a commit that sends all writers to the inbox |
 //! | `signature`, `turns`, `turn_timer` | who writes the stream, whose turn it is, and the wait for that turn |
 //! | `submission`, `commit_timer` | a submission of this process, and when this process commits it itself |
 //! | `inbox` | lists and loads the submissions of other processes |
 //! | `yield_reader` | requests of slower processes to an active one |
 
 mod commit_timer;
+mod congestion;
 mod inbox;
 mod pace;
 mod policy;
@@ -25,6 +27,7 @@ mod turn_timer;
 mod turns;
 mod yield_reader;
 
+pub(super) use congestion::is_congested;
 pub(super) use inbox::{InboxReader, ListedSubmission, LoadedSubmission, SubmissionId};
 pub(super) use pace::Callers;
 pub(super) use policy::{Contention, InboxUse};

@@ -24,7 +24,8 @@ pub(super) struct Signature {
 }
 
 impl Signature {
-    /// Reads the signature of an id. Lone writers, the sweeper and earlier releases do not sign theirs.
+    /// Reads the signature of an id. Lone writers, the sweeper and earlier releases do not sign theirs, and a mark of
+    /// congestion takes the place of a signature (`congestion.rs`).
     pub(super) fn of(id: &[u8]) -> Option<Self> {
         let [high, low, state] = *id.last_chunk()?;
         matches!(state, WANTS_TURNS | WANTS_NO_TURNS).then_some(Self {

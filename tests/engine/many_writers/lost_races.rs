@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use leat::store::Operation;
+use tokio::time::sleep;
 
 use crate::helpers::backups::for_good;
 use crate::helpers::cluster::{Cluster, Process, basin};
 use crate::helpers::fake_store::Fault;
+use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::objects::assert_tidy;
+use crate::helpers::simulated_loads::simulate;
 use crate::helpers::sweeps::command;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -91,4 +94,29 @@ async fn the_next_attempt_names_no_due_marker_that_was_removed_during_a_freeze()
     cluster.clock.advance_ms(2 * DAY_MS);
     assert_eq!(rival.sweep().await.expect("swept").failures, 0);
     assert_tidy(&cluster).await;
+}
+
+/// Whether a new process uses the inbox, a pause after a writer was overtaken by this many commits.
+fn sends_a_newcomer_to_the_inbox(overtaking: usize, pause: Duration) -> bool {
+    simulate(STANDARD.without_jitter(), async |cluster| {
+        let (rival, loser) = rival_and_loser(&cluster).await;
+        let commits = async {
+            for _ in 0..overtaking {
+                append(&rival, "x").await;
+            }
+        };
+        overtaken(&loser, append(&loser, "late"), commits).await;
+        sleep(pause).await;
+        let newcomer = cluster.process();
+        append(&newcomer, "new").await;
+        assert_eq!(rival.bodies("s").await.len(), overtaking + 3);
+        newcomer.faults.count(Operation::Put, "inbox/") > 0
+    })
+}
+
+#[test]
+fn a_writer_that_two_commits_have_overtaken_sends_others_to_the_inbox_for_a_moment() {
+    assert!(sends_a_newcomer_to_the_inbox(2, Duration::ZERO));
+    assert!(!sends_a_newcomer_to_the_inbox(1, Duration::ZERO));
+    assert!(!sends_a_newcomer_to_the_inbox(2, Duration::from_secs(1)));
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::engine::Shared;
-use crate::engine::contention::{Contention, InboxUse};
+use crate::engine::contention::{Contention, InboxUse, is_congested};
 use crate::engine::journal::JournalWriter;
 use crate::engine::versions::{JOURNAL_APPEND_BYTES_MAX, Start, Versions};
 
@@ -29,17 +29,16 @@ impl Route {
     pub(crate) fn choose(versions: &Versions, contention: &Contention, conflicts: u32) -> Self {
         let Shared { clock, options, .. } = &*versions.shared;
         // Of several appends to a feed only one can succeed, so there is nothing to combine.
-        let inbox_use = versions
-            .known()
-            .filter(|known| !known.doc.is_feed())
-            .map_or(InboxUse::None, |known| {
-                contention.inbox_use(
-                    &known.doc.inbox,
-                    conflicts,
-                    options.conflicts_before_inbox,
-                    clock.now_ms(),
-                )
-            });
+        let Some(known) = versions.known().filter(|known| !known.doc.is_feed()) else {
+            return Self::with(InboxUse::None, versions, contention);
+        };
+        let conflicts_max = options.conflicts_before_inbox;
+        let now_ms = clock.now_ms();
+        let inbox_use = contention.inbox_use(&known.doc.inbox, conflicts, conflicts_max, now_ms);
+        let is_free_to_wait = inbox_use == InboxUse::None && !contention.has_turn();
+        if is_free_to_wait && is_congested(&known.doc, now_ms, versions.put_time()) {
+            return Self::Submit;
+        }
         Self::with(inbox_use, versions, contention)
     }
 
