@@ -34,7 +34,7 @@ pub struct Options {
     pub streams_bytes_max: u64,
     /// Bytes of chunks and index pages that stay in memory.
     pub cache_bytes_max: u64,
-    /// Conflicts after which appends go into the inbox of the stream. Tests use 0 to try it without any contention.
+    /// Conflicts after which appends go into the inbox of the stream at the latest. Tests use 0 to try it without any contention.
     pub conflicts_before_inbox: u32,
     /// Sizes of manifests.
     pub manifest_limits: ManifestLimits,

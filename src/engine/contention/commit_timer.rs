@@ -110,8 +110,8 @@ impl<'a> CommitTimer<'a> {
         shortest + random
     }
 
-    /// The shortest time to wait for others, and a random time on top. Together they leave half of the remaining time for
-    /// the commit.
+    /// The shortest time to wait for others, and a random time on top. Together they take at most half of the remaining
+    /// time, because the commit needs some, too.
     fn draw(&self, contention: &Contention) -> (Duration, Duration) {
         let put = self.versions.put_time();
         let (shortest, random) = if self.hurries {

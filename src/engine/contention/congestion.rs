@@ -2,7 +2,7 @@
 //!
 //! Closed epochs show that the inbox is in use. But to close the first one, a writer must win a race against the direct
 //! commits of all who have not heard of it, and a sudden load brings more of those than a manifest can take. So the winner
-//! of such a race spreads the news instead: if several commits have overtaken its first attempt, it marks the id of its own
+//! of such a race spreads the news instead: if several commits have overtaken one of its attempts, it marks the id of its own
 //! commit. Writers that find a recent mark use the inbox.
 //!
 //! Earlier releases take a marked id for an unsigned one (`signature.rs`). One random id in 16 million looks marked, so only
@@ -15,11 +15,11 @@ use crate::types::id::{CommitId, random};
 
 /// The last bytes of a marked id. They take the place of a signature, so 72 bits stay random.
 const MARK: [u8; 3] = [0xb2; 3];
-/// Commits of others during one attempt that show congestion. Two writers that collide once see only one.
+/// Commits of others during one attempt that show congestion. If two single appends collide, the loser sees only one.
 const OVERTAKING_COMMITS: u64 = 2;
 /// The newest commits whose marks count. With only one, a single commit without a mark would hide the congestion again.
 const MARKED_COMMITS: usize = 2;
-/// Time after the arrival of a stream's last record for which a mark counts, in durations of a PUT. A lost race, the commit
+/// Time after the arrival of a commit's records for which its mark counts, in durations of a PUT. A lost race, the commit
 /// and another writer's load take about five.
 const MARK_PUTS: u32 = 8;
 
@@ -38,13 +38,13 @@ pub(super) fn marked_commit_id() -> CommitId {
 }
 
 /// Whether a version has a recent mark. `put` is the duration of a PUT.
+///
+/// Only the inline tail has the time of each commit. So the mark of a commit that is too large for it does not count.
 pub(crate) fn is_congested(known: &Manifest, now_ms: u64, put: Duration) -> bool {
-    let age = Duration::from_millis(now_ms.abs_diff(known.log.last_arrival_ms));
-    let mut newest = known
-        .header
-        .recent_commits()
-        .iter()
-        .rev()
-        .take(MARKED_COMMITS);
-    age < put * MARK_PUTS && newest.any(|id| id.as_bytes().ends_with(&MARK))
+    let ids = known.header.recent_commits().iter().rev();
+    let commits = known.tail.0.iter().rev();
+    ids.zip(commits).take(MARKED_COMMITS).any(|(id, commit)| {
+        let age = Duration::from_millis(now_ms.abs_diff(commit.arrival_ms));
+        id.as_bytes().ends_with(&MARK) && age < put * MARK_PUTS
+    })
 }

@@ -174,7 +174,7 @@ impl Stream {
             .versions
             .lock(deadline)
             .await?
-            .commit_afresh(change)
+            .commit_keeping_nothing(change)
             .await?;
         Ok(outcome.attempt())
     }

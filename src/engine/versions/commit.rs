@@ -54,8 +54,11 @@ impl<'a> CommitLock<'a> {
         }
     }
 
-    /// Like [`Self::commit`], for a caller that keeps no markers after a lost race.
-    pub(crate) async fn commit_afresh(&self, change: Change<'_>) -> StorageResult<CommitOutcome> {
+    /// Like [`Self::commit`], but removes the due marker of a lost race at once.
+    pub(crate) async fn commit_keeping_nothing(
+        &self,
+        change: Change<'_>,
+    ) -> StorageResult<CommitOutcome> {
         let mut markers = KeptMarkers::default();
         let outcome = self.commit(change, &mut markers).await;
         markers.discard_unused(&self.versions.shared);
@@ -295,14 +298,13 @@ impl DecidedCommit<'_> {
             CommitOutcome::Conflict(Conflict::Confirmed) if self.has_advanced_visit => {
                 markers.keep_for_visit(next);
             }
-            CommitOutcome::Conflict(Conflict::Confirmed) => {}
-            CommitOutcome::Conflict(Conflict::Unconfirmed) => {
-                markers.forget_for_upload();
-                // The sweeper writes a search marker of its own before it uploads.
-                if self.change.purpose != Purpose::Maintenance && names_uploads(base, next) {
-                    due::leave_to_search(shared, &self.versions.identity, base.header.incarnation);
-                }
+            // The sweeper writes a search marker of its own before it uploads.
+            CommitOutcome::Conflict(Conflict::Unconfirmed)
+                if self.change.purpose != Purpose::Maintenance && names_uploads(base, next) =>
+            {
+                due::leave_to_search(shared, &self.versions.identity, base.header.incarnation);
             }
+            CommitOutcome::Conflict(_) => {}
         }
     }
 

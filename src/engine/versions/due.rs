@@ -35,9 +35,10 @@ const SEARCH_INTERVAL_MS: u64 = 60 * 60 * 1_000;
 /// time, a busy stream's other commits would always come first.
 #[derive(Debug, Default)]
 pub(crate) struct KeptMarkers {
-    /// The marker that preceded an upload. It is never removed here, because the sweeper finds the upload by it.
+    /// The marker that preceded an upload. It is never removed here, because the sweeper finds the upload by it. Only a
+    /// stream without a marker needs it, so it is not used again once a stored version has named it.
     for_upload: Option<KeptMarker>,
-    /// A marker for an earlier visit. No version names it, and no commit that is under way.
+    /// A marker for an earlier visit. Neither a stored version nor a commit in flight names it.
     for_visit: Option<KeptMarker>,
 }
 
@@ -45,11 +46,6 @@ impl KeptMarkers {
     /// Keeps the marker that [`advance_visit`] has named in a version, which has certainly lost its race.
     pub(super) fn keep_for_visit(&mut self, lost: &Manifest) {
         self.for_visit = Some(KeptMarker::of(lost));
-    }
-
-    /// Forgets the marker of an upload, because a version may have named it, and a later one may have removed it.
-    pub(super) fn forget_for_upload(&mut self) {
-        self.for_upload = None;
     }
 
     /// Removes the marker that only a further attempt would have needed.

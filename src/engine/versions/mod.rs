@@ -522,7 +522,7 @@ impl Versions {
                 return Ok(Updated::Unchanged(base));
             };
             match lock
-                .commit_afresh(Change {
+                .commit_keeping_nothing(Change {
                     purpose,
                     base: Some(&base),
                     next: &mut next,

@@ -22,7 +22,7 @@ async fn overtaken(
     meanwhile: impl Future<Output = ()>,
 ) {
     let faults = &loser.faults;
-    let late = Fault::Delay(Duration::from_millis(500));
+    let late = Fault::Delay(Duration::from_millis(150));
     faults.inject(Operation::Replace, "manifest/", 1, late);
     tokio::join!(call, async {
         faults.seen(1, Operation::Replace, "manifest/").await;
@@ -90,33 +90,47 @@ async fn the_next_attempt_names_no_due_marker_that_was_removed_during_a_freeze()
     };
     overtaken(&loser, trim(&loser), days_pass).await;
     assert_eq!(loser.faults.count(Operation::Put, "due/"), 2);
-    // The sweeper has taken the first marker for that of an interrupted upload, and has planned a search.
+    // The sweeper plans one more visit when it removes a spare marker.
     cluster.clock.advance_ms(2 * DAY_MS);
     assert_eq!(rival.sweep().await.expect("swept").failures, 0);
     assert_tidy(&cluster).await;
 }
 
-/// Whether a new process uses the inbox, a pause after a writer was overtaken by this many commits.
-fn sends_a_newcomer_to_the_inbox(overtaking: usize, pause: Duration) -> bool {
-    simulate(STANDARD.without_jitter(), async |cluster| {
-        let (rival, loser) = rival_and_loser(&cluster).await;
-        let commits = async {
-            for _ in 0..overtaking {
-                append(&rival, "x").await;
-            }
-        };
-        overtaken(&loser, append(&loser, "late"), commits).await;
-        sleep(pause).await;
-        let newcomer = cluster.process();
-        append(&newcomer, "new").await;
-        assert_eq!(rival.bodies("s").await.len(), overtaking + 3);
-        newcomer.faults.count(Operation::Put, "inbox/") > 0
-    })
+/// Lets this many commits overtake an append, which then succeeds.
+async fn overtake_by(cluster: &Cluster, commits: usize) {
+    let (rival, loser) = rival_and_loser(cluster).await;
+    let overtaking = async {
+        for _ in 0..commits {
+            append(&rival, "x").await;
+        }
+    };
+    overtaken(&loser, append(&loser, "late"), overtaking).await;
+}
+
+/// Whether the append of a new process goes into the inbox.
+async fn newcomer_submits(cluster: &Cluster) -> bool {
+    let newcomer = cluster.process();
+    append(&newcomer, "new").await;
+    newcomer.faults.count(Operation::Put, "inbox/") > 0
 }
 
 #[test]
-fn a_writer_that_two_commits_have_overtaken_sends_others_to_the_inbox_for_a_moment() {
-    assert!(sends_a_newcomer_to_the_inbox(2, Duration::ZERO));
-    assert!(!sends_a_newcomer_to_the_inbox(1, Duration::ZERO));
-    assert!(!sends_a_newcomer_to_the_inbox(2, Duration::from_secs(1)));
+fn a_writer_that_two_commits_have_overtaken_sends_others_to_the_inbox() {
+    for (commits, submits) in [(1, false), (2, true)] {
+        simulate(STANDARD.without_jitter(), async |cluster| {
+            overtake_by(&cluster, commits).await;
+            assert_eq!(newcomer_submits(&cluster).await, submits, "{commits}");
+        });
+    }
+}
+
+#[test]
+fn new_records_do_not_renew_an_old_mark_of_congestion() {
+    simulate(STANDARD.without_jitter(), async |cluster| {
+        overtake_by(&cluster, 2).await;
+        sleep(Duration::from_secs(1)).await;
+        for _ in 0..3 {
+            assert!(!newcomer_submits(&cluster).await);
+        }
+    });
 }

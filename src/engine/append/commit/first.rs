@@ -74,7 +74,11 @@ pub(crate) async fn commit_first(
         next: &mut Draft::from(first.clone()),
         deadline,
     };
-    let outcome = versions.lock(deadline).await?.commit_afresh(change).await?;
+    let outcome = versions
+        .lock(deadline)
+        .await?
+        .commit_keeping_nothing(change)
+        .await?;
     let attempt = outcome.attempt();
     if has_batch && attempt == Attempt::Committed {
         count_commit(&versions.shared, first, 1, first.tail.count());

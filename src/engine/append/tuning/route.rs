@@ -35,11 +35,12 @@ impl Route {
         let conflicts_max = options.conflicts_before_inbox;
         let now_ms = clock.now_ms();
         let inbox_use = contention.inbox_use(&known.doc.inbox, conflicts, conflicts_max, now_ms);
-        let is_free_to_wait = inbox_use == InboxUse::None && !contention.has_turn();
-        if is_free_to_wait && is_congested(&known.doc, now_ms, versions.put_time()) {
+        let route = Self::with(inbox_use, versions, contention);
+        let races = matches!(route, Self::Direct(_)) && !contention.has_turn();
+        if races && is_congested(&known.doc, now_ms, versions.put_time()) {
             return Self::Submit;
         }
-        Self::with(inbox_use, versions, contention)
+        route
     }
 
     /// The route of a group that uses the inbox in this way.

@@ -161,7 +161,7 @@ impl ChunkCopier<'_> {
                 next: &mut next,
                 deadline,
             };
-            match lock.commit_afresh(change).await? {
+            match lock.commit_keeping_nothing(change).await? {
                 CommitOutcome::Committed => return Ok(CopyOutcome::Committed),
                 // Another attempt could add the copies twice.
                 CommitOutcome::Conflict(Conflict::Unconfirmed) => {
