@@ -1,4 +1,4 @@
-//! Congestion marks, which tell all writers of a stream to stop committing directly (*pure*).
+//! Congestion marks, which tell the writers of a stream to stop committing directly (*pure*).
 //!
 //! Closed epochs show that the inbox is in use. But to close the first one, a writer must win a race against the direct
 //! commits of all who have not heard of it, and a sudden load brings more of those than a manifest can take. So the winner

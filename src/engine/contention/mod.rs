@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `pace` | whether the writer of this process is busy or occasional |
 //! | `policy` | whether a group takes a turn or uses the inbox, and how long it waits there |
-//! | `congestion` | the mark on a commit that sends all writers to the inbox |
+//! | `congestion` | the mark on a commit that sends other writers to the inbox |
 //! | `signature`, `turns`, `turn_timer` | who writes the stream, whose turn it is, and the wait for that turn |
 //! | `submission`, `commit_timer` | a submission of this process, and when this process commits it itself |
 //! | `inbox` | lists and loads the submissions of other processes |

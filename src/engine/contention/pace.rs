@@ -66,6 +66,10 @@ impl Pace {
         !self.had_several_callers && self.mean_pause() >= put.mul_f64(BUSY_PAUSE_PUTS)
     }
 
+    pub(super) fn had_several_callers(&self) -> bool {
+        self.had_several_callers
+    }
+
     /// Time for which the writer was idle before the current group.
     pub(super) fn pause(&self) -> Duration {
         self.pause.unwrap_or(Duration::MAX)

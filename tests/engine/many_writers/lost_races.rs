@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use leat::store::Operation;
 use tokio::time::sleep;
 
 use crate::helpers::backups::for_good;
-use crate::helpers::cluster::{Cluster, Process, basin};
+use crate::helpers::cluster::{Cluster, Process, basin, batch, record, submit, target};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::objects::assert_tidy;
@@ -97,8 +98,7 @@ async fn the_next_attempt_names_no_due_marker_that_was_removed_during_a_freeze()
 }
 
 /// Lets this many commits overtake an append, which then succeeds.
-async fn overtake_by(cluster: &Cluster, commits: usize) {
-    let (rival, loser) = rival_and_loser(cluster).await;
+async fn overtake_by((rival, loser): (Process, Process), commits: usize) {
     let overtaking = async {
         for _ in 0..commits {
             append(&rival, "x").await;
@@ -118,7 +118,7 @@ async fn newcomer_submits(cluster: &Cluster) -> bool {
 fn a_writer_that_two_commits_have_overtaken_sends_others_to_the_inbox() {
     for (commits, submits) in [(1, false), (2, true)] {
         simulate(STANDARD.without_jitter(), async |cluster| {
-            overtake_by(&cluster, commits).await;
+            overtake_by(rival_and_loser(&cluster).await, commits).await;
             assert_eq!(newcomer_submits(&cluster).await, submits, "{commits}");
         });
     }
@@ -127,10 +127,28 @@ fn a_writer_that_two_commits_have_overtaken_sends_others_to_the_inbox() {
 #[test]
 fn new_records_do_not_renew_an_old_mark_of_congestion() {
     simulate(STANDARD.without_jitter(), async |cluster| {
-        overtake_by(&cluster, 2).await;
+        overtake_by(rival_and_loser(&cluster).await, 2).await;
         sleep(Duration::from_secs(1)).await;
         for _ in 0..3 {
             assert!(!newcomer_submits(&cluster).await);
         }
     });
+}
+
+/// Otherwise a loaded server would lose a fifth of its rate to one append a second of other processes.
+#[test]
+fn a_writer_with_several_callers_ignores_a_mark_of_congestion() {
+    for (callers, submissions) in [(1, 1), (2, 0)] {
+        simulate(STANDARD.without_jitter(), async |cluster| {
+            let others = rival_and_loser(&cluster).await;
+            let server = cluster.process();
+            let session = server.service.append_session(&target("s")).await;
+            let session = session.expect("open");
+            let queued = (0..callers).map(|_| submit(&session, None, batch(vec![record(b"x")])));
+            try_join_all(queued).await.expect("appended");
+            overtake_by(others, 2).await;
+            append(&server, "next").await;
+            assert_eq!(server.faults.count(Operation::Put, "inbox/"), submissions);
+        });
+    }
 }

@@ -36,8 +36,8 @@ impl Route {
         let now_ms = clock.now_ms();
         let inbox_use = contention.inbox_use(&known.doc.inbox, conflicts, conflicts_max, now_ms);
         let route = Self::with(inbox_use, versions, contention);
-        let races = matches!(route, Self::Direct(_)) && !contention.has_turn();
-        if races && is_congested(&known.doc, now_ms, versions.put_time()) {
+        let heeds_marks = matches!(route, Self::Direct(_)) && contention.heeds_marks();
+        if heeds_marks && is_congested(&known.doc, now_ms, versions.put_time()) {
             return Self::Submit;
         }
         route
