@@ -1,9 +1,8 @@
 //! Congestion marks, which tell the writers of a stream to stop committing directly (*pure*).
 //!
-//! Closed epochs show that the inbox is in use. But to close the first one, a writer must win a race against the direct
-//! commits of all who have not heard of it, and a sudden load brings more of those than a manifest can take. So the winner
-//! of such a race spreads the news instead: if several commits have overtaken one of its attempts, it marks the id of its own
-//! commit. Writers that find a recent mark use the inbox.
+//! Closed epochs show that the inbox is in use. Until the first epoch is closed, new writers commit directly, and under a
+//! sudden load their commits keep overtaking the commit that would close it. So if several commits have overtaken one of a
+//! writer's attempts, that writer marks the id of its next commit. Writers that find a recent mark use the inbox.
 //!
 //! Earlier releases take a marked id for an unsigned one (`signature.rs`). One random id in 16 million looks marked, so only
 //! latency and cost may depend on the mark.
@@ -23,7 +22,7 @@ const MARKED_COMMITS: usize = 2;
 /// and another writer's load take about five.
 const MARK_PUTS: u32 = 8;
 
-/// Whether an attempt shows congestion. It has tried to replace the current version `base`, and has found `found` instead.
+/// Whether several commits have overtaken an attempt that began at the version `base`, and ended at the version `found`.
 pub(super) fn shows_congestion(base: &Manifest, found: &Manifest) -> bool {
     found.header.version.saturating_sub(base.header.version) >= OVERTAKING_COMMITS
 }

@@ -29,7 +29,7 @@ const SEARCH_AFTER_MS: u64 = 2 * 60 * 60 * 1_000;
 /// Shortest time between two such searches of a stream. Each lists all its objects.
 const SEARCH_INTERVAL_MS: u64 = 60 * 60 * 1_000;
 
-/// The due markers that a change keeps across its lost races.
+/// The due markers that an append keeps across its lost races.
 ///
 /// A commit loses to any other one that arrives after it has loaded its base. If each attempt wrote a marker in that
 /// time, a busy stream's other commits would always come first.
@@ -114,7 +114,8 @@ pub(crate) async fn mark_for_upload(
         return Ok(());
     }
     let now_ms = shared.clock.now_ms();
-    next.edit().due = match kept.for_upload.take_if(|it| it.suits(next, now_ms)) {
+    let usable = kept.for_upload.take_if(|it| it.suits(next, now_ms));
+    next.edit().due = match usable {
         Some(written) => written.key,
         None => {
             let marker = DueMarker::stream(identity, next.header.incarnation, false);
@@ -152,7 +153,8 @@ pub(super) async fn advance_visit(
         return Ok(false);
     }
     let is_usable = |it: &mut KeptMarker| it.suits(next, now_ms) && !is_late(&it.key);
-    next.edit().due = match kept.for_visit.take_if(is_usable) {
+    let usable = kept.for_visit.take_if(is_usable);
+    next.edit().due = match usable {
         Some(written) => written.key,
         None => {
             kept.discard_unused(shared);

@@ -135,7 +135,7 @@ fn new_records_do_not_renew_an_old_mark_of_congestion() {
     });
 }
 
-/// Otherwise a loaded server would lose a fifth of its rate to one append a second of other processes.
+/// If a loaded server waited in the inbox, one append a second of other processes would cost it a fifth of its rate.
 #[test]
 fn a_writer_with_several_callers_ignores_a_mark_of_congestion() {
     for (callers, submissions) in [(1, 1), (2, 0)] {
