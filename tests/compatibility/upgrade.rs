@@ -21,7 +21,7 @@ use crate::fixture::{
 use crate::support::client::Client;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 28] = [
+const RELEASES: [&str; 30] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -50,6 +50,8 @@ const RELEASES: [&str; 28] = [
     "52dd0874-folder",
     "6b754bbc",
     "6b754bbc-folder",
+    "484f20bd",
+    "484f20bd-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
