@@ -93,7 +93,7 @@ info:
     | 400 | `beyond_tail` | the offset lies beyond the end of the stream |
     | 400 | `webhook_url_rejected` | the address of the receiver is not allowed |
     | 401 | `token_invalid` | the bearer token is not that of a wake of this subscription |
-    | 403 | `stale_epoch` | a newer epoch of this producer exists |
+    | 403 | `stale_epoch` | a newer epoch of this producer exists, or its epoch began with another request 0 |
     | 403 | `permission_denied` | the token does not permit the request, the bucket is protected, the stream is a feed, or the server is read-only |
     | 404 | `not_found` | no such bucket, stream or snapshot |
     | 408 | `request_timeout` | the body arrived too slowly |
@@ -233,7 +233,9 @@ paths:
     put:
       operationId: ensureBasin
       summary: Create a basin, or replace its configuration
-      description: A field that is left out gets its default. It does not keep its value.
+      description: >-
+        A field that is left out gets its default, with two exceptions that protect data. The basin keeps its `stream_cipher`,
+        and keeps its default `retention_policy` if that is longer than 7 days. Use `PATCH` with null to remove them.
       tags: [Basins]
       requestBody:
         content:
@@ -329,7 +331,8 @@ paths:
       operationId: enableBasinFeed
       summary: Enable the feed of a basin, or change its retention
       description: |
-        Needs `reconfigure-basin` and all streams. After 503, the same request continues the work.
+        Needs `reconfigure-basin` and all streams. After 503, the same request continues the work. A new feed needs a
+        `retention_policy`, unless the `default_stream_config` of the basin has one.
 
         Enabling and removing a feed visit every stream, while appends continue. With `create_stream_on_read`, a reader that comes too
         early creates an ordinary stream with the name of the feed. Delete that first.
@@ -456,7 +459,9 @@ paths:
     put:
       operationId: ensureStream
       summary: Create a stream, or replace its configuration
-      description: A field that is left out gets the default of the basin. It does not keep its value.
+      description: >-
+        A field that is left out gets the default of the basin. But without a `retention_policy`, the stream keeps its retention
+        if the default is shorter, or if the stream has events.
       tags: [Streams]
       requestBody:
         content:
@@ -714,11 +719,11 @@ paths:
       parameters: &event_read_parameters
         - name: tag
           in: query
-          description: Events must have all of these tags
+          description: Events must have all of these tags. Repeat the parameter for each. A tag with a comma needs `query`
           schema: { type: array, items: { type: string } }
         - name: type
           in: query
-          description: Events must have one of these types
+          description: Events must have one of these types. Repeat the parameter for each. A type with a comma needs `query`
           schema: { type: array, items: { type: string } }
         - name: stream
           in: query
@@ -2674,7 +2679,7 @@ components:
     EncryptionKey:
       name: s2-encryption-key
       in: header
-      description: Base64 of the key of an encrypted stream, 32 bytes
+      description: Base64 of the key of an encrypted stream, 32 bytes. A stream without a cipher refuses an append that has a key
       schema: { type: string, minLength: 1, maxLength: 44 }
     StreamConfigHeader:
       name: s2-stream-config
@@ -2775,7 +2780,9 @@ components:
     LastEventId:
       name: last-event-id
       in: header
-      description: Id of the last server-sent event, from which to continue. Browsers send it
+      description: >-
+        Id of the last server-sent event, from which to continue. Browsers send it. To be refused if the stream was created again,
+        append `:` and its `history` in a basin, or `:` and its `leat-incarnation` in a bucket
       schema: { type: string }
 
   headers:
@@ -2918,7 +2925,7 @@ components:
                   current_holder: { type: string }
                   generation: { type: integer, format: int64 }
     StaleEpoch:
-      description: A newer epoch of this producer exists, or the token does not permit the request
+      description: Another instance of this producer has begun this epoch or a newer one, or the token does not permit the request
       headers:
         producer-epoch: { $ref: '#/components/headers/ProducerEpoch' }
         stream-closed: { $ref: '#/components/headers/Closed' }
@@ -2968,6 +2975,28 @@ components:
         message:
           type: string
           description: What is wrong, for people
+        reason:
+          type: string
+          description: >-
+            Tells apart errors with the same code. `read_only`: the server runs with `--read-only`. `query_not_permitted`: the query
+            may match events that the token or link may not read. `malformed_history`: Leat cannot have issued this `history`.
+            Later versions can have more reasons
+    WarningDetails:
+      type: array
+      description: The content of `warning`, for programs. It is present exactly if `warning` is
+      items:
+        type: object
+        required: [code]
+        properties:
+          code:
+            type: string
+            description: >-
+              `events_expire`: the stream deletes events by age. `incomplete_feed`: a restore or repair has left the feed without some
+              earlier events. `uncollected_changes`: the server is read-only, so the feed may lack recent changes. `other_due_time`:
+              a retry has asked for a `due_at` that was not stored. Later versions can have more codes
+          retention_secs: { type: integer, format: int64, description: 'With `events_expire`, the age at which events are deleted' }
+          position: { type: integer, format: int64, description: 'With `other_due_time`, the position of the stored event' }
+          index: { type: integer, format: int64, description: 'With `other_due_time` and `skip_stored`, the index of the skipped event' }
     Number:
       type: integer
       format: int64
@@ -3309,6 +3338,11 @@ components:
         query: { $ref: '#/components/schemas/EventQuery' }
         dry_run: { type: [boolean, 'null'], description: Only count }
         confirm_all: { type: [boolean, 'null'], description: Allows a query that matches every event }
+        copies_only:
+          type: [boolean, 'null']
+          description: >-
+            Required in the feed of a basin and in its parked events, where an erasure leaves the originals in their streams.
+            Any other stream of a basin refuses it
     Erased:
       type: object
       required: [records, copies, searched, is_complete]
@@ -3345,6 +3379,7 @@ components:
           description: Only with `skip_stored`. The indexes of the events that this request has not stored, in ascending order
           items: { type: integer, format: int64 }
         warning: { type: string, description: 'Present if the stream deletes events by age, or if a retry has asked for a `due_at` that was not stored' }
+        warning_details: { $ref: '#/components/schemas/WarningDetails' }
     EventsDeclined:
       type: object
       required: [code, message]
@@ -3403,6 +3438,7 @@ components:
           items: { type: array, description: The first and the last position, minItems: 2, maxItems: 2, items: { type: integer, format: int64 } }
         state: { $ref: '#/components/schemas/SavedState' }
         warning: { type: string, description: 'Present if the stream deletes events by age, or if a feed may lack events, as on a read-only server' }
+        warning_details: { $ref: '#/components/schemas/WarningDetails' }
     QueriedEvents:
       type: object
       description: For a `query`, it has the fields of an `EventPage`. For `reads`, it has only `pages`
@@ -3421,6 +3457,7 @@ components:
         erased: { type: array, items: { type: array, minItems: 2, maxItems: 2, items: { type: integer, format: int64 } } }
         state: { $ref: '#/components/schemas/SavedState' }
         warning: { type: string }
+        warning_details: { $ref: '#/components/schemas/WarningDetails' }
         pages:
           type: array
           description: '`null` stands for a read that has failed, or has no room beside the others. Send it alone'
