@@ -30,6 +30,7 @@ pub(crate) struct Failure {
 struct ErrorBody {
     code: String,
     message: String,
+    reason: Option<String>,
     position: Option<u64>,
     index: Option<usize>,
     oldest: Option<u64>,
@@ -87,8 +88,6 @@ impl Failure {
             address.with_route(format!(
                 "{address} has answered {status}, but not as Leat does: `{quote}`"
             ))
-        } else if body.message.contains("unknown field `skip_stored`") {
-            format!("{address} cannot skip stored events: upgrade it to Leat 0.1.12 or later")
         } else {
             format!("{} ({} {})", body.message, status.as_u16(), body.code)
         };
@@ -110,6 +109,11 @@ impl Failure {
     /// The message of Leat's error, or an empty text.
     pub(crate) fn reason(&self) -> &str {
         &self.body.message
+    }
+
+    /// Whether the server has refused the request because it runs with `--read-only`.
+    pub(super) fn is_from_read_only_server(&self) -> bool {
+        self.body.reason.as_deref() == Some("read_only")
     }
 
     pub(crate) fn has_status(&self, status: u16) -> bool {

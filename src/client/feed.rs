@@ -49,7 +49,7 @@ impl RemoteStream {
         match failure.code() {
             // A token that may not see the settings of streams learns only now that the name is taken.
             "resource_already_exists" => warn_of_ordinary_stream(&self.basin),
-            "permission_denied" if failure.reason().contains("`--read-only`") => {
+            "permission_denied" if failure.is_from_read_only_server() => {
                 self.page_if_readable().await?.ok_or(failure)?;
             }
             "permission_denied" => {

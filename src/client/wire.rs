@@ -14,7 +14,6 @@ use crate::types::error::Invalid;
 use crate::types::event::{
     Appended, AppendedBatch, Condition, EventPage, EventRead, History, NewEvent,
 };
-use crate::types::feed::INCOMPLETE_FEED;
 use crate::types::limits::REQUEST_BODY_BYTES_MAX;
 use crate::types::query::{Query, QueryItem};
 use crate::types::sent_event::SentEvent;
@@ -165,25 +164,47 @@ pub(super) fn state_json(fold: Fold<'_>, state: &SavedState) -> String {
     serde_json::to_string(&body).expect("texts and numbers are JSON")
 }
 
+/// An element of `warning_details`, with the fields that the client needs.
+#[derive(Deserialize, PartialEq)]
+#[serde(tag = "code", rename_all = "snake_case")]
+enum Warning {
+    EventsExpire {
+        retention_secs: u64,
+    },
+    IncompleteFeed,
+    UncollectedChanges,
+    OtherDueTime,
+    /// A warning of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+fn retention_secs_in(warnings: &[Warning]) -> Option<u64> {
+    warnings.iter().find_map(|warning| match warning {
+        Warning::EventsExpire { retention_secs } => Some(*retention_secs),
+        _ => None,
+    })
+}
+
 /// The body of the response to an append.
 #[derive(Deserialize)]
 pub(super) struct Receipt {
     first: u64,
     last: u64,
-    warning: Option<String>,
+    #[serde(default)]
+    warning_details: Vec<Warning>,
 }
 
 impl Receipt {
     /// The result of the append, if that was no duplicate.
     pub(super) fn to_appended(&self, history: Option<History>) -> Appended {
-        let warning = self.warning.as_deref().unwrap_or_default();
         Appended {
             first: self.first,
             last: self.last,
             is_repeat: false,
-            has_other_due_time: warning.contains("`due_at`"),
+            has_other_due_time: self.warning_details.contains(&Warning::OtherDueTime),
             history,
-            retention_secs: retention_secs_in(warning),
+            retention_secs: retention_secs_in(&self.warning_details),
         }
     }
 }
@@ -235,7 +256,8 @@ struct PageJson {
     edition: Option<String>,
     mark: Option<String>,
     erased: Option<Vec<[u64; 2]>>,
-    warning: Option<String>,
+    #[serde(default)]
+    warning_details: Vec<Warning>,
 }
 
 #[derive(Deserialize)]
@@ -256,7 +278,7 @@ impl TryFrom<PageJson> for Page {
             (Some(_), None) => return Err(Invalid("a state needs an edition".to_owned())),
             (None, _) => None,
         };
-        let warning = json.warning.unwrap_or_default();
+        let warnings = json.warning_details;
         let range_of = |[first, last]: [u64; 2]| first..=last;
         Ok(Self(EventPage {
             events: json.events.iter().map(SentEvent::to_stored).collect(),
@@ -264,10 +286,10 @@ impl TryFrom<PageJson> for Page {
             next: json.next,
             has_more: json.has_more,
             oldest: json.oldest,
-            is_incomplete_feed: warning.contains(INCOMPLETE_FEED),
-            may_lack_changes: warning.contains("`--read-only`"),
+            is_incomplete_feed: warnings.contains(&Warning::IncompleteFeed),
+            may_lack_changes: warnings.contains(&Warning::UncollectedChanges),
             history: json.history.as_deref().map(str::parse).transpose()?,
-            retention_secs: retention_secs_in(&warning),
+            retention_secs: retention_secs_in(&warnings),
             edition,
             mark: json.mark.as_deref().map(str::parse).transpose()?,
             erased: json
@@ -276,19 +298,4 @@ impl TryFrom<PageJson> for Page {
             state,
         }))
     }
-}
-
-/// The retention that a warning names. Responses have no field for it.
-fn retention_secs_in(warning: &str) -> Option<u64> {
-    let (_, rest) = warning.split_once("deletes events after ")?;
-    let (age, _) = rest.split_once(':')?;
-    let (number, unit) = age.split_once(' ')?;
-    let unit_secs = match unit.trim_end_matches('s') {
-        "day" => 86_400,
-        "hour" => 3_600,
-        "minute" => 60,
-        "second" => 1,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(unit_secs)
 }

@@ -749,12 +749,12 @@ async fn skip_stored_stores_each_id_once_and_invents_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn skip_stored_is_sent_only_if_set_and_an_earlier_release_is_named() {
+async fn skip_stored_is_sent_only_if_set_and_its_refusal_is_shown() {
     let unknown = r#"{"code":"bad_json","message":"body: unknown field `skip_stored`"}"#;
     let script = Script::of(&[(200, r#"{"first":0,"last":0}"#), (400, unknown)]).await;
     script.user.ok("append --type read --id a", "");
     assert!(!script.requests()[0].1.contains("skip_stored"));
     let words = "append --skip-stored --type read --id a";
-    script.user.fails(words, "", "upgrade it to Leat 0.1.12");
+    script.user.fails(words, "", "unknown field `skip_stored`");
     assert_eq!(script.requests().len(), 2);
 }

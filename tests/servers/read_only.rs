@@ -172,6 +172,7 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
                 refused += 1;
                 answer.status == 403
                     && answer.json()["code"] == "permission_denied"
+                    && answer.json()["reason"] == "read_only"
                     && answer.text().contains("`--read-only`")
             };
             if !is_right || !answer.headers.contains_key("leat-read-only") {
@@ -239,6 +240,10 @@ async fn sales_in_feed(client: &Client) -> (usize, bool) {
     let page = client.get(&events).send().await.is(200).json();
     let has_warning = |page: &Value| page["warning"].to_string().contains("`--read-only`");
     let may_lack = has_warning(&page);
+    assert_eq!(
+        page["warning_details"][0]["code"] == "uncollected_changes",
+        may_lack
+    );
     // A page that ends far from the end of the feed has the warning, too.
     let first = client.get(&format!("{events}&limit=1")).send().await;
     assert_eq!(has_warning(&first.is(200).json()), may_lack);

@@ -213,7 +213,7 @@ impl From<BodyError> for Error {
 }
 
 impl From<HttpError> for Error {
-    fn from(HttpError { code, message }: HttpError) -> Self {
+    fn from(HttpError { code, message, .. }: HttpError) -> Self {
         let name = match code {
             Code::PermissionDenied => "permission_denied",
             Code::Unavailable => "unavailable",

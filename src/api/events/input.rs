@@ -11,13 +11,14 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::api::events::after::After;
-use crate::api::v1::error::{Code, Error, Result};
+use crate::api::http::error::Reason;
+use crate::api::v1::error::{Code, Error, HttpError, Result};
 use crate::api::v1::object::{Object, parse};
 use crate::types::capped::{CappedList, ParseFailure, classify_failure};
 use crate::types::due::DueTime;
 use crate::types::erasure::Erase;
 use crate::types::error::Invalid;
-use crate::types::event::{Condition, EventRead, NewEvent};
+use crate::types::event::{Condition, EventRead, History, NewEvent};
 use crate::types::limits::{BATCH_RECORDS_MAX, ERASED_POSITIONS_MAX, EVENT_TAGS_MAX, READS_MAX};
 use crate::types::query::{ONLY_CONDITIONS_TOLERATE, Query, QueryItem, parse_items, parse_terms};
 use crate::types::record::Header;
@@ -214,14 +215,13 @@ impl TryFrom<GivenRead> for EventRead {
 
     fn try_from(given: GivenRead) -> Result<Self> {
         let invalid = |Invalid(why)| Error::invalid(why);
-        let history = given.history.map(|text| text.parse()).transpose();
         let state = given.state.map(StateName::new).transpose();
         let since = given.since.map(|text| text.parse()).transpose();
         Ok(Self {
             query: to_query(Some(given.query))?,
             after: given.after.and_then(After::position),
             before: given.before,
-            history: history.map_err(invalid)?,
+            history: to_history(given.history.as_deref())?,
             state: state.map_err(invalid)?,
             since: since.map_err(|Invalid(why)| Error::invalid(format!("`since` {why}")))?,
             ..Self::default()
@@ -295,9 +295,8 @@ impl TryFrom<GivenErase> for Erase {
                 ));
             }
         };
-        let history = history.map(|text| text.parse()).transpose();
         Ok(Self {
-            history: history.map_err(|Invalid(why)| Error::invalid(why))?,
+            history: to_history(history.as_deref())?,
             is_dry_run: dry_run == Some(true),
             confirms_all: confirm_all == Some(true),
             ..erase
@@ -315,16 +314,22 @@ impl TryFrom<GivenCondition> for Condition {
             history,
         }: GivenCondition,
     ) -> Result<Self> {
-        let history = history
-            .map(|text| text.parse())
-            .transpose()
-            .map_err(|Invalid(why)| Error::invalid(why))?;
+        let history = to_history(history.as_deref())?;
         Ok(Self {
             fail_if_events_match: to_query_of_condition(fail_if_events_match),
             after: after.and_then(After::position),
             history,
         })
     }
+}
+
+/// Parses the `history` of a request, if it has one.
+pub(super) fn to_history(text: Option<&str>) -> Result<Option<History>> {
+    text.map(str::parse).transpose().map_err(|Invalid(why)| {
+        HttpError::new(Code::Invalid, why)
+            .with_reason(Reason::MalformedHistory)
+            .into()
+    })
 }
 
 impl GivenEvent<'_> {

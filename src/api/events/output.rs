@@ -3,6 +3,8 @@
 //! Released clients depend on these fields, and for a page also on their order. The size estimate of a page is what
 //! `pages.rs` charges to the memory budget, so it must grow with any large new field.
 
+use std::fmt;
+
 use axum::response::Response;
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
@@ -45,8 +47,8 @@ struct PageJson<'a> {
     mark: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     erased: Option<Vec<[u64; 2]>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
+    #[serde(flatten)]
+    warnings: Option<WarningsJson>,
 }
 
 #[derive(Serialize)]
@@ -75,11 +77,11 @@ impl<'a> PageJson<'a> {
         requested: Option<After>,
     ) -> Self {
         let about_old_events = if *is_incomplete_feed {
-            Some(INCOMPLETE_FEED.to_owned())
+            Some(Warning::IncompleteFeed)
         } else {
-            retention_secs.map(expiry_warning)
+            retention_secs.map(Warning::of_retention)
         };
-        let about_new_events = may_lack_changes.then(|| UNCOLLECTED_CHANGES.to_owned());
+        let about_new_events = may_lack_changes.then_some(Warning::UncollectedChanges);
         Self {
             state: state.as_ref().map(|state| State {
                 position: state.position,
@@ -96,15 +98,82 @@ impl<'a> PageJson<'a> {
             has_more: *has_more,
             oldest: *oldest,
             history: history.map(|history| history.to_string()),
-            warning: joined([about_new_events, about_old_events]),
+            warnings: WarningsJson::new([about_new_events, about_old_events]),
         }
     }
 }
 
-/// The field `warning` of a response that can have two warnings.
-fn joined(warnings: [Option<String>; 2]) -> Option<String> {
-    let warnings = warnings.into_iter().flatten();
-    warnings.reduce(|first, second| format!("{first}; also, {second}"))
+/// The warnings of a page or a receipt: as text for people, and with codes for programs.
+#[derive(Serialize)]
+struct WarningsJson {
+    warning: String,
+    warning_details: Vec<Warning>,
+}
+
+impl WarningsJson {
+    /// `None` if there is no warning.
+    fn new(warnings: [Option<Warning>; 2]) -> Option<Self> {
+        let warning_details = Vec::from_iter(warnings.into_iter().flatten());
+        let texts = warning_details.iter().map(Warning::to_string);
+        Some(Self {
+            warning: texts.reduce(|first, second| format!("{first}; also, {second}"))?,
+            warning_details,
+        })
+    }
+}
+
+/// An element of `warning_details`. Clients of release 0.1.15 search the texts, so those must keep their key phrases.
+#[derive(Serialize)]
+#[serde(tag = "code", rename_all = "snake_case")]
+enum Warning {
+    EventsExpire {
+        retention_secs: u64,
+    },
+    IncompleteFeed,
+    UncollectedChanges,
+    /// A retry has another due time. The stored time is left out, because the client may not be allowed to read.
+    OtherDueTime {
+        position: u64,
+        /// The index of the event, if an append with `skip_stored` has skipped it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        index: Option<usize>,
+    },
+}
+
+impl Warning {
+    fn of_retention(retention_secs: u64) -> Self {
+        Self::EventsExpire { retention_secs }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::EventsExpire { retention_secs } => write!(
+                f,
+                r#"this stream deletes events after {}: to keep them, set its `retention_policy` to `{{"infinite":{{}}}}`"#,
+                duration(retention_secs)
+            ),
+            Self::IncompleteFeed => f.write_str(INCOMPLETE_FEED),
+            Self::UncollectedChanges => f.write_str(UNCOLLECTED_CHANGES),
+            Self::OtherDueTime {
+                position,
+                index: None,
+            } => write!(
+                f,
+                "the append at position {position} has the same ids and data, but another `due_at`; this request counts as its retry, \
+                 so the stored time stays: to set another timer, such as the next one of a series, use another id"
+            ),
+            Self::OtherDueTime {
+                position,
+                index: Some(index),
+            } => write!(
+                f,
+                "event {index} was skipped, but has another `due_at` than the event with its id at position {position}, \
+                 so the stored time stays: to set another timer, use another id"
+            ),
+        }
+    }
 }
 
 fn first_and_last(range: &Positions) -> [u64; 2] {
@@ -161,20 +230,26 @@ pub(super) fn page_event(page: &EventPage, requested: Option<After>) -> Vec<u8> 
 
 /// The response to an append that was stored, now or earlier. A retry gets the same positions.
 pub(super) fn appended(appended: Appended) -> Response {
-    let due_warning = appended
-        .has_other_due_time
-        .then(|| other_due_time_warning(appended.first));
-    receipt(appended, None, due_warning)
+    let due_warning = Warning::OtherDueTime {
+        position: appended.first,
+        index: None,
+    };
+    receipt(
+        appended,
+        None,
+        appended.has_other_due_time.then_some(due_warning),
+    )
 }
 
 /// The response to an append with `skip_stored`.
 pub(super) fn appended_batch(batch: &AppendedBatch) -> Response {
-    let due_warning = batch.event_with_other_due_time().map(|(index, position)| {
-        format!(
-            "event {index} was skipped, but has another `due_at` than the event with its id at position {position}, \
-             so the stored time stays: to set another timer, use another id"
-        )
-    });
+    let due_warning =
+        batch
+            .event_with_other_due_time()
+            .map(|(index, position)| Warning::OtherDueTime {
+                position,
+                index: Some(index),
+            });
     let each = EachEvent {
         positions: &batch.positions,
         skipped: &batch.skipped,
@@ -199,7 +274,7 @@ fn receipt(
         ..
     }: Appended,
     each: Option<EachEvent<'_>>,
-    due_warning: Option<String>,
+    due_warning: Option<Warning>,
 ) -> Response {
     #[derive(Serialize)]
     struct Body<'a> {
@@ -207,8 +282,8 @@ fn receipt(
         last: u64,
         #[serde(flatten)]
         each: Option<EachEvent<'a>>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        warning: Option<String>,
+        #[serde(flatten)]
+        warnings: Option<WarningsJson>,
     }
     let mut response = json(
         StatusCode::OK,
@@ -216,7 +291,7 @@ fn receipt(
             first,
             last,
             each,
-            warning: joined([due_warning, retention_secs.map(expiry_warning)]),
+            warnings: WarningsJson::new([due_warning, retention_secs.map(Warning::of_retention)]),
         },
     );
     if let Some(history) = history {
@@ -230,22 +305,6 @@ fn receipt(
             .insert(REPEAT, HeaderValue::from_static("true"));
     }
     response
-}
-
-/// The warning for a retry with another due time. It does not name the stored time, because the client may not be
-/// allowed to read.
-fn other_due_time_warning(position: u64) -> String {
-    format!(
-        "the append at position {position} has the same ids and data, but another `due_at`; this request counts as its retry, \
-         so the stored time stays: to set another timer, such as the next one of a series, use another id"
-    )
-}
-
-fn expiry_warning(retention_secs: u64) -> String {
-    let age = duration(retention_secs);
-    format!(
-        r#"this stream deletes events after {age}: to keep them, set its `retention_policy` to `{{"infinite":{{}}}}`"#
-    )
 }
 
 /// The response to a request for an index.

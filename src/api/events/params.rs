@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::Uri;
 
 use crate::api::events::after::After;
-use crate::api::events::input::{GivenRead, parse_query};
+use crate::api::events::input::{GivenRead, parse_query, to_history};
 use crate::api::events::last_position::LastPosition;
 use crate::api::http::request::feed_filter;
 use crate::api::http::request::uri::{Query, decimal, echo};
@@ -263,9 +263,7 @@ fn time(query: &Query, name: &'static str) -> Result<Option<u64>> {
 }
 
 fn history(query: &Query) -> Result<Option<History>> {
-    let text = nullable_text(query, "history")?;
-    text.map(|text| text.parse().map_err(|Invalid(why)| Error::invalid(why)))
-        .transpose()
+    to_history(nullable_text(query, "history")?.as_deref())
 }
 
 fn state(query: &Query) -> Result<Option<StateName>> {

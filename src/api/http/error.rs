@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::api::http::failure::{self, Cause};
 use crate::api::http::respond::{json_bytes, to_json};
+use crate::service::Denial;
 
 /// Header with the time after which a client may retry a rejected request, in milliseconds.
 pub(crate) const RETRY_AFTER_MS: HeaderName = HeaderName::from_static("retry-after-ms");
@@ -122,10 +123,24 @@ impl Code {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Tells apart errors with the same [`Code`], so that no client has to search a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Reason {
+    /// The server runs with `--read-only`.
+    ReadOnly,
+    /// The query may match events that the token or link does not permit.
+    QueryNotPermitted,
+    /// Leat cannot have issued the `history` of the request.
+    MalformedHistory,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct HttpError {
     pub(crate) code: Code,
     pub(crate) message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<Reason>,
 }
 
 impl HttpError {
@@ -133,6 +148,14 @@ impl HttpError {
         Self {
             code,
             message: message.into(),
+            reason: None,
+        }
+    }
+
+    pub(crate) fn with_reason(self, reason: Reason) -> Self {
+        Self {
+            reason: Some(reason),
+            ..self
         }
     }
 
@@ -148,6 +171,12 @@ impl HttpError {
         let message = format!("a request handler panicked: {message}");
         failure::report_error(Cause::Internal, &message, &*error);
         Self::internal()
+    }
+
+    /// The server runs with `--read-only`, and the request would change something.
+    pub(crate) fn read_only() -> Self {
+        Self::new(Code::PermissionDenied, Denial::ReadOnlyServer.to_string())
+            .with_reason(Reason::ReadOnly)
     }
 
     /// The process shuts down, and another one should get the request.
@@ -167,7 +196,7 @@ impl HttpError {
     }
 
     pub(crate) fn body(&self) -> Vec<u8> {
-        error_body(self.code, &self.message)
+        to_json(self)
     }
 }
 

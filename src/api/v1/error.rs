@@ -15,7 +15,7 @@ use crate::api::http::failure;
 use crate::api::http::request::body::BodyError;
 use crate::api::http::request::uri::BadQuery;
 use crate::api::http::respond::{json_bytes, to_json};
-use crate::service::{DurableError, ServiceError};
+use crate::service::{Denial, DurableError, ServiceError};
 use crate::types::event::Declined;
 use crate::types::limits::ESCAPES_ADVICE;
 use crate::types::record::StreamPosition;
@@ -193,6 +193,7 @@ impl From<ServiceError> for Error {
             E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
+            E::Denied(Denial::ReadOnlyServer) => HttpError::read_only().into(),
             E::Denied(_) => Self::new(Code::PermissionDenied, message),
             E::OtherHistory => Declined::OtherHistory.into(),
             E::Invalid(_) => Self::new(Code::Invalid, message),

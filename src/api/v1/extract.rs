@@ -270,6 +270,7 @@ mod tests {
             let Err(Error::Coded(HttpError {
                 code: Code::BadQuery,
                 message,
+                ..
             })) = list_request::<BasinNamePart>(&uri::Query::new(query))
             else {
                 panic!("{query}")

@@ -205,6 +205,7 @@ mod tests {
         let Err(Error::Coded(HttpError {
             code: Code::BadHeader,
             message,
+            ..
         })) = result
         else {
             panic!("{part}: {result:?}")

@@ -435,6 +435,7 @@ mod tests {
             Err(Error::Coded(HttpError {
                 code: Code::BadJson,
                 message,
+                ..
             })) => message,
             other => panic!("{json}: {other:?}"),
         }

@@ -40,6 +40,7 @@ pub(crate) async fn assert_refused(process: &Process) {
         page["oldest"] != 0 && page["warning"].to_string().contains("--accept-feed"),
         "{page}"
     );
+    assert_eq!(page["warning_details"][0]["code"], "incomplete_feed");
     let (_, refusal) = call_path(process, "GET", "$all/events?after=-1", &Value::Null).await;
     assert_eq!(refusal["code"], "events_gone");
     assert_eq!(refusal["oldest"], page["oldest"]);

@@ -132,6 +132,7 @@ async fn a_query_that_could_match_other_events_is_refused() {
                 follow.header("accept", "text/event-stream").send().await,
                 posted.json(&json!({"query": query})).send().await,
             ] {
+                assert_eq!(answer.json()["reason"], "query_not_permitted");
                 answer.refused(403, "permission_denied", "order:1");
             }
         }

@@ -56,6 +56,7 @@ async fn the_built_in_retention_becomes_infinite_with_the_first_event() {
             .json();
         assert_eq!(retention(&client).await, infinite(), "{steps}");
         assert_eq!(appended.get("warning"), None, "{steps}");
+        assert_eq!(appended.get("warning_details"), None, "{steps}");
         assert_eq!(page(&client, "").await.get("warning"), None, "{steps}");
     }
 }
@@ -109,6 +110,10 @@ async fn a_chosen_retention_stays_and_every_answer_warns_of_it() {
                 .as_str()
                 .unwrap_or_else(|| panic!("{chooser}: {answer}"));
             assert!(warning.contains("deletes events after 7 days"), "{warning}");
+            assert_eq!(
+                answer["warning_details"],
+                json!([{"code": "events_expire", "retention_secs": WEEK_SECS}])
+            );
         }
         assert_eq!(
             retention(&client).await,

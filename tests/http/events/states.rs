@@ -175,6 +175,24 @@ async fn the_largest_state_has_a_page_of_its_own() {
 }
 
 #[apply(simulated_test!)]
+async fn a_malformed_history_has_its_own_reason() {
+    let client = server().await;
+    let query = json!([{"tags": ["x"]}]);
+    let condition = json!({"fail_if_events_match": query, "history": "x"});
+    let append = json!({"events": [{"type": "a"}], "condition": condition});
+    let erasure = json!({"query": query, "history": "x"});
+    for call in [
+        client.get("/streams/s/events?history=x"),
+        client.post("/streams/s/events").json(&append),
+        client.post("/streams/s/erase").json(&erasure),
+    ] {
+        let refusal = call.send().await.is(422).json();
+        assert_eq!(refusal["code"], "invalid");
+        assert_eq!(refusal["reason"], "malformed_history");
+    }
+}
+
+#[apply(simulated_test!)]
 async fn a_wrong_request_for_a_state_names_its_cause() {
     let client = server().await;
     let saved = save_three(&client).await;

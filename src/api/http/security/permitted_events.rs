@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use crate::api::http::error::{Code, HttpError};
+use crate::api::http::error::{Code, HttpError, Reason};
 use crate::api::http::security::rights::{Client, Keeps, denied};
 use crate::types::config::StreamConfigLayer;
 use crate::types::erasure::{Erase, Selector};
@@ -168,7 +168,7 @@ impl PermittedEvents {
             Some((holder, permitted)) => Err(denied(format!(
                 "the {holder} only permits the events of the query {}: give each item all tags of one of its items and no further types, or send no query",
                 to_text(permitted)
-            ))),
+            )).with_reason(Reason::QueryNotPermitted)),
         }
     }
 
