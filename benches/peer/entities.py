@@ -110,7 +110,7 @@ def count_and_append(client: EventStream, tag: str, name: str = "count") -> int:
         counts.append(count)
         return [Event(TYPE, [tag], DATA)]
 
-    client.decide(Model(name, [{"tags": [tag]}], 0, lambda count, _: count + 1), decide)
+    client.decide(Model(name, [{"tags": [tag]}], 0, lambda count, _: count + 1, version=1), decide)
     return counts[-1]
 
 

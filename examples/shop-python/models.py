@@ -48,7 +48,7 @@ def seats_of(show: str) -> Model[Seats]:
 
     tag = f"show:{show}"
     query = ORDERED.query(tag) | (SCHEDULED | CANCELLED).query(tag)
-    return Model("seats-2", query, Seats(), apply, uses=ORDERED.item(tag), left=lambda seats: seats.free)
+    return Model("seats", query, Seats(), apply, version=2, uses=ORDERED.item(tag), left=lambda seats: seats.free)
 
 
 def buyer_of(ticket: Ticket) -> Model[Buyer]:
@@ -63,7 +63,7 @@ def buyer_of(ticket: Ticket) -> Model[Buyer]:
 
     customer = f"customer:{ticket.customer}"
     query = REGISTERED.query(customer) | (ORDERED | CANCELLED).query(customer, f"show:{ticket.show}")
-    return Model("buyer-1", query, Buyer(), apply)
+    return Model("buyer", query, Buyer(), apply, version=1)
 
 
 def order_of(order: str) -> Model[Order | None]:
@@ -71,9 +71,9 @@ def order_of(order: str) -> Model[Order | None]:
         return Order(event.type, Sale(**vars(event.data)))
 
     query = (ORDERED | PAID | CANCELLED).query(f"order:{order}")
-    return Model("order-1", query, None, apply, classes=[Order])
+    return Model("order", query, None, apply, classes=[Order])
 
 
 def exists(query: Query) -> Model[bool]:
     """Whether any event matches."""
-    return Model("exists-1", query, False, lambda _state, _event: True)
+    return Model("exists", query, False, lambda _state, _event: True)

@@ -11,7 +11,7 @@ def add_show(prices: dict[str, Price], event: StoredEvent[Scheduled]) -> dict[st
     return prices | {event.data.show: event.data.price}
 
 
-PROGRAMME: Model[dict[str, Price]] = Model("programme-2", SCHEDULED.query(), {}, add_show, classes=[Price])
+PROGRAMME: Model[dict[str, Price]] = Model("programme", SCHEDULED.query(), {}, add_show, version=2, classes=[Price])
 
 
 async def orders_of(shop: AsyncEventStream, customer: str, before: int | None = None) -> list[StoredEvent[Ordered]]:

@@ -17,9 +17,7 @@ SECONDS_TO_PAY = float(os.environ.get("SECONDS_TO_PAY", "900"))
 
 
 def connect(url: str, token: str | None = None, timeout: float = 30) -> AsyncEventStream:
-    return AsyncEventStream(
-        url, BASIN, STREAM, token=token, timeout=timeout, events=SHOP, undeclared="error", erased="skip"
-    )
+    return AsyncEventStream(url, BASIN, STREAM, token=token, timeout=timeout, events=SHOP, erased="skip")
 
 
 url = os.environ.get("LEAT_URL", "http://127.0.0.1:4437")

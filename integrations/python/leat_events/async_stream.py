@@ -205,7 +205,8 @@ class AsyncEventStream(Handlers):
         For `$all`, it creates a basin that creates streams on append, and its feed, with history and an index. It
         changes no existing setting, and logs a warning for each that differs.
 
-        Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
+        Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream, and with
+        `resource_already_exists` if `$all` is an ordinary stream, or the feed has another name.
         """
         self._routes.api.open()
         await SetUp(self._routes).run()
@@ -238,8 +239,8 @@ class AsyncEventStream(Handlers):
         Use it for a source that delivers at least once, and forms other batches each time. It is always safe to retry.
 
         Raises `TypeError` for an event that does not fit, and `UnknownOutcomeError` if the events may be stored. Raises
-        `LeatError` with `id_in_use` if the event at its `index` has the id of another event, with `invalid` if one has
-        no id, and with `not_supported` before Leat 0.1.12.
+        `LeatError` with `id_in_use` if the event at its `index` has the id of another event, and with `invalid` if one
+        has no id.
 
         Example:
             await meters.append_skipping_stored([Event("read", [], kwh, id=key) for key, kwh in messages])
@@ -552,10 +553,10 @@ class AsyncEventStream(Handlers):
         *,
         url: str | None = None,
         queue: str | None = None,
-        query: AnyQuery = (),
+        query: AnyQuery | None = None,
         change_query: bool = False,
         delay: timedelta | float | None = None,
-        when: Literal["arrival", "due"] = "arrival",
+        when: Literal["arrival", "due"] | None = None,
         start: Cursor | int | None = None,
         group_by_tag: str | None = None,
         park_after: int | None = None,
@@ -567,7 +568,7 @@ class AsyncEventStream(Handlers):
         """Lets Leat send the events that match to a webhook or a queue of SQS.
 
         Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
-        `when`, `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
+        `when`, `group_by_tag` or query, or a delay that the call leaves out.
 
         Example:
             await shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), change_query=True)
@@ -577,7 +578,7 @@ class AsyncEventStream(Handlers):
         settings = Settings(
             url=url,
             queue=queue,
-            query=self._routes.bind(query).items,
+            query=None if query is None else self._routes.bind(query).items,
             delay_ms=None if delay is None else milliseconds(delay, "delay"),
             when=when,
             position=first_position(start),
@@ -589,7 +590,7 @@ class AsyncEventStream(Handlers):
             timeout_ms=None if timeout is None else milliseconds(timeout, "timeout"),
             headers=None if headers is None else dict(headers),
         )
-        with explaining_denial(settings.query):
+        with explaining_denial(settings.query or []):
             await Subscription(self._routes, name).ensure(settings, change_query=change_query)
         self._receiver.group_prefixes[name] = group_by_tag
 
@@ -642,21 +643,29 @@ class AsyncEventStream(Handlers):
         positions: Sequence[int] | None = None,
         dry_run: bool = False,
         confirm_all: bool = False,
+        copies_only: bool = False,
         views: "Sequence[View[Any]] | None" = None,
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
-        Name the `views` that have these events, or new processes must build them again. One that fails is logged.
-        In a feed, it erases only the copies, and logs a warning. `for_stream(name).erase` reaches both.
-        That call builds no view: it warns about one that has neither tables nor a copy for this stream.
+        Name the `views` that have these events. The call brings them up to date, saves their copies, and drops the
+        tables of their other versions. A client from `for_stream` builds no view that it lacks, and warns instead.
 
-        Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
+        A feed has only copies, so it refuses the call without `copies_only`. `for_stream(name).erase` reaches both the
+        events and their copies.
+
+        Raises `LeatError` with `erasure_incomplete` if it may be done in part, also in a view. Then call it again.
 
         Example:
             await shop.erase([{"tags": ["customer:7"]}])
         """
-        if not isinstance(dry_run, bool) or not isinstance(confirm_all, bool):
-            raise TypeError(f"dry_run and confirm_all must be True or False, but are {dry_run!r} and {confirm_all!r}")
+        flags = {"dry_run": dry_run, "confirm_all": confirm_all, "copies_only": copies_only}
+        for flag, value in flags.items():
+            if not isinstance(value, bool):
+                raise TypeError(f"{flag} must be True or False, but is {value!r}")
+        # Leat 0.1.15 refuses this field.
+        if not copies_only:
+            del flags["copies_only"]
         bound = self._routes.bind(() if query is None else query)
         selection: Json
         if query is not None and positions is None:
@@ -668,9 +677,7 @@ class AsyncEventStream(Handlers):
             raise TypeError("erase needs either a query or positions")
         async with nullcontext() if views is None else self._views().erasing(views, dry_run=dry_run):
             with explaining_denial(bound.items):
-                erasure = await self._routes.erase(selection | {"dry_run": dry_run, "confirm_all": confirm_all})
-        if not dry_run:
-            await self._routes.warn_about_kept_originals()
+                erasure = await self._routes.erase(selection | flags)
         types = Counter[str]()
         for name, count in erasure.types.items():
             types[bound.declarations.name_of(name)] += count
@@ -680,8 +687,8 @@ class AsyncEventStream(Handlers):
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
 
         The link for a model is for its query, and brings its state, which must be plain JSON. A page begins with that
-        state if both clients have the same `code_version`, and its model has the same name, query and initial state.
-        Its `apply` must give the same results.
+        state if both clients have the same `code_version`, and its model has the same name, version, query and initial
+        state. One of the two versions must be set, and its `apply` must give the same results.
 
         Raises `ValueError` for a query for all events, `LeatError` with `permission_denied`, and what `state` does.
         """

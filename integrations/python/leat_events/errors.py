@@ -1,8 +1,6 @@
 """The errors of the client."""
 
-import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 from .common.types import Appended
@@ -37,6 +35,7 @@ ErrorCode = Literal[
     "other_subscription",
     "permission_denied",
     "redirect",
+    "resource_already_exists",
     "shared_connections",
     "stream_not_found",
     "timed_out",
@@ -149,26 +148,6 @@ def origins_of(error: BaseException) -> list[BaseException]:
     is_interrupted_again = not isinstance(error, Exception) and type(error.__context__) is type(error)
     origin = error.__context__ if is_interrupted_again else error.__cause__
     return [] if origin is None else [origin]
-
-
-def is_unknown_field(error: LeatError, name: str) -> bool:
-    """Whether Leat has refused a request because it does not know this field or parameter.
-
-    That shows an earlier release. A current one also names a field if only its value is wrong.
-    """
-    return error.status == 400 and re.search(f"unknown (field|query parameter) `{name}`", str(error)) is not None
-
-
-@contextmanager
-def needing_field(field: str, feature: str, release: str = "0.1.4") -> Iterator[None]:
-    """Replaces the error of a release that does not know a field or a parameter."""
-    try:
-        yield
-    except LeatError as error:
-        if is_unknown_field(error, field):
-            message = f"This release of Leat cannot {feature}. Upgrade it to {release} or later"
-            raise LeatError(message, 400, code="not_supported") from error
-        raise
 
 
 def is_indefinite(error: BaseException) -> bool:

@@ -79,13 +79,14 @@ class EventStream(Handlers):
 
         One attempt may be silent for half of that time.
 
-        `events` are declared types, which the client checks in each new event, and upcasts in each stored one. With
-        `undeclared="error"`, a stored event of another type fails with `unknown_version`, and a new one is refused. By
-        default it is delivered, and the client warns once.
+        `events` are declared types, which the client checks in each new event, and upcasts in each stored one. A stored
+        event of another type then fails with `unknown_version`, and a new one is refused, unless you pass
+        `undeclared="deliver"`.
 
         `metadata` is added to each new event. It can be a function, which is called once for each append or command.
 
-        Clients share the states of models only if they have the same `code_version`, such as the id of a deployment.
+        With a `code_version`, such as the id of a deployment, the states of all models are saved in Leat, and shared
+        with the clients that have the same one. Without it, that holds only for models with a `version`.
 
         A long read fetches several ranges at once, while the process has fewer than `extra_reads` such requests. That
         includes folds and builds of views. For a minute after a 429, it uses none.
@@ -155,7 +156,8 @@ class EventStream(Handlers):
         For `$all`, it creates a basin that creates streams on append, and its feed, with history and an index. It
         changes no existing setting, and logs a warning for each that differs.
 
-        Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream.
+        Raises `LeatError` with `permission_denied` if the token may neither create nor read the stream, and with
+        `resource_already_exists` if `$all` is an ordinary stream, or the feed has another name.
         """
         finish(self._core.set_up())
 
@@ -176,8 +178,8 @@ class EventStream(Handlers):
         Use it for a source that delivers at least once, and forms other batches each time. It is always safe to retry.
 
         Raises `TypeError` for an event that does not fit, and `UnknownOutcomeError` if the events may be stored. Raises
-        `LeatError` with `id_in_use` if the event at its `index` has the id of another event, with `invalid` if one has
-        no id, and with `not_supported` before Leat 0.1.12.
+        `LeatError` with `id_in_use` if the event at its `index` has the id of another event, and with `invalid` if one
+        has no id.
 
         Example:
             meters.append_skipping_stored([Event("read", [], kwh, id=key) for key, kwh in messages])
@@ -479,10 +481,10 @@ class EventStream(Handlers):
         *,
         url: str | None = None,
         queue: str | None = None,
-        query: AnyQuery = (),
+        query: AnyQuery | None = None,
         change_query: bool = False,
         delay: timedelta | float | None = None,
-        when: Literal["arrival", "due"] = "arrival",
+        when: Literal["arrival", "due"] | None = None,
         start: Cursor | int | None = None,
         group_by_tag: str | None = None,
         park_after: int | None = None,
@@ -493,15 +495,17 @@ class EventStream(Handlers):
     ) -> None:
         """Lets Leat send the events that match to a webhook or a queue of SQS, each `delay` after its arrival or later.
 
-        With `when="due"`, it sends each event at its `due_at` instead, or at once if it has none.
+        With `when="due"`, it sends each event at its `due_at` instead, or at once if it has none. With
+        `when="arrival"`, it sends timers at once. A subscription without `when` stops at a timer that is not yet due,
+        if its query names that type.
 
         A new subscription begins after the cursor or at the position `start`, or else at the end. An existing one keeps
         its position, and gets the new settings. With `change_query`, it also gets another query for the events after
         that position. If it is paused, as after a restore, it stays so, and the call logs a warning.
-        `delay=0` removes its delay, so all waiting events come at once. So does a missing `delay`, with a warning.
+        `delay=0` removes its delay, so all waiting events come at once.
 
         Raises `LeatError` with `other_subscription` if an existing one has another stream, kind of receiver,
-        `when`, `group_by_tag` or query, and with `not_supported` for `change_query` before Leat 0.1.6.
+        `when`, `group_by_tag` or query, or a delay that the call leaves out.
 
         Example:
             shop.subscribe("mails", url="https://shop.example/hook", query=PAID.query(), change_query=True)
@@ -581,6 +585,7 @@ class EventStream(Handlers):
         positions: Sequence[int] | None = None,
         dry_run: bool = False,
         confirm_all: bool = False,
+        copies_only: bool = False,
         views: "Sequence[View[Any]] | None" = None,
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
@@ -588,24 +593,28 @@ class EventStream(Handlers):
         It returns when no read shows them any more. A query that matches every event needs `confirm_all`. A dry run
         only counts.
 
-        Name the `views` that have these events, or new processes must build them again. One that fails is logged.
-        In a feed, it erases only the copies, and logs a warning. `for_stream(name).erase` reaches both.
-        That call builds no view: it warns about one that has neither tables nor a copy for this stream.
+        Name the `views` that have these events. The call brings them up to date, saves their copies, and drops the
+        tables of their other versions. A client from `for_stream` builds no view that it lacks, and warns instead.
 
-        Raises `LeatError` with `erasure_incomplete` if it may be done in part. Then call it again.
+        A feed has only copies, so it refuses the call without `copies_only`. `for_stream(name).erase` reaches both the
+        events and their copies.
+
+        Raises `LeatError` with `erasure_incomplete` if it may be done in part, also in a view. Then call it again.
 
         Example:
             shop.erase([{"tags": ["customer:7"]}])
         """
-        erasing = self._core.erase(query, positions=positions, dry_run=dry_run, confirm_all=confirm_all, views=views)
+        erasing = self._core.erase(
+            query, positions=positions, dry_run=dry_run, confirm_all=confirm_all, copies_only=copies_only, views=views
+        )
         return finish(erasing)
 
     def link(self, query: AnyQuery | Model[Any], *, expires_in: timedelta | float = 3_600) -> Link:
         """Returns an address at which anybody can read and follow the events that match, for up to 30 days.
 
         The link for a model is for its query, and brings its state, which must be plain JSON. A page begins with that
-        state if both clients have the same `code_version`, and its model has the same name, query and initial state.
-        Its `apply` must give the same results.
+        state if both clients have the same `code_version`, and its model has the same name, version, query and initial
+        state. One of the two versions must be set, and its `apply` must give the same results.
 
         Raises `ValueError` for a query for all events, `LeatError` with `permission_denied`, and what `state` does.
         """

@@ -3,6 +3,8 @@
 import logging
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
+from functools import partial
+from itertools import product
 from random import Random
 from unittest.mock import patch
 from uuid import UUID, uuid4
@@ -43,7 +45,7 @@ class Returned(BaseModel):
 
 PAID = event_type("paid", Paid)
 REFUNDED = event_type("refunded", Refunded)
-COUNT = Model("count", [], 0, lambda count, _: count + 1)
+COUNT = Model("count", [], 0, lambda count, _: count + 1, version=1)
 LAST_TAGS = view(
     "tags",
     version=1,
@@ -98,7 +100,7 @@ class Erasures(WarningCase):
         tags = shop.last().tags
         shop.append([Event("left", tags), Event("sent", ["a", "command:gone"])])
         self.assertEqual([event.tags for event in shop.read([{"tags": tags}]).events], [tags, ["a"], tags])
-        self.assertEqual(shop.state(Model("count", [{"tags": tags}], 0, COUNT.apply)), 3)
+        self.assertEqual(shop.state(Model("count", [{"tags": tags}], 0, COUNT.apply, version=1)), 3)
 
     def test_an_erasure_gets_the_stored_names_although_only_one_of_its_items_needs_them(self):
         bank = self.new_stream(events=PAID | event_type("refunded", Refunded, stored_as=["repaid"]))
@@ -109,7 +111,9 @@ class Erasures(WarningCase):
 class Additions(InMemory, WarningCase):
     def test_the_downcasters_of_a_type_count_in_any_item_of_a_query(self):
         self.stream.append([Event("refunded", metadata={"client-event-version": "2"})] * 12)
-        total = Model("total", [PAID.item(), REFUNDED.item()], 0, lambda cents, event: cents + event.data.cents)
+        total = Model(
+            "total", [PAID.item(), REFUNDED.item()], 0, lambda cents, event: cents + event.data.cents, version=1
+        )
         for downcast, cents in [(lambda _: {"cents": 1}, 12), (lambda _: {"cents": 2}, 24)]:
             events = PAID | event_type("refunded", Refunded, downcast={2: downcast})
             self.assertEqual(self.new_stream(events=events).state(total), cents)
@@ -124,24 +128,24 @@ class Additions(InMemory, WarningCase):
         self.new_stream(events=event_type("paid", Paid, lambda _: ["a", "b"])).read()
         self.assert_warnings("lacks a tag")
 
-    def test_an_undeclared_type_is_reported_once_unless_the_client_or_the_query_expects_it(self):
+    def test_an_undeclared_type_is_an_error_unless_the_client_or_the_query_expects_it(self):
         self.stream.append([Event("refunded"), Event("closed")])
         self.stream.read()
         self.new_stream(events=PAID, undeclared="deliver").read()
-        self.new_stream(events=PAID, undeclared="error").read(REFUNDED.query())
+        self.new_stream(events=PAID).read(REFUNDED.query())
         self.assert_warnings()
-        self.assertEqual(len(self.new_stream(events=PAID).read().events), 2)
-        self.assert_warnings("position 0 has the type 'refunded'.*undeclared=")
+        error = self.assert_fails("unknown_version", self.new_stream(events=PAID).read)
+        self.assertRegex(str(error), "position 0 has the type 'refunded'.*undeclared=")
         self.assertRaisesRegex(ValueError, "undeclared must be", self.new_stream, events=PAID, undeclared="skip")
         self.assertRaisesRegex(TypeError, "needs the option events", self.new_stream, undeclared="error")
 
-    def test_a_client_can_stop_at_an_undeclared_type_which_then_waits_for_the_next_release(self):
-        former = self.new_stream(events=PAID, undeclared="error")
+    def test_a_client_stops_at_an_undeclared_type_which_then_waits_for_the_next_release(self):
+        former = self.new_stream(events=PAID)
         later = self.new_stream(events=PAID | REFUNDED, undeclared="error")
         self.assertRaisesRegex(TypeError, "does not declare", former.append, [Event("refunded")])
         later.subscribe("bank", url="https://shop.example/", query=REFUNDED.query())
         later.append([Event("paid")] * 12 + [Event("refunded", ["a"])])
-        self.assertEqual(self.new_stream(events=PAID).state(COUNT), 13)
+        self.assertEqual(self.new_stream(events=PAID, undeclared="deliver").state(COUNT), 13)
         self.assert_fails("unknown_version", former.read)
         self.assert_fails("unknown_version", former.state, COUNT)
         self.assert_fails("unknown_version", former.select, LAST_TAGS, rows)
@@ -175,12 +179,28 @@ class Additions(InMemory, WarningCase):
         tools = self.new_stream(events=event_type("stamped", Stamped))
         self.assertRaisesRegex(TypeError, "or the time .* data.id", tools.append, [Event("stamped")])
 
-    def test_a_stored_event_that_lacks_a_computed_field_is_reported_once(self):
-        for data in [{}, {"day": "2026-03-31", "lines": [{}]}]:
-            self.stream.append([Event("lent", data=data)] * 2)
-            for kind in [Lent, Returned]:
-                self.new_stream(events=event_type("lent", kind)).read(backwards=True, limit=2)
-                self.assert_warnings("each read can get another value")
+    def test_a_missing_field_whose_factory_gives_equal_values_is_reported_once(self):
+        self.stream.append([Event("lent", data={})] * 2)
+        for kind in [Lent, Returned]:
+            self.new_stream(events=event_type("lent", kind)).read()
+            self.assert_warnings("each read can get another value")
+
+    def test_each_read_fails_if_two_loads_give_a_missing_field_different_values(self):
+        whole = {"day": "2026-03-31", "lines": [{"id": str(uuid4())}]}
+        many_forms = [Event("lent", data=whole | {f"other{number}": 1}) for number in range(5)]
+        self.stream.append([*many_forms, Event("lent", data=whole), Event("lent", data=whole | {"lines": [{}]})])
+        for kind, forms_max in product([Lent, Returned], [2, 100]):
+            tools = self.new_stream(events=event_type("lent", kind))
+            with patch("leat_events.events.declared_type.STEADY_FORMS_MAX", forms_max):
+                for read in [tools.read, tools.read, partial(tools.state, COUNT)]:
+                    error = self.assert_fails("bad_event", read)
+                    self.assertRegex(str(error), r"position 6 gets a random value.*data.lines.*\.id.*constant default")
+        self.assert_warnings()
+
+    def test_an_upcast_can_fill_a_missing_field_that_would_vary(self):
+        self.stream.append([Event("line", data={})])
+        lines = event_type("line", Line, version=2, upcast={1: lambda old: {"id": str(UUID(int=0)), **old}})
+        self.assertEqual(self.stream.last(lines.query()).data, Line(UUID(int=0)))
 
     def test_models_that_differ_only_in_an_object_without_visible_content_are_reported(self):
         def model(name, dice):

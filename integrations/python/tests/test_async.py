@@ -23,7 +23,7 @@ from leat_events import (
 )
 from leat_events.http.api import Api
 
-COUNT = Model("count", [{"types": ["counted"]}], 0, lambda count, _: count + 1)
+COUNT = Model("count", [{"types": ["counted"]}], 0, lambda count, _: count + 1, version=1)
 GONE = {"position": 41, "type": None, "tags": [], "expired": 30}
 
 

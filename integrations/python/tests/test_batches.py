@@ -61,13 +61,21 @@ class Batches(ClientCase):
         self.assertEqual(self.stream.append_skipping_stored(readings(1, 0)).skipped, [1])
         self.assertEqual(self.stored(), [1])
 
-    def test_each_skipped_timer_with_another_due_time_causes_a_warning(self) -> None:
+    def test_each_skipped_timer_that_has_fired_with_another_due_time_causes_a_warning(self) -> None:
         with self.assertLogs("leat_events", "WARNING") as logs:
-            for year in (2100, 2100, 2101, 2102):
+            for year in (2000, 2000, 2101, 2102):
                 timer = reading(0, due_at=datetime(year, 1, 1, tzinfo=UTC))
                 self.stream.append_skipping_stored([reading(year), timer])
         self.assertEqual(len(logs.output), 2)
         self.assertIn("event 1 was skipped, but has another `due_at`", logs.output[0])
+
+    def test_another_due_time_for_a_waiting_timer_refuses_the_whole_batch(self) -> None:
+        first, moved = (reading(0, due_at=datetime(year, 1, 1, tzinfo=UTC)) for year in (2100, 2101))
+        error = self.assert_fails("id_in_use", self.stream.append_skipping_stored, [first, moved])
+        self.assertEqual((error.index, error.position), (1, None))
+        self.stream.append_skipping_stored([first])
+        error = self.assert_fails("id_in_use", self.stream.append_skipping_stored, [reading(1), moved])
+        self.assertEqual((error.index, error.position, len(self.stream.read().events)), (1, 0, 1))
 
     @needs_leat
     def test_a_retry_skips_what_the_lost_attempt_has_stored(self) -> None:
@@ -87,9 +95,3 @@ class Batches(ClientCase):
             self.stream.append_skipping_stored(readings(1, 0))
         repeated = self.stream.repeat(pickle.loads(pickle.dumps(raised.exception)))
         self.assertEqual(repeated, AppendedBatch(0, 1, positions=[1, 0], skipped=[1]))
-
-    def test_an_earlier_release_is_named(self) -> None:
-        unknown = LeatError("unknown field `skip_stored`, expected `events` or `condition`", 400, code="bad_json")
-        with patch.object(Api, "exchange", side_effect=unknown):
-            error = self.assert_fails("not_supported", self.stream.append_skipping_stored, readings(0))
-        self.assertIn("0.1.12", str(error))

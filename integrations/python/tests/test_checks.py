@@ -11,12 +11,12 @@ from unittest.mock import patch
 
 from support import TOKEN, URL, WAIT_SECONDS, ClientCase, InMemory, on_both_clients, recorded_requests
 
-from leat_events import Appended, Condition, Event, LeatError, Model, capacity
+from leat_events import Condition, Event, LeatError, Model, capacity
 from leat_events.http.api import Api
 from leat_events.models.fold import Identity
 
 A = [{"tags": ["a"]}]
-TOTAL = Model("total", A, 0, lambda total, event: total + event.data)
+TOTAL = Model("total", A, 0, lambda total, event: total + event.data, version=1)
 
 # Programs that define `apply`, and perhaps `initial`. `$` stands for a number on which the states depend.
 PROGRAMS = [
@@ -168,7 +168,7 @@ class Case(InMemory, ClientCase):
 @on_both_clients
 class Checks(Case):
     def test_an_encoding_that_splits_an_object_makes_a_model_slow_but_not_wrong(self):
-        model = Model("carts", A, Carts(), fill, encode=asdict, decode=lambda fields: Carts(**fields))
+        model = Model("carts", A, Carts(), fill, version=1, encode=asdict, decode=lambda fields: Carts(**fields))
         with self.assertLogs("leat_events") as logs:
             for cents in [10, 20]:
                 self.stream.decide(model, lambda carts: carts.all.clear() or add(*[1] * 10))
@@ -182,7 +182,7 @@ class Checks(Case):
             rows[2] = (rows[1]["same"], {1: rows[1]})
             return rows
 
-        model = Model("rows", A, [[]] * 4, apply)
+        model = Model("rows", A, [[]] * 4, apply, version=1)
         self.stream.append(add(*[1] * 10))
         with self.assertLogs("leat_events") as logs:
             self.stream.state(model)
@@ -274,20 +274,9 @@ class Checks(Case):
             commands = [pool.submit(command, number) for number in range(8)]
         self.assertEqual([command.exception() is None for command in commands], [True, False] * 4)
 
-    def test_an_earlier_release_cannot_drop_states_and_gets_no_tolerance(self):
-        exchange = Api.exchange
-
-        async def earlier_release(api, request, stop=None):
-            if request.method == "DELETE":
-                raise LeatError("method not allowed", 405, code="method_not_allowed")
-            if request.method == "POST" and b"tolerate" in request.body:
-                raise LeatError("unknown field `tolerate`", 400)
-            return await exchange(api, request, stop)
-
-        self.stream.append(add(1))
-        with patch.object(Api, "exchange", earlier_release):
+    def test_an_earlier_release_cannot_drop_states(self):
+        with patch.object(Api, "exchange", side_effect=LeatError("method not allowed", 405, code="method_not_allowed")):
             self.assert_fails("not_supported", self.stream.drop_states)
-            self.assertEqual(self.stream.decide(capacity(A[0], 9), lambda _: add(1)), Appended(1, 1))
 
     def test_a_gateway_that_blocks_a_method_is_not_taken_for_an_earlier_release(self):
         with patch.object(Api, "exchange", side_effect=LeatError("a page of a gateway", 405)):

@@ -153,8 +153,3 @@ class Links(Bank):
             urlopen(f"{route}&tag=account:3")
         with raised.exception as refusal:
             self.assertEqual(refusal.code, 403)
-
-    def test_a_release_without_such_links_is_named(self):
-        no_feed = LeatError("only a feed has the filter `types`", 422, code="invalid")
-        with first_answers(no_feed, LeatError("body: unknown field `query`, expected one of `basin`", 400)):
-            self.assert_fails("not_supported", self.stream.link, BOB)

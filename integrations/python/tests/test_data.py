@@ -103,10 +103,14 @@ class Streams(ClientCase):
 
     @needs_leat
     def test_a_record_without_a_type_reaches_a_model(self):
+        @dataclass
+        class Empty:
+            pass
+
         self.stream.append([Event("t")])
         call("POST", f"streams/shop/records?basin={self.basin}", {"records": [{"body": "plain"}]})
         types = Model("types", [], [], lambda types, event: [*types, event.type])
-        shop = self.new_stream(events=event_type("reviewed", Reviewed))
+        shop = self.new_stream(events=event_type("t", Empty))
         shop.decide(types, lambda _: [Event("t")])
         self.assertEqual(shop.state(types), ["t", "", "t"])
 

@@ -2,7 +2,9 @@
 
 from unittest import TestCase
 
-from leat_events import Event, EventStream, MemoryStore
+from support import methods, recorded_requests
+
+from leat_events import Event, EventStream, LeatError, MemoryStore
 
 URL = "https://receiver.example/"
 DAY = 86_400
@@ -73,11 +75,18 @@ class Deadlines(TestCase):
         self.store.deliver("cancel", handler)
         self.assertEqual(seen, [1])
 
-    def test_subscribe_warns_if_it_removes_a_delay_or_a_query_that_was_only_left_out(self):
-        with self.assertLogs("leat_events") as log:
-            for delay in [0, 9, 0, None, 7, None]:
-                self.subscribe("cancel", "ordered", delay)
-            self.shop.subscribe("cancel", url=URL, change_query=True)
-        about_delay, about_query = log.output
-        self.assertIn("loses its delay of 7000 ms", about_delay)
-        self.assertIn("loses its query", about_query)
+    def test_subscribe_removes_a_delay_or_a_query_only_if_the_call_says_so(self):
+        query, moved = [{"types": ["ordered"]}], f"{URL}moved"
+        for delay in [0, 9, 0, None, 7]:
+            self.subscribe("cancel", "ordered", delay)
+        for text, options in [
+            ("has a delay of 7 seconds, but subscribe got none.*delay=0", {"query": query}),
+            ("has the query .*ordered.*, but subscribe got none", {"delay": 7}),
+            ("has the query .*ordered.*, but subscribe got none", {"delay": 7, "change_query": True}),
+        ]:
+            with recorded_requests() as requests, self.assertRaisesRegex(LeatError, text) as raised:
+                self.shop.subscribe("cancel", url=moved, **options)
+            self.assertEqual((raised.exception.code, methods(requests)), ("other_subscription", ["GET"]))
+        with recorded_requests() as requests, self.assertNoLogs("leat_events"):
+            self.shop.subscribe("cancel", url=URL, delay=0, query=[], change_query=True)
+        self.assertEqual(requests[-1].body, {"delay_ms": None, "query": [{}]})

@@ -96,7 +96,7 @@ class Scenarios(ClientCase):
         for step in steps:
             name = step["client"]
             if name not in self.clients:
-                self.clients[name] = self.new_stream(events=RELEASES[name])
+                self.clients[name] = self.new_stream(events=RELEASES[name], undeclared=self.undeclared)
             expected = {field: step[field] for field in EXPECTATIONS & step.keys()}
             if step["do"] == "read" and "events" in step:
                 expected["events"] = [{"metadata": {}, **event} for event in step["events"]]
@@ -110,7 +110,7 @@ class Scenarios(ClientCase):
 
     def balance_of(self, step):
         name = "credited" if step["client"] == "v3" else "deposited"
-        return Model("balance", [{"types": [name], "tags": ["wallet:a"]}], 0, add)
+        return Model("balance", [{"types": [name], "tags": ["wallet:a"]}], 0, add, version=1)
 
     def do_append(self, client, step):
         client.append([Event(**event) for event in step["events"]] * step.get("times", 1))
@@ -145,13 +145,15 @@ class Scenarios(ClientCase):
 def add_test(scenario):
     def test(self):
         self.clients = {}
+        self.undeclared = scenario.get("undeclared")
         self.run_steps(scenario["steps"])
 
     setattr(Scenarios, "test_" + scenario["name"].replace(" ", "_"), test)
 
 
 for scenario in SCENARIOS:
-    add_test(scenario)
+    if "python" not in scenario.get("except", []):
+        add_test(scenario)
 everywhere(Scenarios)
 
 
@@ -169,8 +171,10 @@ class Clients(InMemory, ClientCase):
         return getattr(getattr(stream, "client", stream), method)({"mails": reaction})
 
     def test_queries_and_events_of_the_types_have_versions_and_names_without_the_option(self):
-        balance = Model("balance", V3.query("wallet:a"), 0, add)
-        self.stream.decide(Model("balance", V1.query(), 0, add), lambda _: [V1.event(InEuros("a", 1))], command_id="c")
+        balance = Model("balance", V3.query("wallet:a"), 0, add, version=1)
+        self.stream.decide(
+            Model("balance", V1.query(), 0, add, version=1), lambda _: [V1.event(InEuros("a", 1))], command_id="c"
+        )
         self.assertTrue(self.stream.decide(balance, lambda _: [V3.event(credit(100))], command_id="c").is_repeat)
         self.stream.append([replace(V3.event(credit(7)), metadata={"by": "ann"})])
         self.assertEqual(self.stream.last().metadata, {"by": "ann", VERSION: "3"})
@@ -181,7 +185,7 @@ class Clients(InMemory, ClientCase):
 
     def test_a_warm_command_takes_two_requests_and_its_id_is_a_field(self):
         bank = self.new_stream(events=V2)
-        balance = Model("balance", V2.query(), 0, add)
+        balance = Model("balance", V2.query(), 0, add, version=1)
         bank.decide(balance, lambda _: [Event("deposited", data=InCents("a", 1))], command_id="c")
         first = bank.last()
         self.assertEqual((first.tags, first.command_id, first.metadata), (["wallet:a"], "c", {}))
@@ -199,7 +203,7 @@ class Clients(InMemory, ClientCase):
         bank = self.new_stream(events=RENAMED)
         item, names = {"types": ["credited"]}, {"types": ["deposited", "paid-in"]}
         self.stream.append([Event("paid-in", ["wallet:a"], {"wallet": "a", "euros": 1})])
-        self.assert_fails("condition_failed", bank.append, [Event("t")], Condition([item]))
+        self.assert_fails("condition_failed", bank.append, [RENAMED.event(InEuros("a", 1))], Condition([item]))
         with recorded_requests() as requests:
             bank.decide(capacity(item, 9), lambda _: [RENAMED.event(InEuros("a", 1))])
             bank.decide(Model("m", [], 0, add, conflicts=[item]), lambda _: [Event("credited", data=InEuros("a", 1))])
@@ -230,11 +234,13 @@ class Clients(InMemory, ClientCase):
             upcast = {1: lambda old, factor=factor: {"wallet": "a", "cents": factor * old["euros"]}}
             events = event_type("deposited", InCents, version=2, upcast=upcast)
             for options, query in [({}, events.query()), ({"events": events}, [{"tags": ["wallet:a"]}])]:
-                self.assertEqual(self.new_stream(**options).state(Model("balance", query, 0, add)), 12 * factor)
+                self.assertEqual(
+                    self.new_stream(**options).state(Model("balance", query, 0, add, version=1)), 12 * factor
+                )
 
     def test_a_type_that_a_query_cannot_match_costs_no_fold(self):
         self.stream.append([V2.event(InCents("a", 1))] * 12)
-        balance = Model("balance", [V2.item()], 0, add)
+        balance = Model("balance", [V2.item()], 0, add, version=1)
         self.new_stream(events=V2).state(balance)
         with recorded_requests() as requests:
             self.new_stream(events=V2 | event_type("counted", Amount)).state(balance)
@@ -245,12 +251,12 @@ class Clients(InMemory, ClientCase):
 
         def deposit(events, *tags):
             decision = lambda _: [events.event(InEuros("a", 1), tags)]
-            return self.stream.decide(Model("balance", events.query(), 0, add), decision, command_id="c")
+            return self.stream.decide(Model("balance", events.query(), 0, add, version=1), decision, command_id="c")
 
         deposit(untagged)
         self.assertTrue(deposit(tagged).is_repeat)
         self.assert_fails("id_in_use", deposit, tagged, "till:1")
-        self.stream.state(Model("balance", tagged.query(), 0, add))
+        self.stream.state(Model("balance", tagged.query(), 0, add, version=1))
         self.stream.read(tagged.query())
         self.assertEqual(["lacks a tag" in text for text in self.warnings()], [True])
 
@@ -259,7 +265,7 @@ class Clients(InMemory, ClientCase):
 
         def deposit(*tags):
             decision = lambda _: [events.event(InEuros("a", 1), tags)]
-            return self.stream.decide(Model("balance", events.query(), 0, add), decision, command_id="c")
+            return self.stream.decide(Model("balance", events.query(), 0, add, version=1), decision, command_id="c")
 
         deposit("till:1", "till:2")
         self.assertTrue(deposit("till:2", "till:1").is_repeat)

@@ -138,7 +138,7 @@ class World:
         facts = self.matching(query)
         failure = next(filter(None, map(self.failure_at, facts)), None)
         expected = failure or [line_of(replace(fact, data=fact.data and self.data_of(fact))) for fact in facts]
-        journal = Model("journal", query, [], lambda lines, event: [*lines, line_of(event)])
+        journal = Model("journal", query, [], lambda lines, event: [*lines, line_of(event)], version=1)
         self.case.assertEqual(outcome_of(lambda: list(map(line_of, self.client.read(query).events))), expected)
         self.case.assertEqual(outcome_of(lambda: self.client.state(journal)), expected)
 

@@ -81,7 +81,7 @@ class Streams(ClientCase):
         self.assertEqual(plain.data, {"showId": 1, "at": "2026-01-02T12:00:00Z"})
 
     def test_a_model_folds_instances(self):
-        kinds = Model("kinds", TICKETS.query(), [], lambda kinds, event: [*kinds, type(event.data).__name__])
+        kinds = Model("kinds", TICKETS.query(), [], lambda kinds, event: [*kinds, type(event.data).__name__], version=1)
         for data in [Booked(1), Cancelled(showId=1)]:
             self.stream.decide(kinds, lambda _, data=data: [TICKETS.event(data)])
         self.assertEqual(self.stream.state(kinds), ["Booked", "Cancelled"])

@@ -14,7 +14,7 @@ Json = dict[str, Any]
 SCENARIOS = json.loads((Path(__file__).parents[2] / "scenarios/feeds.json").read_text("utf-8"))
 EXPECTATIONS = {"copies", "is", "outcome", "erased", "metadata", "error"}
 PAID = [{"types": ["paid"]}]
-TOTAL = Model("total", PAID, 0, lambda total, event: total + (event.data or 0))
+TOTAL = Model("total", PAID, 0, lambda total, event: total + (event.data or 0), version=1)
 
 
 class Player(FeedCase):
@@ -61,7 +61,7 @@ class Player(FeedCase):
         return {"outcome": "repeat" if appended.is_repeat else "stored"}
 
     def do_erase(self, client: EventStream, step: Json) -> Json:
-        erasure = client.erase([{"tags": [step["tag"]]}])
+        erasure = client.erase([{"tags": [step["tag"]]}], copies_only=step.get("copiesOnly", False))
         return {"erased": {"events": erasure.events, "copies": erasure.copies}}
 
     def do_passOn(self, client: EventStream, _: Json) -> Json:
@@ -70,7 +70,7 @@ class Player(FeedCase):
         return {"metadata": client.last(PAID).metadata}
 
     def do_subscribe(self, client: EventStream, step: Json) -> None:
-        options = {"when": step.get("when", "arrival"), "delay": step.get("delayMs", 0) / 1_000}
+        options = {"when": step.get("when"), "delay": step.get("delayMs", 0) / 1_000}
         client.subscribe("saga", url="https://receiver.example/", query=PAID, **options)
 
     def do_deliver(self, client: EventStream, step: Json) -> Json:

@@ -4,7 +4,7 @@ import gc
 import json
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from threading import Barrier, Thread
 from typing import Any
 from unittest.mock import patch
@@ -29,14 +29,21 @@ from support import (
 )
 from test_subscriptions import Receivers
 
-from leat_events import Event, EventStream, LeatError, MemoryStore, Model, StoredEvent
+from leat_events import Event, EventStream, LeatError, MemoryStore, Model, StoredEvent, event_type
 from leat_events.http.api import FOREVER
 from leat_events.memory.basin import MemoryBasin
 from leat_events.reactions.schedule import predecessors_of
 from leat_events.sqlite import view
 
+
+@dataclass
+class Payment:
+    cents: int
+
+
+PAYMENT = event_type("paid", Payment)
 PAID = [{"types": ["paid"]}]
-TOTAL = Model("total", PAID, 0, lambda total, event: total + (event.data or 0))
+TOTAL = Model("total", PAID, 0, lambda total, event: total + (event.data or 0), version=1)
 PAYMENTS = view(
     "payments",
     version=1,
@@ -138,10 +145,9 @@ class Family(FeedCase):
         self.bob.append(paid(2))
         created = [event.position for event in self.feed.read().events if not event.type]
         self.assertEqual(len(created), 2)
-        with recorded_warnings():
-            self.assertEqual(self.feed.erase(positions=created).events, 0)
-            self.assertEqual(self.feed.erase([{"stream": "ann"}]).events, 1)
-            self.assertEqual(self.feed.erase([{}], confirm_all=True).events, 1)
+        self.assertEqual(self.feed.erase(positions=created, copies_only=True).events, 0)
+        self.assertEqual(self.feed.erase([{"stream": "ann"}], copies_only=True).events, 1)
+        self.assertEqual(self.feed.erase([{}], confirm_all=True, copies_only=True).events, 1)
         self.assertEqual([event.data for event in self.feed.read().events], [None] * 4)
         self.assertEqual([event.type for event in self.feed.read().events if event.erased], ["paid"] * 2)
 
@@ -179,6 +185,14 @@ class SetUp(ServerCase):
         with recorded_warnings() as warnings, recorded_requests() as requests:
             self.feed.set_up()
         self.assert_warnings(warnings, *expected_warnings)
+        return self.writes_in(requests)
+
+    def writes_of_refused_set_up(self, cause: str) -> list[str]:
+        with recorded_requests() as requests:
+            self.assertIn(cause, str(self.assert_fails("resource_already_exists", self.feed.set_up)))
+        return self.writes_in(requests)
+
+    def writes_in(self, requests: list[Sent]) -> list[str]:
         return [sent.target.partition("?")[0].rpartition("/")[2] for sent in requests if sent.method != "GET"]
 
     def test_it_writes_only_what_is_missing(self) -> None:
@@ -194,25 +208,25 @@ class SetUp(ServerCase):
     def test_it_creates_nothing_beside_a_feed_of_another_name(self) -> None:
         self.create_basin()
         self.enable(name="changes")
-        self.assertEqual(self.writes_of_set_up("is named 'changes'"), [])
+        self.assertEqual(self.writes_of_refused_set_up("is named 'changes'"), [])
         self.assert_fails("stream_not_found", self.feed.read)
 
     def test_an_ordinary_stream_with_the_name_stays_one_and_its_link_reads_no_other(self) -> None:
         self.create_basin()
         self.feed.append(paid(1))
         self.feed.for_stream("ann").append(paid(2))
-        self.assertEqual(self.writes_of_set_up("is an ordinary stream"), [])
+        self.assertEqual(self.writes_of_refused_set_up("is an ordinary stream"), [])
         with self.assertRaisesRegex(HTTPError, "403") as raised:
             urlopen(self.feed.link(PAID).events_url.replace("%24all", "ann"))
         raised.exception.close()
         with self.assertNoLogs("leat_events", "WARNING"):
             self.assertEqual(self.feed.erase(PAID).events, 1)
 
-    def test_it_also_warns_about_an_ordinary_stream_that_the_token_cannot_see(self) -> None:
+    def test_it_also_fails_at_an_ordinary_stream_that_the_token_cannot_see(self) -> None:
         self.create_basin()
         self.feed.append(paid(1))
         self.feed = self.with_token("", "get-basin-config", "reconfigure-basin", "read")
-        self.assertEqual(self.writes_of_set_up("is an ordinary stream"), ["feed"])
+        self.assertEqual(self.writes_of_refused_set_up("is an ordinary stream"), ["feed"])
 
     def test_it_continues_an_enabling_without_new_settings(self) -> None:
         feed = self.new_stream(MemoryStore(), "$all")
@@ -323,24 +337,31 @@ class Reads(ServerCase):
         with urlopen(ann.for_stream("changes").link(PAID).events_url) as response:
             self.assertEqual([event["data"] for event in json.load(response)["events"]], [1])
 
-    def test_a_model_warns_once_about_references(self) -> None:
+    def test_a_model_fails_only_if_it_reads_the_data_of_a_reference(self) -> None:
         self.create_basin()
         self.enable(bodies=False)
         self.feed.for_stream("ann").append(paid(1) * 2)
-        with recorded_warnings() as warnings:
-            self.assertEqual(self.feed.last(PAID).stream_position, 1)
-            self.assert_warnings(warnings)
-            self.feed.state(TOTAL)
-            self.feed.for_stream("$all").state(TOTAL)
-        self.assert_warnings(warnings, "only a reference")
+        last = self.feed.last(PAID)
+        self.assertEqual((last.stream_position, last.data), (1, None))
+        declared = self.new_stream(name="$all", events=PAYMENT)
+        for feed, query in [(self.feed, PAID), (self.feed, PAYMENT.query()), (declared, PAID)]:
+            error = self.assert_fails("bad_event", feed.state, Model("total", query, 0, TOTAL.apply))
+            self.assertEqual(error.position, last.position - 1)
+            self.assertRegex(str(error), "only a reference.*for_stream")
+            types = Model("types", query, [], lambda types, event: [*types, event.type])
+            with self.assertNoLogs("leat_events"):
+                self.assertEqual(feed.state(types), ["paid"] * 2)
 
-    def test_an_erasure_warns_in_a_feed_of_any_name(self) -> None:
+    def test_an_erasure_in_a_feed_of_any_name_needs_copies_only(self) -> None:
         self.create_basin()
         self.enable(name="changes")
-        with recorded_warnings() as warnings:
-            for dry_run in [True, False]:
-                self.feed.for_stream("changes").erase(PAID, dry_run=dry_run)
-        self.assert_warnings(warnings, "for_stream(name).erase")
+        self.feed.for_stream("ann").append(paid(1))
+        changes = self.feed.for_stream("changes")
+        changes.read()
+        for dry_run in [True, False]:
+            self.assertIn("copies_only", str(self.assert_fails("invalid", changes.erase, PAID, dry_run=dry_run)))
+        self.assertRaisesRegex(TypeError, "copies_only must be", changes.erase, PAID, copies_only="yes")
+        self.assertEqual(changes.erase(PAID, copies_only=True).events, 1)
 
 
 class Deliveries(ServerCase):
@@ -394,14 +415,15 @@ class Deliveries(ServerCase):
         ann.erase(PAID)
         self.assertTrue(receive().erased)
 
-    def test_a_reference_is_delivered_with_a_warning(self) -> None:
+    def test_a_reaction_fails_only_if_it_reads_the_data_of_a_reference(self) -> None:
         self.enable(bodies=False)
         self.subscribe()
         self.feed.for_stream("ann").append(paid(1))
-        with recorded_warnings() as warnings:
-            [event] = self.receive()
-        self.assert_warnings(warnings, "only a reference")
+        [event] = self.receive()
+        self.assertIn("only a reference", str(self.assert_fails("bad_event", getattr, event, "data")))
         self.assertEqual(self.feed.for_stream(event.stream).last(as_of=event.stream_position).data, 1)
+        self.assertEqual(PAYMENT.reaction(lambda typed, _: typed.stream)(event, None), "ann")
+        self.assert_fails("bad_event", PAYMENT.reaction(lambda typed, _: typed.data), event, None)
 
 
 class References(InMemory, FeedCase):

@@ -141,7 +141,6 @@ class Inputs(TestCase):
     def test_reads_go_alone_after_a_failure_and_stay_so_only_if_the_route_is_refused(self) -> None:
         answer = MemoryStore.answer
         failures = [
-            (Response(400, '{"code": "bad_json", "message": "unknown field `reads`"}', {}), 1),
             (Response(403, "Forbidden", {}), 1),
             (Response(404, '{"code": "not_found"}', {}), 1),
             (Response(422, '{"code": "invalid"}', {}), 2),

@@ -31,7 +31,7 @@ EVENTS = 300
 PAGE_EVENTS = 10
 BASIN = "unit-tests"
 QUERY = [{"types": ["kept"]}]
-LIST = Model("list", QUERY, [], lambda numbers, event: [*numbers, event.data])
+LIST = Model("list", QUERY, [], lambda numbers, event: [*numbers, event.data], version=1)
 
 
 @everywhere

@@ -79,7 +79,7 @@ class Models(ClientCase):
             self.applied.append(event.position)
             return total + (event.data or 0)
 
-        return Model("total", [{"tags": [tag]}], 0, apply, **options)
+        return Model("total", [{"tags": [tag]}], 0, apply, version=1, **options)
 
     def overtaken(self, rival, decision):
         """A decision during whose first call these events are appended. `self.seen` gets the states of all calls."""
@@ -108,7 +108,7 @@ class Models(ClientCase):
 
     @slow
     def test_conflicting_commands_of_threads_take_turns(self):
-        count = Model("count", A, 0, lambda count, _: count + 1)
+        count = Model("count", A, 0, lambda count, _: count + 1, version=1)
         with recorded_requests() as requests, ThreadPoolExecutor(200) as pool:
             list(pool.map(lambda _: self.stream.decide(count, add), range(200)))
         self.assertLessEqual(len(requests), 450)
@@ -163,6 +163,7 @@ class Models(ClientCase):
             [BOOKED, {"types": ["closed"]}],
             9_000,
             lambda left, _: left - 1,
+            version=1,
             uses=BOOKED,
             left=lambda left: left,
         )
@@ -270,7 +271,12 @@ class Models(ClientCase):
             ("money", Decimal(0), Decimal("1.10"), {"encode": str, "decode": Decimal}),
         ]:
             model = Model(
-                name, A, initial, lambda _, event, state=state: self.applied.append(event) or state, **options
+                name,
+                A,
+                initial,
+                lambda _, event, state=state: self.applied.append(event) or state,
+                version=1,
+                **options,
             )
             self.stream.state(model)
             self.applied.clear()
@@ -286,7 +292,7 @@ class Models(ClientCase):
             ("must return the state", None),
         ]:
             self.assertRaisesRegex(
-                TypeError, text, self.stream.state, Model("bad", A, 0, lambda *_, state=state: state)
+                TypeError, text, self.stream.state, Model("bad", A, 0, lambda *_, state=state: state, version=1)
             )
         self.assertRaisesRegex(
             TypeError, "does not equal", Model, "lossy", A, Decimal("0.5"), max, encode=int, decode=Decimal
@@ -294,13 +300,13 @@ class Models(ClientCase):
 
     def test_a_saved_state_of_another_shape_is_ignored(self):
         self.stream.append(add(*[1] * 10))
-        self.stream.state(Model("total", A, Cart(), lambda cart, _: cart))
+        self.stream.state(Model("total", A, Cart(), lambda cart, _: cart, version=1))
         self.assertEqual([stream.state(self.total) for stream in (self.new_stream(), self.stream)], [10, 10])
 
     def test_no_caller_can_change_a_cached_or_initial_state(self):
         self.stream.append(add(1))
         initial = []
-        amounts = Model("amounts", A, initial, lambda amounts, event: amounts.append(event.data) or amounts)
+        amounts = Model("amounts", A, initial, lambda amounts, event: amounts.append(event.data) or amounts, version=1)
         self.stream.state(amounts).append("changed")
         self.stream.decide(amounts, lambda state: state.clear() or add(2))
         self.assertEqual((self.stream.state(amounts), initial), ([1, 2], []))
@@ -341,17 +347,17 @@ class Models(ClientCase):
 
         for _ in range(2):
             with self.assertRaises(SoldOutError) as raised:
-                self.stream.state(Model("sum", A, 0, lambda _, event: checked(event.data)))
+                self.stream.state(Model("sum", A, 0, lambda _, event: checked(event.data), version=1))
             self.assertEqual((str(raised.exception), raised.exception.__notes__), ("too much", [note]))
 
         added = event_type("added", Added, version=2, upcast={1: lambda old: {"amount": checked(old)}})
         upcasting = self.new_stream(events=added)
-        error = self.assert_fails("bad_event", upcasting.state, Model("sum", A, 0, lambda total, _: total))
+        error = self.assert_fails("bad_event", upcasting.state, Model("sum", A, 0, lambda total, _: total, version=1))
         self.assertEqual((error.__cause__, error.__notes__), (own, [note]))
 
     def test_bad_models_and_decisions_are_named(self):
         for error, text, action in [
-            (ValueError, "name of a model", lambda: Model("", A, 0, max)),
+            (ValueError, "name of a model", lambda: Model("", A, 0, max, version=1)),
             (TypeError, "both uses and left", lambda: self.total_of("a", uses=A[0])),
             (ValueError, "item of the query", lambda: self.total_of("a", uses=BOOKED, left=int)),
             (ValueError, "capacity must be", lambda: capacity(-1, BOOKED)),

@@ -26,7 +26,7 @@ from leat_events.http.api import Api
 from leat_events.http.connections import Connections
 
 A = [{"tags": ["a"]}]
-TOTAL = Model("total", A, 0, lambda total, event: total + event.data)
+TOTAL = Model("total", A, 0, lambda total, event: total + event.data, version=1)
 MILLISECOND = timedelta(milliseconds=1)
 
 
@@ -260,19 +260,6 @@ class Queries(InMemory, ClientCase):
         refusal = LeatError("query parameter `until` must be a whole number", 400, code="bad_query")
         with patch.object(Api, "exchange", side_effect=refusal):
             self.assert_fails("bad_query", self.stream.read, as_of=datetime.now(UTC))
-
-    def test_an_earlier_release_has_neither_times_nor_other_queries(self):
-        exchange = Api.exchange
-
-        async def earlier_release(api, request, stop=None):
-            if "until" in request.query or request.method == "PATCH":
-                raise LeatError("unknown field `query`" if request.body else "unknown query parameter `until`", 400)
-            return await exchange(api, request, stop)
-
-        self.stream.subscribe("mails", queue="jobs")
-        with patch.object(Api, "exchange", earlier_release):
-            self.assert_fails("not_supported", self.stream.read, as_of=datetime.now(UTC))
-            self.assert_fails("not_supported", self.stream.subscribe, "mails", queue="jobs", query=A, change_query=True)
 
 
 @everywhere

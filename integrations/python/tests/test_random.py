@@ -111,13 +111,13 @@ def deploy(random, version):
             return cents + amount_of(event, key) - fees[event.type]
 
         apply = generous if is_generous else strict
-        return Fold(Model("account", [{"tags": [tag_of(key)]}], initial, apply), key, initial, apply)
+        return Fold(Model("account", [{"tags": [tag_of(key)]}], initial, apply, version=1), key, initial, apply)
 
     def restock(left, event):
         return left + amount_of(event, "stock")
 
     uses = {"types": ["ordered"]}
-    stock = Model("stock", [uses, {"types": ["restocked"]}], 4, restock, uses=uses, left=int)
+    stock = Model("stock", [uses, {"types": ["restocked"]}], 4, restock, version=1, uses=uses, left=int)
     return account("a"), account("b"), Fold(stock, "stock", 4, restock)
 
 
@@ -296,7 +296,9 @@ class World:
         """A new deployment decides on the models of these keys. Returns the first position, or the code of an error."""
         await asyncio.sleep(self.random.uniform(0, 0.5))
         stream, folds, version, _ = self.open()
-        models = {fold.key: fold.model for fold in folds} | {"c": Model("c", [{"tags": [tag_of("c")]}], 0, max)}
+        models = {fold.key: fold.model for fold in folds} | {
+            "c": Model("c", [{"tags": [tag_of("c")]}], 0, max, version=1)
+        }
         decided = [replace(event, data=rescaled(1, version)(event.data)) for event in events]
         try:
             appended = await self.perform(stream.decide, [models[key] for key in keys], lambda *_: decided, **options)

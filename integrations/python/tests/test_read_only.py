@@ -16,7 +16,7 @@ def count_event(count: int, _event: StoredEvent) -> int:
     return count + 1
 
 
-COUNT = Model("count", [{"types": ["added"]}], 0, count_event)
+COUNT = Model("count", [{"types": ["added"]}], 0, count_event, version=1)
 NUMBERS = view(
     "numbers",
     version=1,

@@ -62,6 +62,7 @@ def model_of(description):
         description["query"],
         {"open": None, "all": []} if description["fold"] == "carts" else description.get("initial", 0),
         folds[description["fold"]],
+        version=description.get("version", 1),
         conflicts=description.get("conflictsWith"),
         uses=uses,
         left=uses and int,

@@ -179,8 +179,8 @@ class Subscriptions(ClientCase):
             with recorded_requests() as requests:
                 self.stream.subscribe(name, query=same, delay=timedelta(minutes=1), start=0, **receiver)
                 self.stream.subscribe(name, query=query, delay=1.5, **other)
-                self.stream.subscribe(name, query=query, **other)
                 self.stream.subscribe(name, query=query, delay=0, **other)
+                self.stream.subscribe(name, query=query, **other)
             changes = [(request.method, request.body) for request in requests if request.method != "GET"]
             self.assertEqual(changes, [("PATCH", {**other, "delay_ms": 1_500}), ("PATCH", {"delay_ms": None})])
 
@@ -223,7 +223,7 @@ class Subscriptions(ClientCase):
             request.method == "PUT" and rivals and rivals.pop().subscribe("mails", url=self.url, delay=60)
         )
         with recorded_requests(overtake) as requests:
-            self.stream.subscribe("mails", url=self.url)
+            self.stream.subscribe("mails", url=self.url, delay=30)
         self.assertEqual(methods(requests), ["GET", "PUT", "GET", "PUT", "GET", "PATCH"])
 
     def test_a_delay_holds_events_back_and_a_shorter_one_loses_none(self):

@@ -45,5 +45,7 @@ class Tenants(ClientCase):
         self.stream.append([Event("added", ["tenant:bob", "order:1"], 2)])
         self.stream.read()
         self.stream.append([Event("added", ["tenant:ann", "order:1"], 3)])
-        total = Model("sum", [{"tags": ["tenant:ann", "order:1"]}], 0, lambda state, event: state + event.data)
+        total = Model(
+            "sum", [{"tags": ["tenant:ann", "order:1"]}], 0, lambda state, event: state + event.data, version=1
+        )
         self.assertEqual(self.stream.state(total), 3)

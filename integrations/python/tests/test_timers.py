@@ -13,11 +13,9 @@ from unittest import TestCase
 from unittest.mock import patch
 from wsgiref.simple_server import make_server
 
-from support import WAIT_SECONDS, ClientCase, InMemory
+from support import WAIT_SECONDS, ClientCase, InMemory, recorded_requests
 
 from leat_events import BadEventError, Event, EventStream, LeatError, MemoryStore, Model, UnavailableError, event_type
-from leat_events.memory.basin import MemoryBasin
-from leat_events.memory.limits import RefusalError
 
 # No test lets Leat send an event to it.
 URL = "http://127.0.0.1:9/"
@@ -59,10 +57,13 @@ class Retries(TestCase):
 
     def outcome_of(self, kind, seconds):
         with patch("logging.Logger.warning") as warn:
-            self.send(kind, seconds)
+            try:
+                self.send(kind, seconds)
+            except LeatError as error:
+                return error.code
         return "warning" if warn.called else "duplicate"
 
-    def test_another_due_time_is_a_duplicate_with_or_without_a_warning_by_the_clock_of_the_store(self):
+    def test_another_due_time_is_a_duplicate_or_refused_by_the_clock_of_the_store(self):
         for vector, kind in product(DUE_TIMES, ["append", "command"]):
             self.open()
             self.send(kind, vector["stored"])
@@ -70,7 +71,7 @@ class Retries(TestCase):
             outcomes = [self.outcome_of(kind, vector["new"]) for _ in range(2)]
             self.assertEqual((outcomes, len(times_in(self.stream))), ([vector["outcome"]] * 2, 1), (kind, vector))
 
-    def test_a_series_of_timers_with_one_id_warns_also_when_the_store_delivers_it_late(self):
+    def test_a_series_of_timers_with_one_id_warns_unless_its_input_shows_a_retry(self):
         self.open(events=event_type("set", Alarm))
         with_input = {"command_name": "plan", "input": {}}
         self.stream.subscribe("series", url=URL, when="due")
@@ -88,9 +89,9 @@ class Retries(TestCase):
         self.store.advance(24 * HOUR)
         with self.assertLogs("leat_events") as logs:
             self.store.deliver("series", plan_next)
-        for warning in logs.output[:2]:
+        self.assertEqual(len(logs.output), 2)
+        for warning in logs.output:
             self.assertRegex(warning, "Z, and the new one is .*Z. .* id of its own")
-        self.assertRegex(logs.output[2], "sets no new one")
 
 
 class Fields(ClientCase):
@@ -121,10 +122,19 @@ class Fields(ClientCase):
     def test_a_repeat_keeps_the_first_time_and_a_model_gets_that_time_also_on_trial(self):
         stream = self.open()
         years = Model("years", [{}], 0, lambda total, event: total + event.due_at.year)
-        for due_at in [LATER, LATER + HOUR]:
+        for due_at in [LATER, LATER + SECOND]:
             stream.append([timer(due_at, id="once")])
             stream.decide(years, lambda _, due_at=due_at: [timer(due_at)], command_id="once")
         self.assertEqual((times_in(stream), stream.state(years)), ([LATER, LATER], 4300))
+
+    def test_when_is_sent_only_if_it_is_given_and_new(self):
+        query = [{"types": ["set"]}]
+        with recorded_requests() as requests:
+            for when in [None, None, "arrival", "arrival", None]:
+                self.stream.subscribe("later", url=URL, query=query, when=when)
+            self.stream.subscribe("at-once", url=URL, query=query, when="arrival")
+        writes = [(sent.method, sent.body.get("when")) for sent in requests if sent.body]
+        self.assertEqual(writes, [("PUT", None), ("PATCH", "arrival"), ("PUT", "arrival")])
 
     def test_a_declaration_gives_a_time_to_an_event_that_has_none(self):
         alarms = event_type("set", Alarm, due_at=lambda alarm: alarm.at)
@@ -264,8 +274,27 @@ class Deliveries(TestCase):
         self.subscribe(start=0)
         self.assertEqual(self.sent_after(0), [0, 1, 2, 3])
 
-    def test_a_release_without_timers_is_named_as_the_cause(self):
-        for field, call in [("due_at", lambda: self.append(1)), ("when", self.subscribe)]:
-            refusal = RefusalError(400, "bad_json", f"unknown field `{field}`")
-            with patch.object(MemoryBasin, "stream", side_effect=refusal):
-                self.assertRaisesRegex(LeatError, r"timer.*0\.1\.7", call)
+    def test_a_subscription_without_when_stops_at_a_timer_of_a_named_type_until_it_is_due(self):
+        self.stream.subscribe("timers", url=URL, query=[{"types": ["set"]}])
+        self.append(None, 1, None)
+        self.assertRaisesRegex(RuntimeError, "position 1 is a timer.*'timers' has not chosen", self.sent_after, 0)
+        self.assertEqual((self.seen, self.store.parked("timers")), ([0], []))
+        self.assertEqual(self.sent_after(HOUR), [0, 1, 2])
+
+    def test_when_is_chosen_together_with_a_new_query(self):
+        self.stream.subscribe("timers", url=URL)
+        self.stream.subscribe("timers", url=URL, query=[{"types": ["set"]}], change_query=True, when="arrival")
+        self.append(1)
+        self.assertEqual(self.sent_after(0), [0])
+
+    def test_a_subscription_gets_timers_at_once_if_it_says_so_or_names_no_type(self):
+        query = [{"types": ["set"]}]
+        self.stream.subscribe("timers", url=URL, query=[{"tags": ["a"]}])
+        self.append(1)
+        self.assertEqual(self.sent_after(0), [0])
+        self.stream.subscribe("timers", url=URL, query=query, change_query=True)
+        self.append(1)
+        self.assertRaises(RuntimeError, self.sent_after, 0)
+        for when in ["arrival", None]:
+            self.stream.subscribe("timers", url=URL, query=query, when=when)
+        self.assertEqual(self.sent_after(0), [1])

@@ -34,7 +34,7 @@ def keep_three(numbers, event):
     return numbers
 
 
-LATEST = Model("latest", LIST, [], keep_three, erased="skip")
+LATEST = Model("latest", LIST, [], keep_three, version=1, erased="skip")
 SUM = Model("sum", LIST, 0, lambda total, event: total + event.data, erased="skip")
 
 
@@ -78,7 +78,7 @@ class Watching(ClientCase):
     def test_a_trim_fails_it_unless_the_model_begins_at_the_oldest_event(self):
         self.stream.append(added(1, 2, 3))
         whole = self.stream.watch(LATEST, interval=0.01)
-        rest = self.stream.watch(Model("rest", LIST, [], keep_three, from_="oldest"), interval=0.01)
+        rest = self.stream.watch(Model("rest", LIST, [], keep_three, version=1, from_="oldest"), interval=0.01)
         self.assertEqual(next(whole), next(rest))
         self.post("shop", "records", {"records": [{"headers": [["", "trim"]], "body": "\0" * 7 + "\2"}]})
         self.assertEqual(next(rest), [3])
@@ -92,7 +92,7 @@ class Watching(ClientCase):
     def test_it_raises_the_errors_that_no_retry_cures(self):
         self.stream.append([*added("text"), SECRET])
         self.stream.erase(SECRETS)
-        strict = Model("strict", LIST, [], keep_three)
+        strict = Model("strict", LIST, [], keep_three, version=1)
         self.assert_fails("event_erased", next, self.stream.watch(strict, on_offline=self.fail))
         self.assertRaises(TypeError, next, self.stream.watch(SUM))
         self.assertRaises(TypeError, self.stream.watch, LIST)

@@ -30,7 +30,7 @@ def add_entry(db: Connection, event: StoredEvent) -> None:
 
 
 # An account that was never opened has the state `None`.
-BALANCE = Model("balance", BOOKINGS, None, lambda cents, event: (cents or 0) + cents_of(event))
+BALANCE = Model("balance", BOOKINGS, None, lambda cents, event: (cents or 0) + cents_of(event), version=1)
 ENTRIES = view(
     "entries",
     version=1,

@@ -56,9 +56,9 @@ class EventStream:
             # A token that sets streams up need not be allowed to read them.
             with suppress(RequestError):
                 page = self._last_page()
-                # If Leat has warnings, the first event makes this retention infinite, or the answer to its append
-                # warns.
-                if page["head"] is None and "warning" in page:
+                # The first event makes this retention infinite, or the answer to its append warns.
+                codes = [detail["code"] for detail in page.get("warning_details", ())]
+                if page["head"] is None and "events_expire" in codes:
                     return
         warn_if_finite(f"The stream {self.name!r} of {basin}", config)
 

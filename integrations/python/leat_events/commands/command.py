@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from ..common.turns import Turns
 from ..common.types import Appended, Cursor, Event
-from ..errors import LeatError, is_unknown_field
+from ..errors import LeatError
 from ..events.append import check_events, prepared, with_first_id
 from ..events.queries import matches
 from ..events.routes import Routes, condition_of, count_up_to
@@ -272,10 +272,7 @@ class Command:
         except LeatError as error:
             if error.code in ("condition_failed", "other_history"):
                 raise ConflictError(error) from None
-            # During an upgrade, the append can reach an earlier release than the read.
-            if approval == strict or not is_unknown_field(error, "tolerate"):
-                raise
-        return await self._append(turn, strict, states, after)
+            raise
 
     async def _save(self) -> None:
         """Saves the states that are due for a snapshot.

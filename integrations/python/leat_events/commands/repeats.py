@@ -19,7 +19,7 @@ from ..common.types import START, Appended, Cursor, Event, Query, QueryItem, Sto
 from ..errors import LeatError
 from ..events.command_tag import COMMAND_PREFIX, INPUT_HASH, with_command_tag
 from ..events.declared_type import StoredName
-from ..events.due_time import describe_due_time, due_ms_in, due_time_warning, has_other_due_time
+from ..events.due_time import has_other_due_time, other_due_time
 from ..events.event_json import decode_event, is_same_event
 from ..events.routes import FirstRead, Routes, cursor_of
 from ..http.api import Json
@@ -99,7 +99,6 @@ class EarlierCommand:
         """Returns the stored positions if the call is a retry that needs no decision."""
         if self._input != "same" or self._compared_prefixes:
             return None
-        self._warn_about_fired_timer()
         return self._positions
 
     def confirm(self, decided: Sequence[Event]) -> Appended:
@@ -108,9 +107,7 @@ class EarlierCommand:
         # Equal events count with any input, because another release may declare other tags for them.
         if not is_retry and not self._has_stored_events(decided):
             raise self.other_command()
-        if self._input == "same":
-            self._warn_about_fired_timer()
-        else:
+        if self._input != "same":
             self._check_due_times(decided)
         return self._positions
 
@@ -131,26 +128,16 @@ class EarlierCommand:
     def _check_due_times(self, decided: Sequence[Event]) -> None:
         if self._input == "other" and has_other_due_time(decided, self._stored):
             raise self._in_use("This call has another input and another due time. Another command needs another id")
-        if warning := due_time_warning(decided, self._stored, self._routes.api.store_time_ms):
-            self._warn(f"This call counts as a retry, although {warning}")
-
-    def _warn_about_fired_timer(self) -> None:
-        """Warns if the stored command's timer has already fired.
-
-        A recurring timer that reuses one command id and input would otherwise end silently.
-        """
-        first_ms = min((due_ms for due_ms in map(due_ms_in, self._stored) if due_ms is not None), default=None)
-        if first_ms is not None and first_ms <= self._routes.api.store_time_ms:
-            fact = f"Its timer was due at {describe_due_time(first_ms)}"
-            advice = "The next timer of a series needs a command_id of its own"
-            self._warn(f"{fact}, and this call with the same input sets no new one. {advice}")
+        difference = other_due_time(decided, self._stored, self._routes.api.store_time_ms)
+        if difference is None:
+            return
+        if not difference.has_fired:
+            raise self._in_use(f"This call is no retry, because {difference}")
+        # It is logged each time, because each concerns another request that may be dropped.
+        self._routes.warn(f"{self._describe()} This call counts as a retry, although {difference}")
 
     def _in_use(self, reason: str) -> LeatError:
         return LeatError(f"{self._describe()} {reason}", answer={"position": self._positions.first}, code="id_in_use")
-
-    def _warn(self, reason: str) -> None:
-        """Logs a warning each time, and not just once, because each concerns another request that may be dropped."""
-        self._routes.warn(f"{self._describe()} {reason}")
 
     def _describe(self) -> str:
         place = f"position {self._positions.first} of {self._routes.name!r}"

@@ -3,7 +3,7 @@
 import json
 import logging
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import is_dataclass, replace
@@ -16,12 +16,12 @@ from ..common.types import Event, StoredEvent
 from ..errors import ErrorCode, LeatError
 from .command_tag import COMMAND_PREFIX
 from .conversion import changed_path, conversion_of
-from .defaults import Completed, lacks_computed_scalar, with_computed
+from .defaults import Completed, form_of, lacks_computed_scalar, with_computed
 from .event_json import check_keys, has_data
 
 VERSION_KEY = "client-event-version"
 VERSION = re.compile("[1-9][0-9]{0,8}")
-TESTED_FORMS_MAX = 100
+STEADY_FORMS_MAX = 1_000
 
 Casts = Mapping[int, Callable[[Any], Any]]
 """For each version, the function that turns its JSON into that of the neighbouring one."""
@@ -76,8 +76,8 @@ class Declared:
         self.code = kind, *self._upcast.values(), *self._downcast.values()
         self._has_warned = False
         self._has_warned_about_defaults = False
-        # The fields of the stored events that were tested for varying defaults.
-        self._tested_forms: set[tuple[str, ...]] = set()
+        # The forms of the stored data for which two loads have given equal instances.
+        self._steady_forms: set[Hashable] = set()
 
     def to_json(self, instance: Any) -> Any:
         """Refuses an instance that readers would get back changed, or not at all."""
@@ -145,11 +145,22 @@ class Declared:
     def _instance_of(self, event: StoredEvent) -> Any:
         found = self._version_of(event)
         data = event.data if found == self.version else self._cast(event, found)
+        form = form_of(data)
         try:
-            instance = self._load(data)
+            if form in self._steady_forms:
+                return self._load(data)
+            # A validator may change what it gets.
+            instance = self._load(deepcopy(data))
+            path = self._varying_path(data, instance)
         except (TypeError, ValueError) as error:
             fact = f"has version {found} of {event.type!r}, and does not fit the class {self.kind.__name__}"
             raise refusal("bad_event", event, f"{fact}: {error}") from error
+        if path:
+            fact = f"gets a random value or the time from the class {self.kind.__name__} in {path}"
+            remedy = "Give that field a constant default, such as None, or fill it in an upcast"
+            raise refusal("bad_event", event, f"{fact}, so each read would get another. {remedy}")
+        if len(self._steady_forms) < STEADY_FORMS_MAX:
+            self._steady_forms.add(form)
         self._warn_about_defaults(event, data, instance)
         return instance
 
@@ -169,13 +180,10 @@ class Declared:
         return changed_path(instance, self._load(deepcopy(data)), "data")
 
     def _warn_about_defaults(self, event: StoredEvent, data: Any, instance: Any) -> None:
-        """It only warns, because the event is stored already, and its other fields are right."""
-        form = tuple(data) if isinstance(data, dict) else ()
-        if self._has_warned_about_defaults or form in self._tested_forms or len(self._tested_forms) >= TESTED_FORMS_MAX:
-            return
-        self._tested_forms.add(form)
+        """It only warns, because a factory whose two calls have agreed may well be constant."""
+        keys = data if isinstance(data, dict) else ()
         with suppress(Exception):
-            if lacks_computed_scalar(instance, form) or self._varying_path(data, instance):
+            if not self._has_warned_about_defaults and lacks_computed_scalar(instance, keys):
                 self._has_warned_about_defaults = True
                 fact = f"The event at position {event.position} lacks a field that {self.kind.__name__} computes"
                 remedy = "Give that field a constant default, such as None"

@@ -1,6 +1,6 @@
 """Finds the defaults that a class computes, such as the time."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
 from datetime import date, time
@@ -60,6 +60,15 @@ def with_computed(value: Any, given: Any, dump: Callable[[], Any]) -> Any:
             with suppress(LookupError, TypeError):
                 result[field.key] = part(field.key)
     return result
+
+
+def form_of(data: Any) -> Hashable:
+    """A value that is equal for JSON in which the same fields are missing or null, at any depth."""
+    if isinstance(data, dict):
+        return tuple([(key, form_of(value)) for key, value in data.items()])
+    if isinstance(data, list):
+        return frozenset(map(form_of, data))
+    return data is None
 
 
 def lacks_computed_scalar(instance: Any, keys: Collection[str]) -> bool:

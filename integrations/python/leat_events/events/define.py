@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 from ..common.types import Event, QueryItem, StoredEvent, TypedQuery
 from .declared_type import Casts, Declared, refusal
 from .event_json import has_data
+from .reference import Reference, guarded
 from .stored_form import Declarations, read_as
 
 C = TypeVar("C")
@@ -117,6 +118,8 @@ class EventTypes(Generic[E]):
 
         Raises `LeatError` with `unknown_version`, or with `bad_event` if it has another type or does not fit.
         """
+        if isinstance(event, Reference):
+            return guarded(self.decode(event.unguarded()))
         declared = self.declarations.named(event.type)
         if declared is None:
             names = [one.name for one in self.declarations.all]

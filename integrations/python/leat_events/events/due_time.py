@@ -3,6 +3,7 @@
 import math
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from ..common.types import Event, StoredEvent
 
@@ -48,27 +49,36 @@ def has_other_due_time(sent: Sequence[Event], stored: Sequence[StoredEvent]) -> 
     return list(map(due_ms_in, sent)) != list(map(due_ms_in, stored))
 
 
-def due_time_warning(sent: Sequence[Event], stored: Sequence[StoredEvent], now_ms: int) -> str | None:
-    """A duplicate keeps the stored due times. This describes the first difference about which Leat would warn."""
+class OtherDueTime(NamedTuple):
+    """An event has the id and content of a stored one, and a due time that a retry would not have computed."""
+
+    stored: StoredEvent
+    sent_ms: int | None
+    has_fired: bool
+    """Once the stored timer has fired, a late retry looks like a new timer, so it counts as a retry with a warning."""
+
+    def __str__(self) -> str:
+        stored_time = describe_due_time(due_ms_in(self.stored))
+        fact = f"the stored due time is {stored_time}, and the new one is {describe_due_time(self.sent_ms)}"
+        return f"{fact}. The stored time stays. Another timer needs an id of its own"
+
+
+def other_due_time(sent: Sequence[Event], stored: Sequence[StoredEvent], now_ms: int) -> OtherDueTime | None:
+    """Compares due times as Leat does. It returns the first difference that Leat refuses, or else the first of all."""
+    now_ms = rounded_up(now_ms)
+    differences = []
     for event, earlier in zip(sent, stored, strict=True):
-        if not is_same_timer(event, earlier, rounded_up(now_ms)):
-            stored_time = describe_due_time(due_ms_in(earlier))
-            new_time = describe_due_time(due_ms_in(event))
-            return (
-                f"the stored due time is {stored_time}, and the new one is {new_time}. "
-                "The stored time stays. Another timer, such as the next one of a series, needs an id of its own"
-            )
-    return None
+        sent_ms, stored_ms = due_ms_in(event), due_ms_in(earlier)
+        has_fired = stored_ms is not None and stored_ms <= now_ms
+        if sent_ms != stored_ms and (has_fired or not is_computed_again(sent_ms, earlier, now_ms)):
+            differences.append(OtherDueTime(earlier, sent_ms, has_fired))
+    return min(differences, key=lambda difference: difference.has_fired, default=None)
 
 
-def is_same_timer(sent: Event, stored: StoredEvent, now_ms: int) -> bool:
-    new_ms = due_ms_in(sent)
+def is_computed_again(sent_ms: int | None, stored: StoredEvent, now_ms: int) -> bool:
+    """A retry that computes `now + 1 h` again is later by at most the age of the stored event."""
     stored_ms = due_ms_in(stored)
-    if new_ms == stored_ms:
-        return True
-    if new_ms is None or stored_ms is None:
+    if sent_ms is None or stored_ms is None:
         return False
-    has_fired = stored_ms <= now_ms
-    # A retry that computes `now + 1 h` again is later by at most the age of the stored event.
     age_ms = max(0, rounded_up(now_ms - stored.timestamp))
-    return not has_fired and -RETRY_SLACK_MS <= new_ms - stored_ms <= age_ms + RETRY_SLACK_MS
+    return -RETRY_SLACK_MS <= sent_ms - stored_ms <= age_ms + RETRY_SLACK_MS

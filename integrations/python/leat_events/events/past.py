@@ -5,7 +5,7 @@ from typing import NamedTuple, TypeAlias
 
 from ..common.checks import check_whole_number
 from ..common.types import START, Cursor, Query
-from ..errors import LeatError, needing_field
+from ..errors import LeatError
 from .due_time import EPOCH
 from .routes import Routes, count_up_to, cursor_of
 
@@ -45,8 +45,7 @@ class ReadBounds(NamedTuple):
 
 
 async def cursor_before(routes: Routes, query: Query, until_ms: int) -> Cursor:
-    with needing_field("until", "read as of a time", "0.1.6"):
-        return cursor_of(await routes.page(query, START, until=until_ms, backwards="true", limit=1))
+    return cursor_of(await routes.page(query, START, until=until_ms, backwards="true", limit=1))
 
 
 async def cursor_at(routes: Routes, query: Query, as_of: AsOf) -> Cursor:
@@ -71,8 +70,7 @@ async def range_from(routes: Routes, query: Query, after: Cursor, from_time: dat
     """
     first_ms = first_ms_from(routes, "from_time", from_time)
     try:
-        with needing_field("from_time", "read from a time", "0.1.12"):
-            page = await routes.page(query, after, from_time=first_ms, limit=1)
+        page = await routes.page(query, after, from_time=first_ms, limit=1)
     except LeatError as error:
         if error.code == "events_gone" and error.oldest:
             remedy = f"To read the events that are kept, also pass after={Cursor(error.oldest - 1, after.history)}"

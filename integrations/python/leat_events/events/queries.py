@@ -8,6 +8,7 @@ from ..common.checks import check_names
 from ..common.types import START, AnyQuery, Cursor, D, Event, Query, QueryItem, StoredEvent, TypedQuery
 from .command_tag import is_of_command
 from .define import EventTypes
+from .reference import guarded
 from .stored_form import Declarations
 
 
@@ -26,6 +27,11 @@ class BoundQuery(Generic[D]):
     def decode(self, stored: StoredEvent) -> StoredEvent[D]:
         """The event as the code of a user gets it. Raises `LeatError` with `unknown_version` or `bad_event`."""
         event = self.decode_for_client(stored)
+        return self._typed.decode(event) if self._typed else event
+
+    def decode_for_model(self, stored: StoredEvent) -> StoredEvent[D]:
+        """Like `decode`, but the data of a feed's reference fails when it is read."""
+        event = guarded(self.decode_for_client(stored))
         return self._typed.decode(event) if self._typed else event
 
     def decode_for_client(self, stored: StoredEvent) -> StoredEvent:

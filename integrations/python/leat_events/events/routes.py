@@ -34,7 +34,7 @@ from ..common.types import (
     StoredEvent,
     TypedQuery,
 )
-from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite, is_unknown_field, needing_field
+from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite
 from ..http.api import (
     REQUEST_BYTES_MAX,
     Api,
@@ -49,7 +49,7 @@ from ..http.api import (
 )
 from ..http.connections import root_of
 from .declared_type import StoredName
-from .event_json import check_keys, decode_event, encode_event, is_reference
+from .event_json import check_keys, decode_event, encode_event
 from .queries import BoundQuery
 from .stored_form import UNDECLARED, Declarations, renaming_hint
 
@@ -59,7 +59,7 @@ FEED_NAME = "$all"
 ERASED_CHOICES = ("error", "deliver", "skip")
 LOST_CHOICES = ("error", "skip")
 READS_PER_REQUEST_MAX = 8
-# Time for which reads are sent alone, after an earlier release or a gateway has refused several in one request.
+# Time for which reads are sent alone, after a gateway has refused several in one request.
 ALONE_SECONDS = 600
 # How many requests a process may prefetch. It is low, because a new AWS account runs only ten functions at once.
 DEFAULT_EXTRA_READS = 3
@@ -97,6 +97,8 @@ class Routes:
         self.extra_reads = extra_reads
         self.is_child = False
         """Whether these routes come from `for_stream`."""
+        self.root_name = name
+        """The stream of the client that the user has constructed."""
         self._is_ordinary = False
         self._warnings = warnings
         self._warned: set[str] = set()
@@ -117,7 +119,7 @@ class Routes:
     def bind(self, query: Query | TypedQuery[D]) -> BoundQuery[D]:
         return BoundQuery(query, self.declarations)
 
-    async def is_feed(self, *, is_single_attempt: bool = False) -> bool | None:
+    async def is_feed(self) -> bool | None:
         """Whether the stream is the feed of its basin, or `None` if Leat refuses the read.
 
         It asks with the filter `types`, which only a feed takes, because the settings of a feed need other rights.
@@ -126,7 +128,7 @@ class Routes:
         if self._is_ordinary:
             return False
         try:
-            page = await self.page([], START, types="record", before=0, limit=1, is_single_attempt=is_single_attempt)
+            page = await self.page([], START, types="record", before=0, limit=1)
         except LeatError as error:
             # A stream with the feed's name is likely to make way for the feed.
             self._is_ordinary = error.code == "invalid" and self.name != FEED_NAME
@@ -137,9 +139,9 @@ class Routes:
             return None
         return page["history"] is not None and not self.api.namespace
 
-    async def counts_as_feed(self, *, is_single_attempt: bool = False) -> bool:
+    async def counts_as_feed(self) -> bool:
         """Like `is_feed`, but the name decides if the read is refused."""
-        is_feed = await self.is_feed(is_single_attempt=is_single_attempt)
+        is_feed = await self.is_feed()
         return self.name == FEED_NAME if is_feed is None else is_feed
 
     async def first_pages(self, reads: Sequence[FirstRead], waited: float, max_age_ms: int | None) -> list[Json | None]:
@@ -195,16 +197,15 @@ class Routes:
         try:
             page = answer or await send(replace(request, transmit=transmit) if transmit else request, stop)
         except LeatError as error:
-            # A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
-            if error.code == "other_history" or (error.code == "invalid" and "`history`" in str(error)):
+            if error.code == "other_history" or error.answer.get("reason") == "malformed_history":
                 fact = f"{self.name!r} was deleted, restored or recovered, or the cursor is from another stream"
                 raise LeatError(f"{fact}. Read from the start", error.status, code="other_history") from error
             explain_denial(error, types_in(query))
             raise
         if self.name == FEED_NAME and page["history"] is None and self.api.namespace:
             raise feed_of_tenant()
-        if "`--read-only`" in (warning := page.get("warning") or ""):
-            self.warn_once("uncollected changes", f"Leat warns about {self.name!r} of {self.basin}: {warning}")
+        if "uncollected_changes" in warning_codes(page):
+            self.warn_once("uncollected changes", f"Leat warns about {self.name!r} of {self.basin}: {page['warning']}")
         # Earlier releases of Leat accept any position.
         if options.get("before") is None and count_up_to(after.position) > count_up_to(page["head"]):
             raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")
@@ -224,12 +225,12 @@ class Routes:
         oldest = page["oldest"]
         if oldest > count_up_to(after.position):
             remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
-            raise self.events_gone(oldest, remedy, page.get("warning"))
+            raise self.events_gone(oldest, remedy, page)
 
-    def events_gone(self, oldest: int, remedy: str, warning: str | None = None) -> LeatError:
-        """Builds the error for missing events before `oldest`. `warning` comes from the page that has shown the gap."""
-        if warning and "--accept-feed" in warning:
-            fact = f"Leat warns about {self.name!r}: {warning}"
+    def events_gone(self, oldest: int, remedy: str, page: Json | None = None) -> LeatError:
+        """Builds the error for missing events before `oldest`. `page` is the one that has shown the gap."""
+        if page and "incomplete_feed" in warning_codes(page):
+            fact = f"Leat warns about {self.name!r}: {page['warning']}"
         elif oldest < REBUILT_FEED_POSITION_MIN:
             fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
         else:
@@ -260,16 +261,6 @@ class Routes:
             self._warned.add(kind)
             self.warn(message)
 
-    def warn_about_references(self, events: Iterable[Json]) -> None:
-        """A model or reaction would take a reference for an event without data."""
-        if found := next(filter(is_reference, events), None):
-            self.warn_once(
-                "reference",
-                f"The event at position {found['position']} of the feed is only a reference, without data, because it "
-                "is too large or encrypted, or the feed has no bodies. Read it at its stream_position with "
-                "for_stream(event.stream)",
-            )
-
     def accepted(
         self, events: Iterable[Json], *, erased: str | None = None, lost: str | None = None
     ) -> Iterator[StoredEvent]:
@@ -296,8 +287,7 @@ class Routes:
         body = append_body(events, {"condition": condition})
         pending = PendingAppend(self.basin, self.name, body, has_own_id)
         try:
-            with needing_field("due_at", "store a timer", "0.1.7"):
-                return await self._send(pending, may_be_stored=False, waited=waited)
+            return await self._send(pending, may_be_stored=False, waited=waited)
         except LeatError as error:
             if error.code == "id_in_use" and any(isinstance(event.type, StoredName) for event in events):
                 raise self._id_in_use(error, events) from None
@@ -306,12 +296,11 @@ class Routes:
             raise
 
     async def append_skipping_stored(self, events: Sequence[Event]) -> AppendedBatch:
-        """Appends the events whose ids are new. A release that does not know `skip_stored` refuses the request."""
+        """Appends the events whose ids are new."""
         body = append_body(events, {"skip_stored": True})
         pending = PendingAppend(self.basin, self.name, body, has_own_id=True, skips_stored=True)
         try:
-            with needing_field("skip_stored", "skip stored events", "0.1.12"):
-                return cast("AppendedBatch", await self._send(pending, may_be_stored=False))
+            return cast("AppendedBatch", await self._send(pending, may_be_stored=False))
         except LeatError as error:
             is_declared = error.index is not None and isinstance(events[error.index].type, StoredName)
             if is_declared and error.position is not None:
@@ -328,7 +317,7 @@ class Routes:
         """
         place = f"position {error.position} of {self.name!r}"
         fact = f"The event at {place} has the id of the first event, but its append has another stored form"
-        # Leat 0.1.8 also refuses some due times, which only its message tells.
+        # The cause can also be another due time, for which Leat's message has the remedy.
         opening = str(error) if any(event.due_at for event in events) else fact
         message = (
             f"{opening}. If another deployment has written it with another version, name or tag, this call is a "
@@ -358,17 +347,21 @@ class Routes:
                 self._unknown_outcome(pending, cause).attach_to(interruption)
             raise
         is_repeat = headers.get("leat-repeat") == "true"
-        if warning := receipt.get("warning"):
-            message = f"Leat warns about the stream {self.name!r} of {self.basin}: {warning}"
-            # Each warning about a due time concerns another request, whose timer may be lost.
-            if "`due_at`" in warning:
-                self.warn(message)
-            else:
-                self.warn_once("retention", message)
+        if receipt.get("warning"):
+            self._pass_on_warning(receipt)
         first, last = receipt["first"], receipt["last"]
         if pending.skips_stored:
             return AppendedBatch(first, last, is_repeat, positions=receipt["positions"], skipped=receipt["skipped"])
         return Appended(first, last, pending.has_own_id and is_repeat)
+
+    def _pass_on_warning(self, receipt: Json) -> None:
+        message = f"Leat warns about the stream {self.name!r} of {self.basin}: {receipt['warning']}"
+        codes = warning_codes(receipt)
+        # Each warning about a due time concerns another request, whose timer may be lost.
+        if "other_due_time" in codes:
+            self.warn(message)
+        else:
+            self.warn_once("retention" if codes == ["events_expire"] else message, message)
 
     def _unknown_outcome(self, pending: PendingAppend, cause: str) -> UnknownOutcomeError:
         message = f"The append to {self.name!r} may or may not be stored. {cause}"
@@ -409,24 +402,11 @@ class Routes:
             fact = f"The erasure in {self.name!r} may be done only in part, so call erase again"
             raise LeatError(f"{fact}. {error}", error.status, code="erasure_incomplete") from error
 
-    async def warn_about_kept_originals(self) -> None:
-        """Warns after an erasure in a feed. That erasure has succeeded, so this never fails."""
-        try:
-            is_feed = await self.counts_as_feed(is_single_attempt=True)
-        except LeatError:
-            is_feed = self.name == FEED_NAME
-        if is_feed:
-            self.warn(
-                f"{self.name!r} is a feed, so erase removes only its copies, and their streams keep the data. "
-                "Call for_stream(name).erase, which also reaches the feed, and its views at their next read"
-            )
-
     async def link(self, query: Query, expires_in: int) -> Link:
         # Reading a feed takes the right to read all its streams. The query still limits the events.
         streams = {"prefix": ""} if await self.is_feed() else {"stream": self.name}
         body = {"basin": self.basin, **streams, "query": query, "expires_in": expires_in}
-        with needing_field("query", "limit a link to a query"):
-            answer = await self.api.call(Request("POST", "links", body=body, expects="link"))
+        answer = await self.api.call(Request("POST", "links", body=body, expects="link"))
         # A server without a token ignores links, and would show all events if the address lacked the query.
         parameters = {"basin": self.basin, "query": compact(query) if fits_url(query) else None, "link": answer["link"]}
         url = self.api.url
@@ -482,9 +462,13 @@ def feed_of_tenant() -> LeatError:
 
 
 def refuses_several_reads(error: LeatError) -> bool:
-    """Whether an earlier release or a gateway refuses the kind of request, whatever its reads are."""
-    lacks_route = error.code in ("gateway", "not_found", "redirect") and not error.is_temporary()
-    return lacks_route or is_unknown_field(error, "reads")
+    """Whether a gateway refuses the kind of request, whatever its reads are."""
+    return error.code in ("gateway", "not_found", "redirect") and not error.is_temporary()
+
+
+def warning_codes(answer: Json) -> list[str]:
+    """The kinds of the warnings in a page or a receipt. Their text is only for people."""
+    return [detail["code"] for detail in answer.get("warning_details", ())]
 
 
 def types_in(query: Query) -> list[str]:

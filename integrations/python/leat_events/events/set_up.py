@@ -31,7 +31,7 @@ class SetUp:
         except LeatError as error:
             if error.code != "permission_denied":
                 raise
-            if is_feed and "--read-only" not in str(error):
+            if is_feed and error.answer.get("reason") != "read_only":
                 await self._warn_unless_feed_exists(error)
             elif not await self._read(limit=1):
                 raise
@@ -52,10 +52,7 @@ class SetUp:
         return Request("POST", "basins", body=self._in_basin | {"config": {"default_stream_config": FOREVER, **config}})
 
     async def _ensure_feed(self) -> None:
-        feed = await self._enabled_feed()
-        if feed is None:
-            return
-        self._check_feed(feed)
+        self._check_feed(await self._enabled_feed())
         if config := await self._call_unless(Request("GET", self._basin_path), "permission_denied"):
             self._check_basin(config)
         await self._ensure_index()
@@ -74,8 +71,8 @@ class SetUp:
             fact = f"The feed {FEED_NAME!r} has no index, and set_up may not create it"
             self._warn(f"{fact}. Call set_up with a token that may. {error}")
 
-    async def _enabled_feed(self) -> Json | None:
-        """Returns the settings of the feed, or warns that it cannot have its name."""
+    async def _enabled_feed(self) -> Json:
+        """Returns the settings of the feed, and fails if it cannot have its name."""
         basin = self._routes.basin
         feed = await self._find_feed()
         if feed is None and not await self._has_stream():
@@ -84,15 +81,12 @@ class SetUp:
         # If the name is taken, another process may just have enabled the feed.
         feed = feed or await self._find_feed()
         if feed is None:
-            self._warn(
-                f"{FEED_NAME!r} is an ordinary stream in the basin {basin!r}, so set_up has not enabled the feed. "
-                "To get the events of all streams, delete that stream, and call set_up again"
-            )
-            return None
+            fact = f"{FEED_NAME!r} is an ordinary stream in the basin {basin!r}, so set_up cannot enable the feed"
+            remedy = "To get the events of all streams, delete that stream, and call set_up again"
+            raise LeatError(f"{fact}. {remedy}", code="resource_already_exists")
         if feed["name"] != FEED_NAME:
-            fact = f"The feed of the basin {basin!r} is named {feed['name']!r}"
-            self._warn(f"{fact}, so set_up has not created {FEED_NAME!r}. Open that name instead")
-            return None
+            fact = f"The feed of the basin {basin!r} is named {feed['name']!r}, so set_up cannot create {FEED_NAME!r}"
+            raise LeatError(f"{fact}. Open that name instead", code="resource_already_exists")
         # Without settings, the request continues an enabling with those that it has.
         return feed if feed["state"] == "active" else await self._api.call(self._enabling({}))
 

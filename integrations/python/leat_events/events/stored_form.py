@@ -28,7 +28,7 @@ class Declarations:
 
     def __init__(self, declared: Iterable[Declared] = (), undeclared: str = "deliver") -> None:
         self._undeclared = undeclared
-        self._warned: set[str] = set()
+        self._has_warned = False
         self.all = list(dict.fromkeys(declared))
         # Finds a type by its name in the code, or by any of its stored names.
         self._by_name: dict[str, Declared] = {}
@@ -40,7 +40,7 @@ class Declarations:
     def for_client(self, undeclared: str | None) -> "Declarations":
         """A copy with the option `undeclared` of a client, and with warnings of its own."""
         if undeclared is None:
-            return Declarations(self.all, "warn" if self.all else "deliver")
+            return Declarations(self.all, "error" if self.all else "deliver")
         if undeclared == "error" and not self.all:
             raise TypeError('undeclared="error" needs the option events')
         return Declarations(self.all, check_choice(undeclared, ("error", "deliver"), "undeclared"))
@@ -90,7 +90,8 @@ class Declarations:
     def write(self, event: Event) -> Event:
         """The stored form of a new event. Raises `TypeError` if it does not fit its declaration."""
         if self._undeclared == "error" and not self.named(event.type):
-            raise TypeError(f"The new event {event.type!r} has a type that the option events does not declare")
+            fact = f"The new event {event.type!r} has a type that the option events does not declare"
+            raise TypeError(f'{fact}. Declare it, or pass undeclared="deliver"')
         if isinstance(event.type, StoredName) and not self._has(event.type.declared):
             # `EventTypes.event` has checked it, but the program may have replaced its metadata since.
             return replace(event, metadata=event.type.declared.with_version(event.metadata))
@@ -112,8 +113,12 @@ class Declarations:
             return event
         if is_from_event(event.tags[-1]):
             return replace(event, tags=event.tags[:-1], command_id=event.tags[-1].removeprefix(COMMAND_PREFIX) or None)
-        fact = "has a last tag that looks like that of a command"
-        self._warn_once("last tag", stored, f"{fact}. Once it is erased, it will show that tag as its command_id")
+        if not self._has_warned:
+            self._has_warned = True
+            fact = f"The event at position {stored.position} has a last tag that looks like that of a command"
+            logging.getLogger("leat_events").warning(
+                "%s. Once it is erased, it will show that tag as its command_id", fact
+            )
         return event
 
     def _check_undeclared(self, stored: StoredEvent) -> None:
@@ -124,15 +129,8 @@ class Declarations:
         if self._undeclared == "deliver" or not stored.type:
             return
         fact = f"has the type {stored.type!r}, which this release does not declare"
-        if self._undeclared == "error":
-            raise refusal("unknown_version", stored, f"{fact}. Deploy a release that declares it")
-        remedy = 'To stop at such events, pass undeclared="error". If your code expects them, pass "deliver"'
-        self._warn_once("undeclared type", stored, f"{fact}. Your code gets it unchecked. {remedy}")
-
-    def _warn_once(self, kind: str, stored: StoredEvent, fact: str) -> None:
-        if kind not in self._warned:
-            self._warned.add(kind)
-            logging.getLogger("leat_events").warning("The event at position %s %s", stored.position, fact)
+        remedy = 'Deploy a release that declares it. If your code expects such events, pass undeclared="deliver"'
+        raise refusal("unknown_version", stored, f"{fact}. {remedy}")
 
     def _has(self, declared: Declared) -> bool:
         """Whether this type is declared here. Raises `TypeError` if one of its names has a different declaration."""

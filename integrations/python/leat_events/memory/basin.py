@@ -7,7 +7,7 @@ from ..events.routes import FEED_NAME
 from ..http.api import FOREVER, Json
 from .clock import Clock
 from .feed import MemoryFeed
-from .limits import RefusalError, names_stream
+from .limits import RefusalError, invalid, names_stream
 from .stream import MemoryStream
 
 
@@ -59,6 +59,11 @@ class MemoryBasin:
 
     def erase(self, name: str, body: Json) -> Json:
         stream = self.stream(name)
+        if stream.is_feed and not body.get("copies_only"):
+            fact = f"`{name}` has only copies, and their streams would keep the data"
+            raise invalid(f"{fact}: erase in those streams, which also reaches the copies, or set `copies_only`")
+        if body.get("copies_only") and not stream.is_feed:
+            raise invalid(f"`{name}` has the events themselves, and no copies: leave out `copies_only`")
         copies = [] if stream.is_feed else self._feed.copies_of(name, stream.selected(body))
         if not body["dry_run"]:
             self._feed.remove_content(copies)

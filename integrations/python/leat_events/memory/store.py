@@ -65,7 +65,8 @@ class MemoryStore:
         It takes a handler of a client, or any function. For a `url`, it calls that with the headers and the body, and
         for a `queue` with a record as Lambda passes it. An event that the handler refuses as bad is parked.
 
-        Raises an error at any other failure, and the next `deliver` begins with the failed event.
+        Raises an error at any other failure, and the next `deliver` begins with the failed event. That includes a
+        timer that is not yet due, if the subscription names its type and has not chosen `when`.
         """
         return finish(self._deliver_all(subscription, handler, Blocking()))
 
@@ -107,6 +108,9 @@ class MemoryStore:
             with self._clock.during(call.time_ms):
                 await self._send(found, call, Recipient(handler, runtime))
             calls += 1
+        with self._lock:
+            for found in subscriptions:
+                found.check_not_stopped()
         return calls
 
     def _begin_call(self, subscriptions: list[MemorySubscription]) -> tuple[MemorySubscription, Call] | None:

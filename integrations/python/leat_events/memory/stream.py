@@ -8,7 +8,7 @@ from os import urandom
 from typing import NamedTuple
 
 from ..common.types import Event, Query, StoredEvent
-from ..events.due_time import due_time_warning
+from ..events.due_time import other_due_time
 from ..events.event_json import FEED_KEYS, encode_event, is_same_event
 from ..events.queries import matches
 from ..events.read import LARGE_PAGE_EVENTS
@@ -231,11 +231,19 @@ class MemoryStream:
         stored = [event for event in following if event.timestamp == first.timestamp]
         has_same_ids = [event.id for event in events] == [event.id for event in stored]
         fact = f"the event at position {first.position} has the `id` of the first event"
-        if not has_same_ids or not all(map(is_same_event, events, stored)):
-            raise RefusalError(409, "id_in_use", f"{fact}, but its append had other events", position=first.position)
+        is_same = has_same_ids and all(map(is_same_event, events, stored))
+        difference = other_due_time(events, stored, now_ms) if is_same else None
+        if not is_same or (difference and not difference.has_fired):
+            message = (
+                f"{fact}, but the earlier append had other ids, types, tags, data or `due_at`. If this request is a "
+                "retry, its events are already stored: keep the id. To store new events or to move a timer, use a "
+                "new id"
+            )
+            raise RefusalError(409, "id_in_use", message, position=first.position)
         receipt: Json = {"first": first.position, "last": first.position + len(events) - 1}
-        if difference := due_time_warning(events, stored, now_ms):
+        if difference:
             receipt["warning"] = f"{fact}, but another `due_at`: {difference}"
+            receipt["warning_details"] = [{"code": "other_due_time", "position": difference.stored.position}]
         return receipt
 
 

@@ -8,7 +8,9 @@ from itertools import takewhile
 from os import urandom
 from typing import NamedTuple
 
+from ..events.due_time import describe_due_time, due_ms_of
 from ..events.event_json import FEED_KEYS, origin_of
+from ..events.routes import types_in
 from ..http.api import RECORDS_MAX, Json, compact
 from ..reactions.signatures import needing_cryptography
 from .agenda import Agenda, Item
@@ -61,7 +63,9 @@ class MemorySubscription:
         self._failures = 0
         # The time of its creation, last change or last call. No call is dated earlier.
         self._active_ms = clock.now_ms
-        self.settings = {field: value for field, value in body.items() if field not in ("position", "history")}
+        self._has_chosen_when = "when" in body
+        given = {field: value for field, value in body.items() if field not in ("position", "history")}
+        self.settings = {"when": "arrival"} | given
         if stream.is_feed:
             del self.settings["stream"]
         start = body.get("position", len(stream.events))
@@ -70,7 +74,7 @@ class MemorySubscription:
         stream.check_cursor(None, body.get("history"))
         check_count(start, 0, len(stream.events), "`position`")
         check_settings(self.settings, stream)
-        self._agenda = Agenda(stream, body.get("when", "arrival"), start, clock.now_ms)
+        self._agenda = Agenda(stream, self.settings["when"], start, clock.now_ms)
 
     def change(self, body: Json) -> None:
         if "url" in body and self.settings.get("headers") and "headers" not in body:
@@ -78,10 +82,25 @@ class MemorySubscription:
         settings = {field: value for field, value in (self.settings | body).items() if value is not None}
         check_settings(settings, self._stream)
         self.settings = settings
+        self._has_chosen_when |= "when" in body
         self._active_ms = self._clock.now_ms
 
     def describe(self) -> Json:
-        return {"when": "arrival"} | self.settings | {"position": self._agenda.position(), "headers": None}
+        description = self.settings | {"position": self._agenda.position(), "headers": None}
+        return description | {"stops_at_timers": True} if self._types_that_stop() else description
+
+    def check_not_stopped(self) -> None:
+        """Fails if the next event is a timer that waits, and the subscription has not said when it wants timers."""
+        first = next(iter(self._agenda.items()), None)
+        if first is None or not self._arrival_ms_of(first) <= self._clock.now_ms < self._stop_ms_of(first):
+            return
+        due = describe_due_time(self._stop_ms_of(first))
+        raise RuntimeError(
+            f"The event at position {first.position} is a timer that is not due until {due}, and the subscription "
+            f"{self._envelope['subscription_id']!r} has not chosen `when`, so it has stopped there. To get timers at "
+            'once, subscribe with when="arrival". To get them at their due times, make a new subscription with '
+            'when="due"'
+        )
 
     def count_waiting(self) -> int:
         return len(self._agenda.items())
@@ -138,8 +157,21 @@ class MemorySubscription:
         return takewhile(lambda item: self._due_ms_of(item) <= time_ms, self._agenda.items())
 
     def _due_ms_of(self, item: Item) -> int:
+        return max(self._arrival_ms_of(item), self._stop_ms_of(item))
+
+    def _arrival_ms_of(self, item: Item) -> int:
         delay_ms: int = self.settings.get("delay_ms", 0)
         return item.time_ms + delay_ms
+
+    def _stop_ms_of(self, item: Item) -> int:
+        """The due time of a timer at which the subscription stops, or else 0."""
+        event = self._stream.events[item.position]
+        if event.due_at is None or event.type not in self._types_that_stop() or not self._matches(item):
+            return 0
+        return due_ms_of(event.due_at, event.type)
+
+    def _types_that_stop(self) -> list[str]:
+        return [] if self._has_chosen_when else types_in(self.settings.get("query", []))
 
 
 class Signer:

@@ -18,7 +18,9 @@ class Identity:
         self.model = model
         # A capacity needs no data, so an erased event is no error for it.
         self.erased = model.erased or ("deliver" if erased == "error" and model.is_capacity else erased)
-        settings = model.initial_json, code_version, self.erased, lost, model.from_
+        self.is_saved = bool(model.version or code_version or model.is_capacity)
+        """The hash cannot see all code behind `apply`, so only a version makes a state safe for other processes."""
+        settings = model.initial_json, code_version, self.erased, lost, model.from_, *filter(None, [model.version])
         self.query_json = compact(model.query)
         self.saved_name = f"{model.name};{fingerprint([settings, *model.code], (model.name, self.query_json))}"
         self.key = compact(stream) + self.saved_name + self.query_json
@@ -36,6 +38,8 @@ class Snapshot(NamedTuple):
     """Releases of Leat up to 0.1.3 send none."""
     unsaved: int
     """Events since the state was last saved."""
+    folded: int = 0
+    """Events that this process has applied to the state."""
 
 
 class Original(NamedTuple):
@@ -84,6 +88,7 @@ class Fold:
         self._timestamp = start.timestamp
         self._edition = start.edition
         self._unsaved = start.unsaved
+        self.folded = start.folded
         self._oldest = 0
         self._mark: str | None = None
         # The positions of the events without content, each with whether it is lost rather than erased.
@@ -106,6 +111,7 @@ class Fold:
             self._gaps += [(found["position"], bool(found.get("lost"))) for found in gaps]
             self._timestamp = events[-1]["timestamp"]
             self._unsaved += len(events)
+            self.folded += len(events)
             self._json = None
             model = self._identity.model
             for event in accepted:
@@ -126,7 +132,7 @@ class Fold:
         model = self._identity.model
         text = self._json or model.to_json(self._state)
         is_whole = self._json is not None or model.keeps_shared_objects(self._state, text)
-        snapshot = Snapshot(text, self._timestamp, self.cursor, self._edition, self._unsaved)
+        snapshot = Snapshot(text, self._timestamp, self.cursor, self._edition, self._unsaved, self.folded)
         original = None if is_whole else Original(self._state)
         return Folded(self._identity, snapshot, self._oldest, self.has_several_editions, original, self._mark)
 

@@ -24,6 +24,8 @@ def start_of(folded: Folded, *, lost: str, code_version: str) -> str:
         "from": model.from_,
         "codeVersion": code_version,
     }
+    if model.version:
+        start["version"] = model.version
     if folded.can_continue:
         state = for_page(model, snapshot.json)
         start["folded"] = {"state": state, "cursor": snapshot.cursor._asdict(), "edition": snapshot.edition}

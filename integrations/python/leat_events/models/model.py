@@ -33,6 +33,7 @@ class Model(Generic[S]):
         initial: S,
         apply: Callable[[S, StoredEvent[D]], S],
         *,
+        version: int | str | None = None,
         conflicts: AnyQuery | None = None,
         uses: QueryItem | None = None,
         left: Callable[[S], float] | None = None,
@@ -44,9 +45,10 @@ class Model(Generic[S]):
     ) -> None:
         """`apply` returns the state after an event. It may change the state that it gets, and has no other effect.
 
-        Models share a state only if they have the same name, query, initial state and functions. For a difference that
-        the client cannot see, such as one in a library or a file, change the name or the client's `code_version`.
+        With a `version`, or in a client with a `code_version`, the state is saved in Leat, and other processes continue
+        from it. Change the version with all code that `apply` calls. Other states are only cached in the process.
 
+        As a safety net, models share a state only if they also have the same name, query, initial state and functions.
         To compare functions, the client hashes your code, and the values of the variables that it uses. Your code is
         all code outside of installed distributions, and the distributions that define `apply` and your classes. A
         variable that the functions only write to, such as a log or a counter, is not hashed. A cache that they fill,
@@ -68,13 +70,17 @@ class Model(Generic[S]):
 
         `erased` replaces the option of the client. With `from_="oldest"`, the model does without events that are gone.
 
-        Raises `TypeError` for an initial state that cannot be saved, and `ValueError` for a wrong name or option.
+        Raises `TypeError` for a wrong version or an initial state that cannot be saved, and `ValueError` for a wrong
+        name or option.
 
         Example:
             Model("balance", [{"tags": ["account:ann"]}], 0, lambda cents, event: cents + event.data["cents"])
         """
         if not isinstance(name, str) or not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
             raise ValueError(f"The name of a model must be a string of 1 to {NAME_BYTES_MAX} bytes, but is {name!r}")
+        if version is not None and (type(version) not in (int, str) or version == ""):
+            rule = f"The version of the model {name!r} must be an int, or a string that is not empty"
+            raise TypeError(f"{rule}, but is {version!r}")
         if (uses is None) != (left is None):
             raise TypeError(f"The model {name!r} needs both uses and left, or neither")
         if (encode is None) != (decode is None):
@@ -83,6 +89,7 @@ class Model(Generic[S]):
             raise TypeError(f"The functions of the model {name!r} must not be asynchronous")
         events = BoundQuery(query, UNDECLARED)
         self.name = name
+        self.version = "" if version is None else str(version)
         self.is_typed = isinstance(query, TypedQuery)
         self._given_query: AnyQuery = checked_query(query) if self.is_typed else events.items
         self.is_narrowed = conflicts is not None
@@ -144,7 +151,7 @@ class Model(Generic[S]):
     def fold(self, state: S, events: Iterable[StoredEvent]) -> S:
         """Applies the events in their order, and returns the resulting state. It may change `state`."""
         for event in events:
-            state = self.apply(state, self._events.decode(event))
+            state = self.apply(state, self._events.decode_for_model(event))
             if state is None and not self._may_be_none:
                 raise TypeError(f"apply of the model {self.name!r} must return the state, but has returned None")
         return state

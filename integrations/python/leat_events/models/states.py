@@ -2,7 +2,8 @@
 
 Folding all events of a model for each command would get slower as the stream grows. So a fold begins with a state in
 this client's cache, or else with a snapshot that is saved in Leat, and reads only the later events. Both are keyed by
-the stream, and the model's name, query and code.
+the stream, and the model's name, query and code. The hash of that code has blind spots, so only a state with a version
+leaves its process.
 
 An erasure changes events that a state already includes. Leat reports that as a new *edition* of the stream, at which
 the fold drops its state and starts again. If the edition keeps changing, the client folds from the first event until
@@ -23,7 +24,7 @@ from typing import Any, NamedTuple
 
 from ..common.runtime import GUARD
 from ..common.types import START, Cursor
-from ..errors import LeatError, is_unknown_field
+from ..errors import LeatError
 from ..events.annotations import check_annotation
 from ..events.long_read import LongRead
 from ..events.routes import FirstRead, Routes, count_up_to
@@ -35,6 +36,8 @@ SAVE_AFTER_EVENTS = 10
 # A long fold saves its progress after this many pages, or this time.
 SAVE_AFTER_PAGES = 5
 SAVE_AFTER_SECONDS = 5
+# A state that is not saved gets a warning at this many events.
+UNSAVED_EVENTS_WARNING = 10_000
 STATE_BYTES_MAX = (1 << 20) - 100
 CACHE_BYTES_MAX = 32 << 20
 # Memory of an entry of the cache, without its key and state.
@@ -136,7 +139,6 @@ class States:
         self._routes = routes
         self._code_version = code_version
         self._cache = StateCache()
-        self._server_has_states = True
         # The code of the functions whose annotations were checked.
         self._checked: set[object] = set()
 
@@ -190,7 +192,7 @@ class States:
     def cache(self, folded: Folded) -> bool:
         """Caches a state, and returns whether the caller must also save it. Other calls then count it as saved."""
         snapshot = folded.snapshot
-        if not self._cache_if_sound(folded):
+        if not self._cache_if_sound(folded) or not folded.identity.is_saved:
             return False
         if snapshot.unsaved < SAVE_AFTER_EVENTS or len(snapshot.json) > STATE_BYTES_MAX:
             return False
@@ -221,7 +223,7 @@ class States:
         identity, start, bounds, _ = planned
         if isinstance(start, Snapshot):
             return FirstRead(identity.model.query, start.cursor)
-        asks_for_state = start is Origin.SAVED_STATE and bounds.uses_states and self._server_has_states
+        asks_for_state = start is Origin.SAVED_STATE and bounds.uses_states and identity.is_saved
         return FirstRead(identity.model.query, START, identity.saved_name if asks_for_state else None)
 
     async def _read_across_editions(self, identity: Identity, bounds: Bounds) -> Folded:
@@ -247,7 +249,8 @@ class States:
         identity, start, bounds, _ = planned
         async with LongRead(self._routes, identity.model.query) as read:
             attempt = Attempt(identity, bounds, on_other_edition, read)
-            page = await self._first_page(attempt, planned)
+            _, after, state = self.first_read(planned)
+            page = await self._page(attempt, after, state, planned.answer)
             if page is None:
                 return Origin.SAVED_STATE
             fold = self._begin(identity, start, page, bounds)
@@ -264,8 +267,8 @@ class States:
                 if attempt.on_other_edition is OnOtherEdition.RESTART:
                     break
             self._warn_about_skipped_units(identity, page)
-            self._routes.warn_about_references(page["events"])
             fold.apply(page, self._routes.accepted(page["events"], erased=identity.erased))
+            self._warn_about_long_fold(attempt, fold)
             if not page["has_more"]:
                 return fold
             unsaved_pages += attempt.read.weight_of_page
@@ -299,20 +302,6 @@ class States:
             await self.save(progress)
         # A fold across editions must see each event itself.
         return Step(later, page) if later and on_other_edition is OnOtherEdition.RESTART else None
-
-    async def _first_page(self, attempt: Attempt, planned: Planned) -> Json | None:
-        _, after, state = self.first_read(planned)
-        try:
-            page = await self._page(attempt, after, state, planned.answer)
-        except LeatError as error:
-            # Releases up to 0.1.3 refuse the parameter.
-            if state is None or not is_unknown_field(error, "state"):
-                raise
-            self._server_has_states = False
-            page = await self._page(attempt, START)
-        if page and page.get("edition"):
-            self._server_has_states = True
-        return page
 
     async def _next_step(self, attempt: Attempt, fold: Fold) -> Step | None:
         try:
@@ -354,7 +343,7 @@ class States:
     def _check_oldest(self, model: Model[Any], page: Json) -> None:
         if page["oldest"] > 0 and model.from_ != "oldest":
             remedy = f'If the model {model.name!r} is right without them, give it from_="oldest"'
-            raise self._routes.events_gone(page["oldest"], remedy, page.get("warning"))
+            raise self._routes.events_gone(page["oldest"], remedy, page)
 
     def _begin(self, identity: Identity, start: Snapshot | Origin, page: Json, bounds: Bounds) -> Fold | None:
         """Begins a fold for its first page, unless the cached or saved state is of no use."""
@@ -382,6 +371,13 @@ class States:
             return False
         self._cache.put(folded.identity.key, folded.snapshot)
         return True
+
+    def _warn_about_long_fold(self, attempt: Attempt, fold: Fold) -> None:
+        identity = attempt.identity
+        if fold.folded >= UNSAVED_EVENTS_WARNING and attempt.bounds.uses_states and not identity.is_saved:
+            fact = f"has folded {UNSAVED_EVENTS_WARNING:,} events, and each new process folds them again"
+            remedy = "To save its state, give it a version, and change that with all code that apply calls"
+            self._warn(f"long fold of {identity.model.name}", identity, f"{fact}. {remedy}")
 
     def _warn_about_skipped_units(self, identity: Identity, page: Json) -> None:
         model = identity.model

@@ -15,6 +15,7 @@ from ..common.surrogates import mended
 from ..common.types import Cursor, StoredEvent
 from ..errors import LeatError
 from ..events.event_json import have_same_origin
+from ..events.reference import guarded
 from ..events.routes import ERASED_CHOICES, LOST_CHOICES, Routes
 from ..http.api import Json
 from .subscriptions import check_name
@@ -102,11 +103,10 @@ class Reception:
         name = envelope["subscription_id"]
         found = [await self._resolve(event) if event.get("reference") else event for event in envelope["events"]]
         present = [event for event in found if "expired" not in event]
-        self._routes.warn_about_references(present)
         # A timer can wait for years, so its erasure is to be expected.
         erased = "skip" if envelope.get("when") == "due" else self._erased
         stored = self._routes.accepted(present, erased=erased, lost=self._lost)
-        events = list(map(self._routes.declarations.read, stored))
+        events = [guarded(self._routes.declarations.read(event)) for event in stored]
         for event in found:
             if "expired" in event:
                 await self._report(Gap(name, event["position"], event["expired"]))

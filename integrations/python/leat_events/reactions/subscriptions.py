@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from ..common.checks import check_choice, check_whole_number
 from ..common.types import Cursor, Query, QueryItem
-from ..errors import LeatError, needing_field
+from ..errors import LeatError
 from ..events.queries import normal_query
 from ..events.routes import Routes, log, types_in
 from ..events.stored_form import renaming_hint
@@ -21,13 +21,13 @@ CHANGEABLE = ("url", "queue", "park_after", "batch_events", "batch_bytes", "time
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """What a program asks of a subscription. The names are those of Leat."""
+    """What a program asks of a subscription. The names are those of Leat, and `None` means that it is left out."""
 
     url: str | None
     queue: str | None
-    query: list[QueryItem]
+    query: list[QueryItem] | None
     delay_ms: int | None
-    when: str
+    when: str | None
     position: int | None
     history: str | None
     group_by_tag: str | None
@@ -41,7 +41,8 @@ class Settings:
         receivers = [receiver for receiver in (self.url, self.queue) if receiver is not None]
         if len(receivers) != 1 or not isinstance(receivers[0], str):
             raise TypeError("subscribe needs a string as either url or queue")
-        check_choice(self.when, ("arrival", "due"), "when")
+        if self.when is not None:
+            check_choice(self.when, ("arrival", "due"), "when")
         if self.when == "due" and self.delay_ms:
             raise TypeError('when="due" excludes a delay. Add the delay to due_at')
 
@@ -99,20 +100,12 @@ class Subscription:
         body |= {"format": "events", "stream": self._stream}
         if wanted.delay_ms == 0:
             del body["delay_ms"]
-        # Leat 0.1.6 would also refuse the default.
-        if wanted.when == "arrival":
-            del body["when"]
-        if {} in wanted.query:
+        if wanted.query and {} in wanted.query:
             del body["query"]
-        with (
-            needing_field("format", "send events to a subscription"),
-            needing_field("history", "begin a subscription at a cursor", "0.1.5"),
-            needing_field("when", "send timers", "0.1.7"),
-        ):
-            await self._api.call(Request("PUT", self._path, body=body, expects="position"))
+        await self._api.call(Request("PUT", self._path, body=body, expects="position"))
 
     async def _change(self, found: Json, wanted: Settings, *, change_query: bool) -> None:
-        check_when(self._name, found, wanted.when)
+        check_when(self._name, found, wanted.when or "arrival")
         if difference := fixed_difference(found, wanted):
             position = found["position"]
             fact = f"The subscription {self._name!r} has {difference}, which cannot be changed"
@@ -124,24 +117,23 @@ class Subscription:
                 remedy += ". It also drops the timers that are due, and not yet sent"
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
         changes = changes_to(found, wanted)
-        dropped = dropped_types(found.get("query", []), wanted.query)
+        dropped = dropped_types(found.get("query", []), wanted.query or [])
         if "query" in changes and not change_query:
             fact = f"The subscription {self._name!r} has the query {compact(found.get('query', []))}"
             remedy = (
                 "To change it, pass change_query=True. It then goes on as with "
                 f"start={found['position']}, its position now, and keeps its parked events"
             )
-            message = f"{fact}{renaming_hint(types_in(wanted.query))}{dropped}. {remedy}"
+            message = f"{fact}{renaming_hint(types_in(changes['query']))}{dropped}. {remedy}"
             raise LeatError(message, answer={"position": found["position"]}, code="other_subscription")
+        check_omissions(self._name, found, wanted)
         # Resuming would let a trial restore call the real receivers, and would overrule an operator.
         if found.get("status") == "paused":
             remedy = "It sends nothing until you resume it in the console"
             log.warning("The subscription %r is paused, as after a restore. %s", self._name, remedy)
-        warn_about_removals(self._name, found, wanted)
         # Even an empty change costs a write, and ends the pause after a failed call.
         if changes:
-            with needing_field("query", "change the query of a subscription", "0.1.6"):
-                await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
+            await self._api.call(Request("PATCH", self._path, body=changes, expects="position"))
         if dropped:
             log.warning("The subscription %r has a new query%s", self._name, dropped)
 
@@ -157,14 +149,18 @@ def check_when(name: str, found: Json, wanted: str) -> None:
     raise LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code="other_subscription")
 
 
-def warn_about_removals(name: str, found: Json, wanted: Settings) -> None:
-    """Programs remove a delay or a query by leaving it out, but the same happens if they only forget it."""
+def check_omissions(name: str, found: Json, wanted: Settings) -> None:
+    """A call that leaves out the delay or the query may have forgotten it, so only an explicit value removes either."""
     if found.get("delay_ms") and wanted.delay_ms is None:
-        fact = f"The subscription {name!r} loses its delay of {found['delay_ms']} ms, because subscribe got none"
-        log.warning("%s. All waiting events are sent now. Pass the delay in each call, or delay=0 to remove it", fact)
-    if meaning_of(found.get("query", [])) and not meaning_of(wanted.query):
-        fact = f"The subscription {name!r} loses its query {compact(found['query'])}"
-        log.warning("%s, and gets all events from now on", fact)
+        fact = f"has a delay of {found['delay_ms'] / 1_000:.15g} seconds"
+        remedy = "Pass that delay in each call, or delay=0 to remove it, which sends all waiting events at once"
+    elif meaning_of(found.get("query", [])) and wanted.query is None:
+        fact = f"has the query {compact(found['query'])}"
+        remedy = "Pass that query in each call, or query=[] with change_query=True to get all events"
+    else:
+        return
+    message = f"The subscription {name!r} {fact}, but subscribe got none. {remedy}"
+    raise LeatError(message, answer={"position": found["position"]}, code="other_subscription")
 
 
 def dropped_types(former: Query, query: Query) -> str:
@@ -195,16 +191,19 @@ def fixed_difference(found: Json, wanted: Settings) -> str | None:
 
 
 def changes_to(found: Json, wanted: Settings) -> Json:
-    """A missing delay means none. Other missing settings stay as an operator may have set them."""
+    """Missing settings stay as an operator may have set them."""
     given = {field: getattr(wanted, field) for field in CHANGEABLE}
     changes: Json = {field: value for field, value in given.items() if value not in (None, found.get(field))}
     # Leat shows the URL of a queue that was given by its name.
     if "queue" in changes and found["queue"].endswith(f"/{wanted.queue}"):
         del changes["queue"]
-    if (found.get("delay_ms") or 0) != (wanted.delay_ms or 0):
+    if wanted.delay_ms not in (None, found.get("delay_ms") or 0):
         changes["delay_ms"] = wanted.delay_ms or None
-    if meaning_of(found.get("query", [])) != meaning_of(wanted.query):
+    if wanted.query is not None and meaning_of(found.get("query", [])) != meaning_of(wanted.query):
         changes["query"] = wanted.query
+    # Leat shows whether `when` was chosen only while the query names a type, which a new query may begin to do.
+    if wanted.when == "arrival" and (found.get("stops_at_timers") or "query" in changes):
+        changes["when"] = "arrival"
     return changes
 
 

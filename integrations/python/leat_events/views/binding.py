@@ -6,6 +6,7 @@ from typing import Any
 from ..common.types import StoredEvent, TypedQuery
 from ..events.annotations import check_annotation
 from ..events.event_json import decode_event
+from ..events.reference import guarded
 from ..events.routes import Routes
 from ..http.api import Json
 from .definition import View, identify, sent_query
@@ -31,9 +32,7 @@ class BoundView:
     def decode(self, found: Json) -> StoredEvent[Any]:
         """The event for `apply`. Raises `LeatError` with `unknown_version` or `bad_event`."""
         if "metadata" in found and found["metadata"].get("leat-type") == "reference":
-            reference = object.__new__(Reference)
-            vars(reference).update(vars(self.decode_without_data(found)))
-            return reference
+            return guarded(self.decode_without_data(found))
         event = decode_event(found)
         return self._events.decode(event) if self._has_classes else event
 
@@ -44,15 +43,3 @@ class BoundView:
     def type_of(self, found: Json) -> str:
         """The name in the code."""
         return self._events.declarations.name_of(found["type"] or "")
-
-
-class Reference(StoredEvent[Any]):
-    """An event of a feed that lacks the data of its record. A view that needs only its type and tags can use it."""
-
-    @property
-    def data(self) -> Any:
-        fact = f"The feed has only a reference at position {self.position}, without the data of the event"
-        raise ValueError(f'{fact}, because that is encrypted or too large, or the feed has "bodies": false')
-
-    def __repr__(self) -> str:
-        return f"Reference(type={self.type!r}, position={self.position})"

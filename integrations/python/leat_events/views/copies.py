@@ -264,7 +264,7 @@ class Copies:
 
     async def _install(self, copy: Copy) -> Checkpoint:
         # An erasure can happen while the parts load. With the mark of the root's page, the next page reports it.
-        checkpoint = new_checkpoint().at(copy.end, copy.page)
+        checkpoint = new_checkpoint(self._view).at(copy.end, copy.page)
         with self._copier.spare_file() as packed:
             with packed.open("wb") as file:
                 await self._slots.read(copy, file.write)

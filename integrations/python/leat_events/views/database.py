@@ -91,7 +91,10 @@ class Database(Protocol):
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs one transaction. A read sees one snapshot, and writes happen one after the other."""
 
-    async def names(self, prefix: str) -> list[str]: ...
+    async def names(self, prefix: str) -> list[str]:
+        """The names with this prefix, without those of tables that belong to another role of the database."""
+
+    async def all_names(self, prefix: str) -> list[str]: ...
 
     def place_of(self, name: str) -> dict[str, str]: ...
 

@@ -25,6 +25,8 @@ LAYOUT = 2
 # Leat narrows a query for all events to those that a token permits, so shared tables would lack the others.
 # With this redundant item, it refuses such a token instead.
 ALL_EVENTS: QueryItem = {"types": ["leat-all-events"]}
+# A long name of a view leaves no room for its version in the name of its tables.
+TRIED_VERSIONS = range(100)
 
 
 class Progress(NamedTuple):
@@ -160,13 +162,32 @@ class Identity(NamedTuple):
         return f"leat_{hash_of(self.basin, self.stream, *filter(None, [self.namespace]))[:10]}_"
 
     @property
+    def of_view(self) -> str:
+        """How the names of all versions begin. Those of other views can begin in the same way."""
+        return self.of_stream + readable(f"{self.view}_")
+
+    @property
     def of_version(self) -> str:
-        readable = re.sub("[^a-z0-9]+", "_", f"{self.view}_{self.version}".lower())[:20]
-        return f"{self.of_stream}{readable}_{hash_of(self.view, self.version)[:6]}_"
+        return f"{self.of_stream}{readable(f'{self.view}_{self.version}')}_{hash_of(self.view, self.version)[:6]}_"
 
     @property
     def name(self) -> str:
         return self.of_version + hash_of(*self)[:18]
+
+    @property
+    def owner(self) -> str:
+        """It stands for the name of the view in the id of each build."""
+        return hash_of(self.view)[:12]
+
+    def has_version_named(self, name: str) -> bool:
+        """Whether the name of some tables shows that they are of this view. Those of release 0.1.15 have no owner.
+
+        The name has a hash of the view and its version, so this tries the versions that it can be from.
+        """
+        shown = name.rsplit("_", 2)[0].removeprefix(self.of_view)
+        spellings = [shown.replace("_", separator) for separator in "_.-"]
+        versions = [self.version, *spellings, *map(str, TRIED_VERSIONS)]
+        return any(name.startswith(self._replace(version=version).of_version) for version in versions)
 
 
 def identify(view: View[Any], routes: Routes, code_version: str) -> Identity:
@@ -175,6 +196,10 @@ def identify(view: View[Any], routes: Routes, code_version: str) -> Identity:
     code = hash_of(sent_query(events.items), view.schema, events.types(), *functions)
     settings = hash_of(LAYOUT, view.from_, view.bad_events, routes.lost, code_version)
     return Identity(routes.basin, routes.name, view.name, view.version, code, settings)
+
+
+def readable(text: str) -> str:
+    return re.sub("[^a-z0-9]+", "_", text.lower())[:20]
 
 
 def hash_of(*parts: object) -> str:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..errors import LeatError
+from ..events.event_json import is_reference
 from ..events.routes import Routes, count_up_to
 from ..reactions.answers import BadEventError
 from .copies import Copies
@@ -249,7 +250,7 @@ class CatchUp:
         cause = error.__cause__
         is_declared = self._routes.declarations.named(error.found["type"] or "") is not None
         # An event that does not fit the classes of the query counts as a failure of `apply`.
-        if isinstance(cause, LeatError) and cause.code == "bad_event" and is_declared:
+        if isinstance(cause, LeatError) and cause.code == "bad_event" and is_declared and not is_reference(error.found):
             return cause
         fact = f"The view {self._view.name!r} has stopped at position {error.position} of {self._routes.name!r}"
         message = f"{fact}, because {error.culprit} has failed with {type(cause).__name__}: {cause}"

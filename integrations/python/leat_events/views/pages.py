@@ -3,7 +3,7 @@
 from typing import Any, NamedTuple
 
 from ..common.types import START, Cursor
-from ..errors import LeatError, is_unknown_field
+from ..errors import LeatError
 from ..events.long_read import LongRead
 from ..events.read import LARGE_PAGE_EVENTS
 from ..events.routes import Routes, cursor_of
@@ -87,30 +87,17 @@ class Pages:
         return await self._explained(START, backwards="true", limit=1)
 
     async def _page(self, after: Cursor, **options: Any) -> Json:
-        page = await self._request(after, **options)
+        options.setdefault("limit", LARGE_PAGE_EVENTS)
+        page = await self._explained(after, **options)
         if page["oldest"] > 0 and self._view.definition.from_ != "oldest":
             remedy = f'If the view {self._view.name!r} is right without them, give it from_="oldest"'
-            raise self._routes.events_gone(page["oldest"], remedy, page.get("warning"))
+            raise self._routes.events_gone(page["oldest"], remedy, page)
         if "edition" in page and "mark" not in page:
             raise marks_unsupported()
         if "edition" not in page and (after != START or page["events"] or page["has_more"]):
             fact = f"The view {self._view.name!r} needs an index of {self._routes.name!r} to learn of erasures"
             raise self._routes.no_index(fact)
         return page
-
-    async def _request(self, after: Cursor, **options: Any) -> Json:
-        options.setdefault("limit", LARGE_PAGE_EVENTS)
-        # During an upgrade, the next attempt may reach a release that knows `since`.
-        for seconds in self._routes.api.pauses():
-            await self._routes.api.pause(seconds)
-            try:
-                return await self._explained(after, **options)
-            except LeatError as error:
-                if is_unknown_field(error, "state"):
-                    break
-                if not is_unknown_field(error, "since"):
-                    raise
-        raise marks_unsupported()
 
     async def _explained(self, after: Cursor, read: LongRead | None = None, **options: Any) -> Json:
         try:
@@ -119,8 +106,8 @@ class Pages:
             return await self._routes.page(self._view.query, after, **options)
         except LeatError as error:
             # Leat's advice is for reads, and the user has not written the item that it refuses.
-            fact, has_advice, _ = str(error).partition(", or send no query")
-            if error.code == "permission_denied" and has_advice and ALL_EVENTS in self._view.query:
+            if error.answer.get("reason") == "query_not_permitted" and ALL_EVENTS in self._view.query:
+                fact = f"This token may read only some events of {self._routes.name!r}"
                 rule = f"The view {self._view.name!r} needs the permitted tags in its own query"
                 error.args = (f"{fact}. {rule}, because its tables can be shared with other tokens",)
             raise

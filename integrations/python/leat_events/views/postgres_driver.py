@@ -43,7 +43,8 @@ LOCK_TIMEOUTS = 0.5
 CLEANUP_WAIT_MS = 1_000
 # While the user's functions run, this table breaks its constraint, so that their COMMIT fails.
 GUARD_TABLE = "CREATE TABLE leat_guard (one INTEGER CONSTRAINT leat_forbids_commit UNIQUE INITIALLY DEFERRED)"
-SELECT_NAMES = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, ?) AND pg_has_role(nspowner, 'USAGE')"
+SELECT_NAMES = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, ?)"
+SELECT_OWN_NAMES = f"{SELECT_NAMES} AND pg_has_role(nspowner, 'USAGE')"
 SELECT_TABLES = """
 SELECT relname, quote_ident(relname) FROM pg_class WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r'
 """
@@ -90,7 +91,13 @@ class PostgresDatabase:
                 raise
 
     async def names(self, prefix: str) -> list[str]:
-        rows = await self.run("pg_catalog", "glance", lambda transaction: transaction.sql(SELECT_NAMES, prefix))
+        return await self._select_names(SELECT_OWN_NAMES, prefix)
+
+    async def all_names(self, prefix: str) -> list[str]:
+        return await self._select_names(SELECT_NAMES, prefix)
+
+    async def _select_names(self, statement: str, prefix: str) -> list[str]:
+        rows = await self.run("pg_catalog", "glance", lambda transaction: transaction.sql(statement, prefix))
         return [name for (name,) in rows]
 
     def place_of(self, name: str) -> dict[str, str]:

@@ -3,7 +3,7 @@
 import os
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from copy import copy
 from itertools import count
@@ -11,17 +11,18 @@ from typing import Any, NamedTuple
 
 from ..common.turns import Turns
 from ..errors import LeatError
-from ..events.routes import Routes, log
+from ..events.routes import FEED_NAME, Routes, log
 from .binding import BoundView
 from .copies import Copies
 from .database import Client, Database, OutdatedError, is_passing
-from .definition import SetAside, View, ViewStatus
+from .definition import Identity, SetAside, View, ViewStatus
 from .engine import RESTARTS_MAX, CatchUp, Parts
 from .nesting import check_outside_views
 from .pages import Fetched, Pages
 from .scratch import Scratch
 from .tables import Checkpoint, Tables
 from .upkeep import Upkeep
+from .versions import OtherVersions, describe, left_in
 
 # The pause of a follower doubles during an outage.
 OUTAGE_PAUSE_SECONDS = 1
@@ -82,17 +83,23 @@ class Views:
             with suppress(Exception):
                 await opened.before_erasure()
         yield
+        spared = {opened.real_identity().name for _, opened in affected}
+        failures: list[LeatError] = []
         for view, opened in affected:
+            failures += await opened.drop_other_versions(opened.real_identity(), spared)
             try:
-                await self._after_erasure(view, opened)
-            except Exception as error:  # noqa: BLE001 (the erasure is complete)
-                fact = f"The events are erased, but the view {view.name!r} is left to its next read"
-                self._routes.warn_once(f"erasure in {view.name}", f"{fact}: {error}")
+                failures += await self._after_erasure(view, opened)
+            except Exception as error:  # noqa: BLE001 (the other views must still get the erasure)
+                failures += await self._judge_failure(opened, error)
+        if failures:
+            for further in failures[1:]:
+                failures[0].add_note(str(further))
+            raise failures[0]
 
     def close(self) -> None:
         self._scratch.close()
 
-    async def _after_erasure(self, view: View[Any], opened: "OpenView") -> None:
+    async def _after_erasure(self, view: View[Any], opened: "OpenView") -> list[LeatError]:
         """A view does not know its stream, so a client from `for_stream` may have been given a view of the feed.
 
         Building that for one aggregate would leave personal data in tables that nobody reads, and that no later erasure
@@ -101,13 +108,26 @@ class Views:
         # If the view had a copy, `before_erasure` has made tables of it.
         if not self._routes.is_child or await opened.has_tables():
             await opened.after_erasure(view)
-            return
+            return []
         self._routes.warn_once(
             f"no tables of {view.name}",
             f"The events are erased, but the view {view.name!r} has neither tables nor a copy for the stream "
-            f"{self._routes.name!r}, so it is left to its next read. If it is a view of the feed, leave it out of "
-            "views, and call select on the feed before and after the erasure, which saves its new copy",
+            f"{self._routes.name!r}, so it is left to its next read. If it is a view of the feed, call select "
+            "on the feed before and after the erasure, which saves its new copy",
         )
+        if self._routes.root_name != FEED_NAME or self._routes.api.namespace:
+            return []
+        return await opened.drop_other_versions(opened.view.identity._replace(stream=FEED_NAME), ())
+
+    async def _judge_failure(self, opened: "OpenView", error: Exception) -> list[LeatError]:
+        """A view that fails after an erasure fails the call, unless its tables are known to lack the erased data."""
+        name = opened.view.name
+        with suppress(Exception):
+            if await opened.has_all_erasures():
+                fact = f"The events are erased, but the view {name!r} is left to its next read"
+                self._routes.warn_once(f"erasure in {name}", f"{fact}: {error}")
+                return []
+        return [left_in(name, opened.describe_place(), error)]
 
 
 class OpenView:
@@ -208,10 +228,27 @@ class OpenView:
                 await self._tables.create()
             await self._copies.load_if_later(found, status.checkpoint.end if status else 0)
 
-    async def has_tables(self) -> bool:
-        """Whether the real stream has tables. It creates none. Leat must have answered a request of this client."""
+    def real_identity(self) -> Identity:
+        """The identity for the stream that the token means. Leat must have answered a request of this client."""
         self._follow_namespace()
+        return self.identity
+
+    def describe_place(self) -> str:
+        return describe(self._database, self.identity.name)
+
+    async def has_tables(self) -> bool:
+        """Whether the stream of `real_identity` has tables. It creates none."""
         return await self._tables.status() is not None
+
+    async def has_all_erasures(self) -> bool:
+        status = await self._tables.status()
+        if status is None or status.checkpoint.end == 0:
+            return True
+        page = await self._pages.last()
+        return status.checkpoint.mark == page.get("mark")
+
+    async def drop_other_versions(self, identity: Identity, spared: Collection[str]) -> list[LeatError]:
+        return await OtherVersions(self._routes, self.view, identity, self._database).drop(spared)
 
     async def after_erasure(self, view: View[Any]) -> None:
         """Catches up, and replaces a copy that the erasure has ended."""

@@ -85,6 +85,9 @@ class SqliteDatabase:
         found = [file.removeprefix(beginning) for file in os.listdir(folder) if file.startswith(beginning + prefix)]
         return [file.removesuffix(SUFFIX) for file in found if file.endswith(SUFFIX)]
 
+    async def all_names(self, prefix: str) -> list[str]:
+        return await self.names(prefix)
+
     def place_of(self, name: str) -> dict[str, str]:
         return {"file": str(self._path(name))}
 

@@ -50,7 +50,7 @@ class Checkpoint(NamedTuple):
     """The tables have the events before `end`, and all erasures up to `mark`."""
 
     tables_id: str
-    """A random id of this build of the tables, which changes whenever they are replaced."""
+    """The owner of the tables, and a random id of this build, which changes whenever they are replaced."""
     end: int = 0
     history: str | None = None
     mark: str | None = None
@@ -59,6 +59,11 @@ class Checkpoint(NamedTuple):
     @property
     def cursor(self) -> Cursor:
         return Cursor(self.end - 1, self.history) if self.end else START
+
+    @property
+    def owner(self) -> str:
+        """The `Identity.owner` of the view. It is empty in tables that release 0.1.15 has built."""
+        return self.tables_id.rpartition("-")[0]
 
     def at(self, end: int, page: Json) -> "Checkpoint":
         return Checkpoint(self.tables_id, end, page["history"], page["mark"], page["edition"])
@@ -261,7 +266,7 @@ class Tables:
 
     async def _create_in(self, transaction: Transaction, dirty_since: int | None) -> None:
         await transaction.create(OWN_TABLES)
-        row = compact(new_checkpoint()), self._view.code, now(), dirty_since
+        row = compact(new_checkpoint(self._view)), self._view.code, now(), dirty_since
         await transaction.sql("INSERT INTO leat_view VALUES (?, ?, ?, ?, 0)", *row)
         try:
             async with transaction.lend():
@@ -351,8 +356,8 @@ def status_of(row: Row) -> Status:
     return Status(Checkpoint(*json.loads(row[0])), *row[1:5])
 
 
-def new_checkpoint() -> Checkpoint:
-    return Checkpoint(os.urandom(12).hex())
+def new_checkpoint(view: BoundView) -> Checkpoint:
+    return Checkpoint(f"{view.identity.owner}-{os.urandom(12).hex()}")
 
 
 def now() -> int:
