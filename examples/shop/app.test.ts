@@ -13,7 +13,7 @@ import { PAY_WITHIN_MS } from "./services.ts";
 const PRICE = { cents: 2_500, currency: "EUR" };
 
 function openSite(staffPassword = "password") {
-  const shop = new MemoryStore().open({ events, undeclared: "error", erased: "skip" });
+  const shop = new MemoryStore().open({ events, erased: "skip" });
   const secrets = { hashKey: "a hash key", cookieKey: "a cookie key", staffPassword };
   return { shop, app: createApp(shop, { secrets, leatUrl: "https://leat.example" }) };
 }

@@ -4,7 +4,8 @@ import type { Batch, OfType, TypedModel } from "leat-events";
 import type { Price, Shop, ShopEvent } from "./events.ts";
 
 export const programme: TypedModel<{ show: string; price: Price }[], OfType<ShopEvent, "scheduled">> = {
-  name: "programme-1",
+  name: "programme",
+  version: 1,
   query: [{ types: ["scheduled"] }],
   initial: [],
   apply: (shows, { data }) => [...shows, { show: data.show, price: data.price }],

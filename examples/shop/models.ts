@@ -9,7 +9,8 @@ export function seatsOf(show: string): TypedModel<{ free: number; price?: Price 
   const tags = [`show:${show}`];
   const uses = { types: ["ordered"], tags } as const;
   return {
-    name: "seats-1",
+    name: "seats",
+    version: 1,
     query: [uses, { types: ["scheduled", "cancelled"], tags }],
     initial: { free: 0 },
     apply(seats, { type, data }) {
@@ -23,7 +24,8 @@ export function seatsOf(show: string): TypedModel<{ free: number; price?: Price 
 /** Whether the customer is registered, and how many tickets they hold for the show. */
 export function buyerOf({ customer, show }: Ticket): Model<{ isRegistered: boolean; tickets: number }, ShopEvent> {
   return {
-    name: "buyer-1",
+    name: "buyer",
+    version: 1,
     query: [
       { types: ["registered"], tags: [`customer:${customer}`] },
       { types: ["ordered", "cancelled"], tags: [`customer:${customer}`, `show:${show}`] },

@@ -10,7 +10,7 @@ export function linkTo(shop: Shop, order: string): Promise<Link> {
 
 export function statusOf(order: string): Model<string, ShopEvent> {
   return {
-    name: "status-1",
+    name: "status",
     query: [{ types: ["ordered", "paid", "mailed", "cancelled"], tags: [`order:${order}`] }],
     initial: "unknown",
     apply: (_, { type }) => type,

@@ -10,16 +10,7 @@ export const BASIN = "ticket-shop";
 export const STREAM = "shop";
 
 export function connect(url: string, accessToken?: string, timeoutMs?: number): Shop {
-  return new EventStream({
-    url,
-    accessToken,
-    timeoutMs,
-    basin: BASIN,
-    stream: STREAM,
-    events,
-    undeclared: "error",
-    erased: "skip",
-  });
+  return new EventStream({ url, accessToken, timeoutMs, basin: BASIN, stream: STREAM, events, erased: "skip" });
 }
 
 const { LEAT_URL = "http://127.0.0.1:4437", LEAT_TOKEN, LEAT_ROOT_TOKEN, SECONDS_TO_PAY = "900" } = process.env;

@@ -19,7 +19,7 @@ const TICKET = { order: "o1", show: "jazz", customer: "c1" };
 
 async function openShop(seats: number) {
   const store = new MemoryStore();
-  const shop = store.open({ events, undeclared: "error", erased: "skip" });
+  const shop = store.open({ events, erased: "skip" });
   const mails: string[] = [];
   const handler = shop.fetchHandler(reactions(shop, ({ to }) => mails.push(to)));
   await subscribe(shop, { url: "https://shop.example/" });

@@ -9,7 +9,7 @@ const { link, order, intervalMs } = output.dataset;
 // The browser lacks the options of services.py. So a model of events that you erase needs its own `erased: "skip"`.
 /** @type {import("./leat-events.js").Model<string>} */
 const statusOfOrder = {
-  name: "status-1",
+  name: "status",
   query: [{ types: ["ordered", "paid", "mailed", "cancelled"], tags: [`order:${order}`] }],
   initial: "unknown",
   apply: (_, { type }) => type,

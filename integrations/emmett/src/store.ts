@@ -27,6 +27,8 @@ import type { LeatEventMetadata, OnErased } from "./events.js";
 import { Feed } from "./feed.js";
 import { headerOf, isLost, Stream } from "./stream.js";
 
+const OPTIONS = ["url", "accessToken", "timeoutMs", "basin", "checkpointBasin", "feed", "erased", "hooks"];
+
 export type LeatEventStoreOptions = ClientOptions &
   DefaultEventStoreOptions<LeatEventStore> & {
     /** The basin of the events. */
@@ -45,12 +47,16 @@ export type LeatEventStoreOptions = ClientOptions &
 export interface LeatEventStore extends EventStore<LeatEventMetadata> {
   /** Creates both basins and the feed, as far as they are missing. Warns if the feed has a finite retention. */
   setUp(): Promise<void>;
-  /** Creates a consumer of the events of all streams. It takes no options, and warns if it gets any. */
+  /** Creates a consumer of the events of all streams. It takes no options, and throws if it gets any. */
   consumer<EventType extends Event = Event>(): LeatConsumer<EventType>;
 }
 
-/** Returns an event store. It sends no request yet, and has nothing to close. */
+/** Returns an event store. It sends no request yet, and has nothing to close. It throws at an unknown option. */
 export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStore {
+  const unknown = Object.keys(options).find((name) => !OPTIONS.includes(name));
+  if (unknown !== undefined) {
+    throw new TypeError(`getLeatEventStore has no option ${JSON.stringify(unknown)}, only ${OPTIONS.join(", ")}.`);
+  }
   const { basin, checkpointBasin = `${basin}-checkpoints`, feed = "$all", erased = "error", hooks } = options;
   if (!["error", "deliver", "skip"].includes(erased)) {
     throw new TypeError(`erased must be "error", "deliver" or "skip", but is ${JSON.stringify(erased)}.`);
@@ -75,7 +81,7 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
     },
 
     consumer(unsupported?: object) {
-      warnAboutConsumerOptions(unsupported);
+      checkNoConsumerOptions(unsupported);
       return new LeatConsumer(new Feed(open, feed, erased), (name) => new Stream(client, checkpointBasin, name));
     },
 
@@ -115,13 +121,13 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
 }
 
 /** The consumers of Emmett's other stores take options such as `from`, which ported code may still pass. */
-function warnAboutConsumerOptions(options: object | undefined): void {
+function checkNoConsumerOptions(options: object | undefined): void {
   const names = Object.entries(options ?? {}).flatMap(([name, value]) => (value === undefined ? [] : name));
   if (names.length === 0) return;
-  const warning =
-    `consumer() takes no options, and ignores ${names.join(", ")}. It delivers the events of all streams. ` +
-    "Add processors with reactor() or projector(), and let them choose streams by metadata.streamName.";
-  process.emitWarning(warning, { code: "LEAT_CONSUMER_OPTIONS" });
+  throw new TypeError(
+    `consumer() takes no options, but got ${names.join(", ")}. It delivers the events of all streams. ` +
+      "Add processors with reactor() or projector(), and let them choose streams by metadata.streamName.",
+  );
 }
 
 /** Returns the sequence number of the first record. */

@@ -382,20 +382,13 @@ test(
   },
 );
 
-test("a consumer warns about the options of other stores, and still delivers all streams", async (context) => {
-  const { store } = await setUp(1);
-  await store.appendToStream("b", added(2));
-  const warn = context.mock.method(process, "emitWarning", () => {});
-  const warnings = () => warn.mock.calls.map((call) => String(call.arguments[0]));
+test("the options of other stores are refused", () => {
+  const options = freshOptions();
+  assert.throws(() => getLeatEventStore({ ...options, ...{ projections: [] } }), /has no option "projections"/);
   // The compiler refuses options, but JavaScript does not.
-  const consumerWith = store.consumer as (options?: unknown) => LeatConsumer<Added>;
-  for (const options of [undefined, null, {}, { from: undefined }]) consumerWith(options);
-  assert.deepEqual(warnings(), []);
-
-  const consumer = () => consumerWith({ from: { stream: "a" } });
-  assert.deepEqual(await consume({ ...store, consumer } as LeatEventStore), [1, 2]);
-  consumerWith({ consumerId: "mails", processors: [] });
-  assert.equal(warnings().length, 2);
-  assert.match(warnings()[0]!, /ignores from\..*all streams.*metadata\.streamName/);
-  assert.match(warnings()[1]!, /ignores consumerId, processors\./);
+  const consumerWith = getLeatEventStore(options).consumer as (options?: unknown) => LeatConsumer<Added>;
+  for (const given of [undefined, null, {}, { from: undefined }]) consumerWith(given);
+  const message = /but got from\..*all streams.*metadata\.streamName/;
+  assert.throws(() => consumerWith({ from: { stream: "a" } }), { name: "TypeError", message });
+  assert.throws(() => consumerWith({ consumerId: "mails", processors: [] }), /but got consumerId, processors\./);
 });

@@ -31,6 +31,7 @@ export type ErrorCode =
   | "other_subscription"
   | "permission_denied"
   | "redirect"
+  | "resource_already_exists"
   | "storage"
   | "stream_not_found"
   | "timed_out"
@@ -47,6 +48,7 @@ type Details = {
   index?: number;
   oldest?: number;
   namespace?: string;
+  reason?: string;
   cause?: unknown;
 };
 
@@ -65,9 +67,11 @@ export class LeatError extends Error {
   readonly oldest: number | undefined;
   /** Stands for the prefix that the token puts before the names of streams, if the error is an answer. */
   readonly namespace: string | undefined;
+  /** Tells apart some errors of Leat that have the same code, such as `read_only` for `permission_denied`. */
+  readonly reason: string | undefined;
 
   constructor(code: ErrorCode, message: string, details: Details = {}) {
-    const { status, position, index, oldest, namespace, ...options } = details;
+    const { status, position, index, oldest, namespace, reason, ...options } = details;
     super(message, options);
     this.code = code;
     this.status = status;
@@ -75,6 +79,7 @@ export class LeatError extends Error {
     this.index = index;
     this.oldest = oldest;
     this.namespace = namespace;
+    this.reason = reason;
   }
 }
 
@@ -104,8 +109,8 @@ shareClass("UnknownOutcomeError", UnknownOutcomeError);
 
 /** The same error with a further sentence. */
 export function withAdvice(error: LeatError, advice: string): LeatError {
-  const { code, message, status, position, index, oldest, namespace } = error;
-  const details = { status, position, index, oldest, namespace };
+  const { code, message, status, position, index, oldest, namespace, reason } = error;
+  const details = { status, position, index, oldest, namespace, reason };
   return new LeatError(code, `${message.replace(/\.$/, "")}. ${advice}`, details);
 }
 
@@ -115,15 +120,6 @@ export function messageOf(error: unknown): string {
 
 export function hasCode(error: unknown, code: ErrorCode): boolean {
   return error instanceof LeatError && error.code === code;
-}
-
-/**
- * Whether Leat has refused a request because it does not know this field or parameter, which shows an earlier release.
- * A current release also names a field if only its value is wrong.
- */
-export function isUnknownField(error: unknown, name: string): boolean {
-  if (!(error instanceof LeatError) || error.status !== 400) return false;
-  return ["field", "query parameter"].some((kind) => error.message.includes(`unknown ${kind} \`${name}\``));
 }
 
 export function checkArray(value: unknown, what: string): void {
@@ -143,15 +139,9 @@ export function isOptions(value: unknown): boolean {
 /** Refuses an option that the method does not have, because ignoring it would change what the call does. */
 export function checkOptions(method: string, options: object, known: readonly string[]): void {
   if (!isOptions(options)) throw new TypeError(`${method} needs its options in an object.`);
+  if (options instanceof AbortSignal) throw new TypeError(`${method} needs its signal in an object: { signal }.`);
   const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown !== undefined) {
-    throw new TypeError(`${method} has no option ${JSON.stringify(unknown)}, only ${known.join(", ")}.`);
-  }
-}
-
-/** Replaces the error of a release that does not know a field or a parameter. */
-export function explainOldRelease(error: unknown, field: string, feature: string, release = "0.1.4"): unknown {
-  if (!isUnknownField(error, field)) return error;
-  const message = `This release of Leat cannot ${feature}. Upgrade it to ${release} or later.`;
-  return new LeatError("not_supported", message, { status: 400, cause: error });
+  if (unknown === undefined) return;
+  const allowed = known.length > 0 ? `only ${known.join(", ")}` : "and takes none";
+  throw new TypeError(`${method} has no option ${JSON.stringify(unknown)}, ${allowed}.`);
 }

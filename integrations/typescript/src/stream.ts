@@ -20,14 +20,14 @@ import type { Query, RangeOptions, ReadEvent, StateOptions, WatchOptions } from 
 import { Warnings } from "./common/warnings.js";
 import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
 import { withFirstId, Writer } from "./events/append.js";
+import { isPlainObject } from "./events/data.js";
 import type { DeclaredEvents } from "./events/define.js";
 import { FeedSetup } from "./events/feed-setup.js";
 import { FEED_NAME } from "./events/feed.js";
 import { createLink } from "./events/links.js";
 import { checkTypedQuery } from "./events/matching.js";
 import type { Matching } from "./events/matching.js";
-import { checkClientOptions, checkInterval, conditionOf, warnAboutUnknown } from "./events/options.js";
-import type { LenientMethod } from "./events/options.js";
+import { checkCallOptions, checkClientOptions, checkInterval, conditionOf } from "./events/options.js";
 import { Reader, WAIT_SECS } from "./events/pages.js";
 import { Reads } from "./events/read.js";
 import { setUp } from "./events/setup.js";
@@ -48,14 +48,14 @@ import { checkNotNested, OpenViews } from "./views/view.js";
 import type { EraseWithViewsOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
 
 /** Lets `forStream` pass the parts of its client to the constructor, beside the options that are the key. */
-const parents = new WeakMap<object, CommandClient & { receiver: Receiver }>();
+const parents = new WeakMap<object, CommandClient & { receiver: Receiver; views: OpenViews }>();
 
 /**
  * A client of one stream, which reads events of the type `E`, and writes those of the type `In`. Both follow from the
  * option `events`. It keeps the states of models and the tables of views, so create it once.
  *
  * Each method that sends a request can throw a `LeatError` such as `permission_denied` or `no_answer`, the reason of
- * its signal, and a `TypeError` for a wrong argument.
+ * its signal, and a `TypeError` for a wrong argument or an unknown option.
  */
 export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "deliver" = never, In extends AnyEvent = E> {
   readonly #client: CommandClient;
@@ -69,7 +69,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * @example
    * const shop = new EventStream({ url: "http://127.0.0.1:4437", basin: "shop-events", stream: "shop", events });
-   * @throws {TypeError} if an option is wrong.
+   * @throws {TypeError} if an option is wrong or unknown.
    */
   constructor(given: Options<OnErased> & { events?: DeclaredEvents<E, In, OnErased> }) {
     checkClientOptions(given);
@@ -84,10 +84,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     const turns = parent?.turns ?? new Turns(connection.timeoutMs);
     this.#client = { ...parts, writer: new Writer(parts), states: new States(parts, parent?.states), turns };
     this.#reads = new Reads(parts);
-    this.#views = new OpenViews(parts);
+    this.#views = new OpenViews(parts, parent?.views);
     this.#subscriptions = new Subscriptions(parts);
     this.#receiver = new Receiver(parts, parent?.receiver);
-    this.#warnAboutUnknown("EventStream", given);
   }
 
   /**
@@ -100,7 +99,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    */
   forStream(name: string): EventStream<E, OnErased, In> {
     const options = { ...this.#client.options, stream: name } as Options<OnErased>;
-    parents.set(options, { ...this.#client, receiver: this.#receiver });
+    parents.set(options, { ...this.#client, receiver: this.#receiver, views: this.#views });
     return new EventStream<E, OnErased, In>(options);
   }
 
@@ -112,11 +111,12 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * retention. It changes no existing setting, and warns about each that differs. A token that may not do this gets a
    * warning instead of an error. If it can read the feed, it is warned only about a missing index.
    *
-   * @throws {LeatError} `permission_denied` if the token can neither create nor read the stream.
+   * @throws {LeatError} `permission_denied` if the token can neither create nor read the stream. For `$all`,
+   * `resource_already_exists` if an ordinary stream has that name, or the feed has another.
    */
   setUp(): Promise<void>;
-  setUp(options?: object): Promise<void> {
-    this.#warnAboutUnknown("setUp", options);
+  async setUp(options: object = {}): Promise<void> {
+    checkOptions("setUp", options, []);
     return this.#client.options.stream === FEED_NAME ? new FeedSetup(this.#client).run() : setUp(this.#client);
   }
 
@@ -130,7 +130,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * `events_gone` if the read would miss events, and `other_history` or `beyond_end` if `after` or `asOf` does not fit.
    */
   async read(query: Query<E["type"]> = [], options: DirectedOptions = {}): Promise<Batch<E, OnErased>> {
-    this.#warnAboutUnknown("read", options);
+    checkCallOptions(this.#client, "read", options);
     const backwards = options.backwards ?? false;
     if (typeof backwards !== "boolean") throw new TypeError("backwards must be true or false.");
     const batch = backwards ? this.#reads.backwards(query, options) : this.#reads.forwards(query, options);
@@ -143,7 +143,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {LeatError} with the codes of {@link read}.
    */
   async readBackwards(query: Query<E["type"]> = [], options: RangeOptions = {}): Promise<Batch<E, OnErased>> {
-    this.#warnAboutUnknown("readBackwards", options);
+    checkCallOptions(this.#client, "readBackwards", options);
     return (await this.#reads.backwards(query, options)) as Batch<E, OnErased>;
   }
 
@@ -156,7 +156,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     query: Query<E["type"]> = [],
     options: Omit<RangeOptions, "limit"> = {},
   ): Promise<{ event: ReadEvent<E, OnErased> | undefined; cursor: Cursor }> {
-    this.#warnAboutUnknown("last", options);
+    checkCallOptions(this.#client, "last", options);
     const { events, cursor } = await this.#reads.backwards(query, { ...options, limit: 1 });
     return { event: events[0] as ReadEvent<E, OnErased> | undefined, cursor };
   }
@@ -184,8 +184,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Returns the current state of a model. It reads only the events that follow a state in memory, or one that Leat has
-   * saved. With `asOf`, it folds a state of the past from the first event, and does not keep it.
+   * Returns the current state of a model. It reads only the events that follow a state in memory, or, if the model has
+   * a `version`, one that Leat has saved. With `asOf`, it folds a state of the past from the first event, and does not
+   * keep it.
    *
    * @example
    * const cents = await bank.state(wallet("ann"));
@@ -197,7 +198,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     model: ModelFor<State, E, OnErased, Given>,
     options: StateOptions = {},
   ): Promise<State> {
-    this.#warnAboutUnknown("state", options);
+    checkCallOptions(this.#client, "state", options);
     const { states } = this.#client;
     const { asOf, signal } = options;
     const checked = states.check(model);
@@ -243,8 +244,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * @throws {LeatError} `not_supported` before Leat 0.1.5.
    */
-  dropStates(options: { signal?: AbortSignal } = {}): Promise<void> {
-    this.#warnAboutUnknown("dropStates", options);
+  async dropStates(options: { signal?: AbortSignal } = {}): Promise<void> {
+    checkCallOptions(this.#client, "dropStates", options);
     return this.#client.states.drop(options.signal);
   }
 
@@ -319,8 +320,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {TypeError} inside a function of a view.
    */
   close(): Promise<void>;
-  close(options?: object): Promise<void> {
-    this.#warnAboutUnknown("close", options);
+  async close(argument?: object): Promise<void> {
+    // As a listener, it gets arguments that are no options, such as the name of a signal.
+    if (argument && isPlainObject(argument)) checkOptions("close", argument, []);
     return this.#views.close();
   }
 
@@ -331,7 +333,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @throws {LeatError} with the codes of {@link read}.
    */
   catchUp(query: Query<E["type"]> = [], options: CatchUpOptions = {}): AsyncGenerator<Batch<E, OnErased>, void> {
-    this.#warnAboutUnknown("catchUp", options);
+    checkCallOptions(this.#client, "catchUp", options);
     const { after, before, fromTime, until, asOf } = options;
     const range = { after, before, fromTime, until, asOf };
     const batches = abortable(options.signal, (signal) => this.#reads.batches(query, { ...range, signal }));
@@ -363,8 +365,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     checkNotNested("append", ["apply"]);
     checkArray(events, "events");
     const { writer } = this.#client;
+    checkCallOptions(this.#client, "append", options ?? {});
     const condition = conditionOf(options);
-    this.#warnAboutUnknown("append", options);
     const prepared = writer.prepare(events, condition?.failIfEventsMatch ?? [], writer.metadataOfCall());
     return writer.append(withFirstId(prepared), condition, { signal: options?.signal });
   }
@@ -376,8 +378,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * @example
    * await meters.appendSkippingStored(messages.map(({ id, data }) => ({ type: "read", id, data })));
    * @throws {UnknownOutcomeError} if the events may be stored.
-   * @throws {LeatError} `id_in_use` if the event at its `index` has the id of another event, `invalid` if one has no
-   * id, or `not_supported` before Leat 0.1.12. Nothing was stored.
+   * @throws {LeatError} `id_in_use` if the event at its `index` has the id of another event, or `invalid` if one has
+   * no id. Nothing was stored.
    * @throws {TypeError} if an event does not fit its declaration, or does not survive JSON. Nothing was stored.
    */
   async appendSkippingStored(
@@ -460,7 +462,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     options: DecideOptions = {},
   ): Promise<Appended | undefined> {
     checkNotNested("decide", ["apply"]);
-    this.#warnAboutUnknown("decide", options);
+    checkCallOptions(this.#client, "decide", options);
     return decide(this.#client, subject, decision, options);
   }
 
@@ -472,8 +474,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * @example
    * await shop.subscribe("mails", { url: "https://example.com/hook", query: [{ types: ["paid"] }] });
-   * @throws {LeatError} `other_subscription` if it has another query and `changeQuery` is not set, or differs in a
-   * setting that cannot change. `not_supported` if Leat is too old for an option.
+   * @throws {LeatError} `other_subscription` if it has another query and `changeQuery` is not set, if it has a delay
+   * and the call has no `delayMs`, or if it differs in a setting that cannot change. Nothing was changed.
    * @throws {TypeError} at an unknown option.
    */
   async subscribe(name: string, options: SubscribeOptions<E["type"]>): Promise<void> {
@@ -486,8 +488,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * @throws {LeatError} `other_subscription` if it follows another stream.
    */
-  unsubscribe(name: string, options: { signal?: AbortSignal } = {}): Promise<void> {
-    this.#warnAboutUnknown("unsubscribe", options);
+  async unsubscribe(name: string, options: { signal?: AbortSignal } = {}): Promise<void> {
+    checkCallOptions(this.#client, "unsubscribe", options);
     return this.#subscriptions.unsubscribe(name, options.signal);
   }
 
@@ -583,15 +585,17 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
 
   /**
    * Removes the data and metadata of the events that match, for good. It returns when no read has them any more.
-   * Name the `views` that have these events, or new processes must build them again. One that fails causes a warning.
+   * Name the `views` that have these events. They take the erasure at once, and the tables of their other versions are
+   * dropped.
    *
-   * On a feed, it erases only the copies, and warns. `forStream(name).erase` reaches both the stream and the feed.
-   * That call builds no view: it warns about one that has neither tables nor a copy for this stream.
+   * On a feed, it needs `copiesOnly`, because the streams keep the data. `forStream(name).erase` reaches both the
+   * stream and the feed. That call builds no view: it warns about one that has neither tables nor a copy for this
+   * stream.
    *
    * @example
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);
-   * @throws {LeatError} `erasure_incomplete` if the erasure may have begun: call it again. `invalid` for a query that
-   * matches every event, unless `confirmAll` is set.
+   * @throws {LeatError} `erasure_incomplete` if the erasure may have begun, or a view may still have the data: call it
+   * again. `invalid` for a query that matches every event without `confirmAll`, or for a feed without `copiesOnly`.
    * @throws {TypeError} at an unknown option.
    */
   erase(query: Query<E["type"]>, options: EraseWithViewsOptions<E> = {}): Promise<Erasure> {
@@ -609,7 +613,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   link(query: Query<E["type"]>, options?: LinkOptions): Promise<Link>;
   /**
    * Returns a link for the query of a model, together with its current state. In the browser, `watch` and `state` begin
-   * with that state if both clients have the same `codeVersion`. The link can still read all events of the query.
+   * with that state if both models have the same `version`, or both clients the same `codeVersion`. The link can still
+   * read all events of the query.
    *
    * @example
    * return Response.json(await bank.link(wallet("ann")));
@@ -628,7 +633,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   async *#follow(query: Query, options: FollowOptions, signal: AbortSignal): AsyncGenerator<Batch<E, OnErased>, void> {
-    this.#warnAboutUnknown("follow", options);
+    checkCallOptions(this.#client, "follow", options);
     const { after, intervalMs } = options;
     checkInterval(intervalMs);
     const pace = intervalMs ? { intervalMs } : { waitSecs: WAIT_SECS };
@@ -637,10 +642,6 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     } catch (error) {
       if (!signal.aborted) throw error;
     }
-  }
-
-  #warnAboutUnknown(method: LenientMethod, options: object | undefined): void {
-    warnAboutUnknown(this.#client.warnings, method, options);
   }
 }
 

@@ -15,7 +15,7 @@ const warn = mock.method(console, "warn", () => {});
 beforeEach(() => warn.mock.resetCalls());
 const warnings = () => warn.mock.calls.map((call) => call.arguments[0]).join("\n");
 
-const count: Model<number> = { name: "count", query: [], initial: 0, apply: (total) => total + 1 };
+const count: Model<number> = { name: "count", version: 1, query: [], initial: 0, apply: (total) => total + 1 };
 
 function open(store: MemoryStore, declarations: Record<string, object>, options: Partial<Options> = {}): EventStream {
   const events: DeclaredEvents = defineEvents(declarations);
@@ -180,28 +180,29 @@ test("one missing tag among several is reported", async () => {
   assert.match(warnings(), /lacks a tag/);
 });
 
-test("an undeclared type is reported once, unless the client expects it", async () => {
+test("an undeclared type is an error, unless the client expects it", async () => {
   const store = new MemoryStore();
   await store.open().append([{ type: "refunded" }, { type: "closed" }]);
   await store.open().read();
   await open(store, { paid: {} }, { undeclared: "deliver" }).read();
+  await open(store, { paid: {} }, { undeclared: "deliver" }).append([{ type: "reopened" }]);
   assert.equal(warnings(), "");
-  assert.equal((await open(store, { paid: {} }).read()).events.length, 2);
-  assert.match(warnings(), /^.*"refunded" at position 0.*undeclared: "error".*$/);
+  const message = /"refunded" at position 0.*undeclared: "deliver"/;
+  await assert.rejects(open(store, { paid: {} }).read(), { code: "unknown_version", message });
   assert.throws(() => open(store, { paid: {} }, { undeclared: "skip" as never }), /undeclared must be/);
   assert.throws(() => store.open({ undeclared: "error" }), /needs the option events/);
 });
 
-test("a client can stop at an undeclared type, which then waits for the next release", async (context) => {
+test("a client stops at an undeclared type, which then waits for the next release", async (context) => {
   context.mock.method(console, "error", () => {});
   const store = new MemoryStore();
-  const former = open(store, { paid: {} }, { undeclared: "error" });
+  const former = open(store, { paid: {} });
   const next = open(store, { paid: {}, refunded: {} }, { undeclared: "error" });
   await assert.rejects(former.append([{ type: "refunded" }]), { name: "TypeError", message: /does not declare/ });
   await next.subscribe("bank", { url: "https://shop.example/", query: [{ types: ["refunded"] }] });
   // The refund comes too late for the sample, and a lenient client saves a state with it.
   await next.append([...Array(60).fill({ type: "paid" }), { type: "refunded", data: "x".repeat(9_000) }]);
-  assert.equal(await open(store, { paid: {} }).state(count), 61);
+  assert.equal(await open(store, { paid: {} }, { undeclared: "deliver" }).state(count), 61);
   for (const call of [() => former.read(), () => former.state(count), () => former.decide([], () => [])]) {
     await assert.rejects(call, { code: "unknown_version", position: 60 });
   }
@@ -227,17 +228,25 @@ const VARYING = {
 const YESTERDAY = { type: "lent", data: { since: new Date(Date.now() - 86_400_000).toISOString() } };
 
 for (const [what, schema] of Object.entries(VARYING)) {
-  test(`a schema that adds ${what} always fails an append, and is reported at a stored event`, async () => {
+  test(`a schema that adds ${what} always fails an append, and each read of a stored event`, async () => {
     const store = new MemoryStore();
     const clock = Date;
     const tools = open(store, { lent: { schema } });
     for (let attempt = 0; attempt < 20; attempt++) await assert.rejects(tools.append([YESTERDAY]), /or the time/);
     await store.open().append([YESTERDAY, YESTERDAY]);
-    assert.equal((await tools.read()).events.length, 2);
-    assert.match(warnings(), /^.*position 0 .*each read gets another.*$/);
+    for (const read of [() => tools.read(), () => tools.read(), () => tools.state(count)]) {
+      await assert.rejects(read, { code: "bad_event", position: 0, message: /each read would get another/ });
+    }
     assert.equal(Date, clock);
   });
 }
+
+test("a random default fails the read of an event that lacks a nested field, also after one that has it", async () => {
+  const store = new MemoryStore();
+  const schema = z.object({ tools: z.array(z.object({ id: z.number().default(Math.random) })) });
+  await store.open().append([[{ id: 1 }], [{ id: 2 }, {}]].map((tools) => ({ type: "lent", data: { tools } })));
+  await assert.rejects(open(store, { lent: { schema } }).read(), { code: "bad_event", position: 1 });
+});
 
 test("a schema may convert and check a given time, also while the clock stands still", async (context) => {
   context.mock.timers.enable({ apis: ["Date"], now: 1_900_000_000_000 });

@@ -55,13 +55,21 @@ test("an erased event does not come back", async () => {
   assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [1]);
 });
 
-test("each skipped timer with another due time causes a warning", async (t) => {
+test("another due time refuses the batch while the timer waits, and causes a warning once it has fired", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
   const { stream } = await setUp();
-  const timer = (year: number) => ({ ...reading(0), dueAt: new Date(Date.UTC(year)) });
-  for (const year of [2100, 2100, 2101, 2102]) await stream.appendSkippingStored([reading(year), timer(year)]);
+  const timer = (id: number, year: number) => ({ ...reading(id), dueAt: new Date(Date.UTC(year)) });
+  for (const year of [2000, 2000, 2101, 2102]) await stream.appendSkippingStored([reading(year), timer(0, year)]);
   assert.equal(warn.mock.callCount(), 2);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /event 1 was skipped, but has another `due_at`/);
+  const { last } = await stream.appendSkippingStored([timer(1, 2100)]);
+  for (const id of [1, 2]) {
+    await assert.rejects(stream.appendSkippingStored([timer(2, 2100), timer(id, 2101)]), {
+      code: "id_in_use",
+      index: 1,
+    });
+  }
+  assert.equal((await stream.read()).cursor.position, last);
 });
 
 test("a retry skips what the lost attempt has stored", async () => {
@@ -75,11 +83,8 @@ test("a retry skips what the lost attempt has stored", async () => {
   assert.deepEqual(numbers(await stream.read()), [0, 1, 2]);
 });
 
-test("an earlier release is named, and the response to an ordinary append does not count", async () => {
+test("the response to an ordinary append does not count", async () => {
   const { faulty } = await setUp();
-  const message = "body: unknown field `skip_stored`, expected `events` or `condition`";
-  const earlier = faulty([async () => Response.json({ code: "bad_json", message }, { status: 400 })]);
-  await assert.rejects(earlier.appendSkippingStored(readings(0)), { code: "not_supported", message: /0\.1\.12/ });
   const ordinary = faulty([async () => Response.json({ first: 7, last: 7 })]);
   assert.deepEqual((await ordinary.appendSkippingStored(readings(0))).positions, [0]);
 });

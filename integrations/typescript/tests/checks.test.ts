@@ -12,7 +12,13 @@ import { MemoryStore } from "leat-events/memory";
 import { added, gate, MINE, numbers, range, refuse, setUp, TAG, testOfLeat, url } from "./support.js";
 import type { Added } from "./support.js";
 
-const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
+const sum: Model<number, Added> = {
+  name: "sum",
+  version: 1,
+  query: MINE,
+  initial: 0,
+  apply: (total, { data }) => total + data,
+};
 const codeOf = (call: Promise<unknown>) =>
   call.then(
     () => "ok",
@@ -45,15 +51,20 @@ test("other code for a type that comes late or is large gets no state of the for
   const totals = [];
   for (const type of ["other", "opened", "added", "blocked"]) {
     fees[type] = 1;
-    totals.push(await store.open().state({ name: "fees", query: [], initial: 0, apply }));
+    totals.push(await store.open().state({ name: "fees", version: 1, query: [], initial: 0, apply }));
   }
   assert.deepEqual(totals, [0, 1, 51, 52]);
 });
 
-test("an array with named keys is refused, and a lossy initial state causes a warning", async (context) => {
-  const warnings = warningsOf(context);
+test("an array with named keys and a lossy initial state are refused", async () => {
   const { stream, open } = await setUp();
-  const seen = { name: "seen", query: MINE, initial: [], apply: (ids: string[]) => Object.assign(ids, { a: true }) };
+  const seen = {
+    name: "seen",
+    version: 1,
+    query: MINE,
+    initial: [],
+    apply: (ids: string[]) => Object.assign(ids, { a: true }),
+  };
   await assert.rejects(
     stream.decide<string[]>(seen, () => added(1)),
     /is an array with the key "a"/,
@@ -65,12 +76,9 @@ test("an array with named keys is refused, and a lossy initial state causes a wa
       return 0;
     },
   };
-  await stream.state({ name: "getter", query: MINE, initial, apply: (state) => state });
-  await open().state({ ...sum, initial: 0.5, codec: { encode: Math.floor, decode: Number } });
-  assert.deepEqual(
-    warnings().map((warning) => warning.includes("another state than initial")),
-    [true, true],
-  );
+  const error = { name: "TypeError", message: /another state than initial/ };
+  await assert.rejects(stream.state({ name: "getter", query: MINE, initial, apply: (state) => state }), error);
+  await assert.rejects(open().state({ ...sum, initial: 0.5, codec: { encode: Math.floor, decode: Number } }), error);
 });
 
 test("a buyer tolerates nothing if its codec loses a part of the count", async (context) => {
@@ -129,6 +137,7 @@ test("shared objects survive a codec and a cycle, and those of the initial state
   type Node = { hits: number; self?: Node };
   const graph: Model<Map<string, Node>, Added> = {
     name: "graph",
+    version: 1,
     query: MINE,
     initial: new Map(),
     apply(nodes) {
@@ -146,14 +155,20 @@ test("shared objects survive a codec and a cycle, and those of the initial state
   assert.deepEqual(warnings(), []);
   const initial: number[][] = Array(2).fill([]);
   const apply = (rows: number[][], { data }: Added) => (rows[0]!.push(data), rows);
-  const rows = await stream.state({ name: "rows", query: MINE, initial, apply });
+  const rows = await stream.state({ name: "rows", version: 1, query: MINE, initial, apply });
   assert.deepEqual([rows.map(({ length }) => length), warnings().length], [[20, 0], 1]);
 });
 
 test("a trial gets the events as a read returns them", async () => {
   const stream = new EventStream((await setUp()).options);
   const tried: StoredEvent[] = [];
-  const model: Model<null> = { name: "all", query: [], initial: null, apply: (_, event) => (tried.push(event), null) };
+  const model: Model<null> = {
+    name: "all",
+    version: 1,
+    query: [],
+    initial: null,
+    apply: (_, event) => (tried.push(event), null),
+  };
   const events = [
     { type: "dated", data: { at: new Date(0), unset: undefined }, metadata: { trace: "1" } },
     { type: "json", data_base64: btoa("[1]") },
@@ -223,7 +238,7 @@ test("a condition with copied tags finds the event that has copied them", async 
 test("an event keeps the tag of a command for which its decision asks", async () => {
   const { stream, tags } = await placed();
   const query = [{ types: ["mailed"], tags: ["command:place"] }];
-  const mails = { name: "mails", query, initial: 0, apply: (count: number) => count + 1 };
+  const mails = { name: "mails", version: 1, query, initial: 0, apply: (count: number) => count + 1 };
   const mail = () => stream.decide(mails, (count) => (count > 0 ? [] : [{ type: "mailed", tags }]));
   await mail();
   await mail();
@@ -245,12 +260,12 @@ test("a decision on a query stores an event with an id once", async () => {
   assert.deepEqual(numbers(await stream.read()), [1]);
 });
 
-test("a misspelt option of a command causes a warning", async (context) => {
-  const warnings = warningsOf(context);
+test("a misspelt option fails a command before it stores anything", async () => {
   const { stream } = await setUp();
   // @ts-expect-error There is no such option.
-  await stream.decide(sum, () => [], { commandID: "c1" });
-  assert.match(warnings()[0]!, /ignores the option "commandID"/);
+  const deciding = stream.decide(sum, () => added(1), { commandID: "c1" });
+  await assert.rejects(deciding, { name: "TypeError", message: /no option "commandID", only commandId/ });
+  assert.deepEqual((await stream.read()).events, []);
 });
 
 test("the error of a command does not reach those that wait for it", async () => {

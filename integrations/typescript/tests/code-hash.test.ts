@@ -76,7 +76,7 @@ async function savedNameOf(apply: Apply): Promise<string | null> {
     return store.fetch(url, init);
   };
   const stream = new EventStream({ url: "http://memory.invalid", basin: "unit-tests", stream: "events", fetch });
-  await stream.state({ name: "wallet", query: [], initial: 0, apply });
+  await stream.state({ name: "wallet", version: 1, query: [], initial: 0, apply });
   return name ?? assert.fail("The client has not asked for a state.");
 }
 

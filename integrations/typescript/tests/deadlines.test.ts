@@ -77,14 +77,25 @@ test("a new query gets the events that are not yet due", async (context) => {
   assert.deepEqual(seen, [1]);
 });
 
-test("subscribe warns if it removes a delay or a query that was only left out", async (context) => {
-  const warnings: string[] = [];
-  context.mock.method(console, "warn", (text: string) => warnings.push(text));
-  const { shop, subscribe } = setUp();
-  for (const delayMs of [900, 0, undefined, 700, undefined]) await subscribe("cancel", "ordered", delayMs);
-  await shop.subscribe("cancel", { url, changeQuery: true });
-  assert.deepEqual(
-    warnings.map((text) => /loses its (query|delay of \d+)/.exec(text)?.[1]),
-    ["delay of 700", "query"],
-  );
+test("subscribe removes a delay or a query only if the call says so", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  const store = new MemoryStore();
+  const shop = store.open();
+  const query = [{ types: ["ordered"] }];
+  const seen: string[] = [];
+  const deliver = () => store.deliver(shop.fetchHandler({ cancel: ({ type }) => seen.push(type) }));
+  await shop.subscribe("cancel", { url, query, delayMs: 900 });
+  await shop.append([{ type: "ordered" }, { type: "paid" }]);
+  const code = "other_subscription";
+  await assert.rejects(shop.subscribe("cancel", { url, query }), { code, message: /delay of 900 ms.*delayMs: 0/ });
+  await assert.rejects(shop.subscribe("cancel", { url, delayMs: 0, changeQuery: true }), {
+    code,
+    message: /query: \[\]/,
+  });
+  await deliver();
+  assert.deepEqual(seen, []);
+  await shop.subscribe("cancel", { url, query: [], delayMs: 0, changeQuery: true });
+  await shop.subscribe("cancel", { url });
+  await deliver();
+  assert.deepEqual([seen, warn.mock.callCount()], [["ordered", "paid"], 0]);
 });

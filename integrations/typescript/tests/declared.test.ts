@@ -34,6 +34,7 @@ function cents(upcast: (euros: number) => number) {
   const events = defineEvents({ paid: { schema: z.number(), version: 2, upcast: { 1: upcast } } });
   const sum: Model<number, EventOf<typeof events>> = {
     name: "sum",
+    version: 1,
     query: [],
     initial: 0,
     apply: (total, { data }) => total + data,
@@ -50,6 +51,7 @@ for (const [library, schema] of Object.entries(SCHEMAS)) {
     const shop = new EventStream({ ...options, events });
     const years: Model<number[], EventOf<typeof events>> = {
       name: "years",
+      version: 1,
       query: [{ tags: ["show:jazz"] }],
       initial: [],
       apply: (list, { type, data }) => (type === "booked" ? [...list, data.at.getUTCFullYear()] : list),
@@ -234,7 +236,7 @@ test("a model that is an instance of a class keeps its methods when its query ge
   assert.equal(await shop.state(new Count()), 11);
   // The sample has only the first events, so the text of `apply` must tell these apart.
   await shop.append(range(60).map(() => ({ type: "booked" })));
-  const named = { name: "limited", query: BOOKED, initial: 0 };
+  const named = { name: "limited", version: 1, query: BOOKED, initial: 0 };
   assert.equal(await shop.state({ ...named, apply: (count) => Math.min(count + 1, 50) }), 50);
   assert.equal(await shop.state({ ...named, apply: (count) => Math.min(count + 1, 55) }), 55);
 });
@@ -243,6 +245,7 @@ test("a declared event shows the id of its command, and only the tags of the use
   const shop = new MemoryStore().open({ events: renamed });
   const ids: Model<unknown[], EventOf<typeof renamed>> = {
     name: "ids",
+    version: 1,
     query: [],
     initial: [],
     apply: (list, { commandId = "none", tags, metadata = null }) => [...list, [commandId, tags, metadata]],
@@ -313,7 +316,7 @@ test("an upcaster may change its argument, but must return JSON", async () => {
     store.open({ events: defineEvents({ paid: { version: 2, upcast: { 1: upcast } } }) });
   const seen: unknown[] = [];
   await open((data) => Object.assign(data, { amount: 100 * data.amount })).decide([], async ([event]) => {
-    if (seen.push(event?.data) === 1) await store.open().append([{ type: "other" }]);
+    if (seen.push(event?.data) === 1) await store.open().append([{ type: "paid", data: { amount: 3 } }]);
     return [{ type: "paid", data: {} }];
   });
   assert.deepEqual(seen, Array(2).fill({ amount: 200 }));

@@ -23,7 +23,7 @@ type Fact = { type: string; tags: string[]; data?: Data; version: number; comman
 
 /** Its state has all that the code can see of each event. */
 function journal(query: Query): Model<string[], AnyEvent, "deliver"> {
-  return { name: "journal", query, initial: [], apply: (lines, event) => [...lines, lineOf(event)] };
+  return { name: "journal", version: 1, query, initial: [], apply: (lines, event) => [...lines, lineOf(event)] };
 }
 
 function lineOf({ type, tags, data, commandId }: NewEvent & { commandId?: string }): string {

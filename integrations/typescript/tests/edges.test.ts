@@ -8,7 +8,7 @@ import type { Model } from "leat-events";
 import { MemoryStore } from "leat-events/memory";
 import { range, setUp } from "./support.js";
 
-const count: Model<number> = { name: "count", query: [], initial: 0, apply: (events) => events + 1 };
+const count: Model<number> = { name: "count", version: 1, query: [], initial: 0, apply: (events) => events + 1 };
 
 test("data that JSON would lose is refused with its place, and nothing is stored", async () => {
   class Money {
@@ -116,13 +116,20 @@ test("the option metadata is asked once for each call, in its context, and does 
   await assert.rejects(store.open({ metadata: (async () => ({})) as never }).append([{ type: "f" }]), /at once/);
 });
 
-test("each method warns once about each option that it ignores", async (context) => {
-  const { mock } = context.mock.method(console, "warn", () => {});
-  const odd = { limt: 1, timeout: 2 } as object;
-  const stream = new MemoryStore().open(odd);
+test("each method throws at an unknown option, or a signal in the place of its options, and sends nothing", async () => {
+  assert.throws(() => new MemoryStore().open({ limt: 1 } as object), /EventStream has no option "limt"/);
+  const fetch = () => assert.fail("A request was sent.");
+  const stream = new EventStream({
+    url: "http://memory.invalid",
+    basin: "unit-tests",
+    stream: "a",
+    fetch,
+    timeoutMs: 1,
+  });
+  let odd: object = { limt: 1 };
   const calls = {
     setUp: () => Reflect.apply(stream.setUp, stream, [odd]),
-    append: () => stream.append([{ type: "a" }], { failIfEventsMatch: [{ types: ["b"] }], ...odd }),
+    append: () => stream.append([{ type: "a" }], odd as never),
     read: () => stream.read([], odd),
     readBackwards: () => stream.readBackwards([], odd),
     last: () => stream.last([], odd),
@@ -132,15 +139,21 @@ test("each method warns once about each option that it ignores", async (context)
     decide: () => stream.decide(count, () => [], odd),
     dropStates: () => stream.dropStates(odd),
     unsubscribe: () => stream.unsubscribe("a", odd),
-    close: () => Reflect.apply(stream.close, stream, [odd]),
+    erase: () => stream.erase([{ types: ["a"] }], odd),
+    link: () => stream.link([{ types: ["a"] }], odd),
+    watch: () => stream.watch(count, odd),
   };
-  for (const call of [...Object.values(calls), ...Object.values(calls)]) await call();
-  assert.deepEqual(
-    mock.calls.map((call) => call.arguments[0].split(".")[0]),
-    ["EventStream", ...Object.keys(calls)].flatMap((method) =>
-      Object.keys(odd).map((name) => `${method} ignores the option "${name}"`),
-    ),
-  );
+  const close = () => Reflect.apply(stream.close, stream, [odd]);
+  for (const [method, call] of Object.entries({ ...calls, close })) {
+    await assert.rejects(async () => call(), {
+      name: "TypeError",
+      message: new RegExp(`^${method} has no option "limt"`),
+    });
+  }
+  odd = new AbortController().signal;
+  for (const call of Object.values(calls)) await assert.rejects(async () => call(), /needs its signal in an object/);
+  // As a listener of a process, `close` gets the name of a signal.
+  await Reflect.apply(stream.close, stream, ["SIGTERM"]);
 });
 
 test("no cache may keep an answer, and the error with which Next.js leaves a static page passes", async () => {

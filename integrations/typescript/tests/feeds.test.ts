@@ -19,6 +19,7 @@ type Step = {
   events: (NewEvent<Paid> & { dueInMs?: number })[];
   commandId?: string;
   tag: string;
+  copiesOnly?: boolean;
   when?: "due";
   delayMs?: number;
   afterMs?: number;
@@ -30,9 +31,11 @@ const PAID = [{ types: ["paid"] }];
 const HOOK = "https://receiver.invalid/";
 const FOREVER = { retention_policy: { infinite: {} } };
 const BASINS = [{}, { create_stream_on_append: true }, { create_stream_on_read: true }];
+const ORDINARY_STREAM = { code: "resource_already_exists", message: /is an ordinary stream/ };
 const paid = (...amounts: number[]) => amounts.map((data) => ({ type: "paid", data }));
 const sum: Model<number, Paid, "deliver"> = {
   name: "sum",
+  version: 1,
   query: PAID,
   initial: 0,
   apply: (total, { data = 0 }) => total + data,
@@ -109,7 +112,7 @@ async function perform({ all }: Bank, step: Step): Promise<object | void> {
       return { outcome: result!.isRepeat ? "repeat" : "stored" };
     }
     case "erase": {
-      const { events, copies } = await client.erase([{ tags: [step.tag] }]);
+      const { events, copies } = await client.erase([{ tags: [step.tag] }], { copiesOnly: step.copiesOnly });
       return { erased: { events, copies } };
     }
     case "passOn": {
@@ -255,33 +258,33 @@ test("an ordinary stream named $all stays one, and its link reads no other strea
   await bank.all.forStream("a").setUp();
   await bank.call("POST", `streams?basin=${bank.basin}`, { stream: "$all" });
   bank.takeWrites();
-  await bank.all.setUp();
+  await assert.rejects(bank.all.setUp(), ORDINARY_STREAM);
   assert.deepEqual(bank.takeWrites(), []);
   await bank.all.append(paid(1));
   const page = new EventStream(await bank.all.link(PAID));
   assert.equal((await page.read()).events.length, 1);
   await assert.rejects(page.forStream("a").read(), { code: "permission_denied" });
-  await bank.all.erase(PAID);
-  bank.expectWarnings("is an ordinary stream");
+  assert.equal((await bank.all.erase(PAID)).events, 1);
+  bank.expectWarnings();
 });
 
-testOfLeat("setUp also warns about an ordinary $all if the token may not see its settings", async (context) => {
+testOfLeat("setUp also fails at an ordinary $all if the token may not see its settings", async (context) => {
   const bank = new Bank(context);
   await bank.call("POST", "basins", { basin: bank.basin });
   await bank.call("POST", "streams", { stream: "$all" });
   const ops = ["read", "create-stream", "get-basin-config", "reconfigure-basin", "reconfigure-stream"];
-  await (await bank.withToken(ops)).setUp();
-  bank.expectWarnings("is an ordinary stream");
+  await assert.rejects((await bank.withToken(ops)).setUp(), ORDINARY_STREAM);
 });
 
-testOfLeat("beside a feed of another name, setUp creates nothing, and an erasure there warns", async (context) => {
+testOfLeat("beside a feed of another name, setUp fails, and an erasure there needs copiesOnly", async (context) => {
   const bank = new Bank(context);
   await bank.call("POST", "basins", { basin: bank.basin });
-  await bank.call("PUT", bank.feedPath, { name: "changes" });
-  await bank.all.setUp();
+  await bank.call("PUT", bank.feedPath, { name: "changes", ...FOREVER });
+  await assert.rejects(bank.all.setUp(), { code: "resource_already_exists", message: /is named "changes"/ });
   assert.deepEqual(bank.takeWrites(), []);
-  await bank.all.forStream("changes").erase(PAID);
-  bank.expectWarnings('is named "changes"', "forStream(name).erase");
+  await assert.rejects(bank.all.forStream("changes").erase(PAID), { code: "invalid", message: /copies_only/ });
+  await bank.all.forStream("changes").erase(PAID, { copiesOnly: true });
+  bank.expectWarnings();
 });
 
 for (const config of BASINS) {
@@ -440,22 +443,41 @@ testOfLeat("a copy has the time of its original, whatever headers the writer has
 });
 
 for (const bodies of [true, false]) {
-  testOfLeat(`a resent reference is fetched, and warns only without data (bodies: ${bodies})`, async (context) => {
-    const bank = new Bank(context);
-    await bank.all.forStream("a").setUp();
-    await bank.all.forStream("a").append(paid(1));
-    await bank.call("PUT", bank.feedPath, { history: true, bodies, ...FOREVER });
-    const { event } = await bank.all.last(PAID);
-    bank.expectWarnings();
-    const warnings = bodies ? [] : ["only a reference"];
+  testOfLeat(
+    `a resent reference is fetched, and fails only the code that reads missing data (bodies: ${bodies})`,
+    async (context) => {
+      const bank = new Bank(context);
+      await bank.all.forStream("a").setUp();
+      await bank.all.forStream("a").append(paid(1));
+      await bank.call("PUT", bank.feedPath, { history: true, bodies, ...FOREVER });
+      const { event } = await bank.all.last(PAID);
+      bank.expectWarnings();
 
-    const sent = { ...event, data: undefined, reference: true };
-    const message = JSON.stringify({ subscription_id: "saga", basin: bank.basin, resent: true, events: [sent, sent] });
-    assert.deepEqual((await bank.all.receiveSqs(message, { subscription: "saga" })).events, [event, event]);
-    bank.expectWarnings(...warnings);
-    await bank.open().state(sum);
-    bank.expectWarnings(...warnings);
-  });
+      const sent = { ...event, data: undefined, reference: true };
+      const message = JSON.stringify({
+        subscription_id: "saga",
+        basin: bank.basin,
+        resent: true,
+        events: [sent, sent],
+      });
+      const { events } = await bank.all.receiveSqs(message, { subscription: "saga" });
+      assert.deepEqual([events.length, events[0]?.streamPosition], [2, 0]);
+      assert.equal(await bank.open().state({ ...sum, apply: (count: number) => count + 1 }), 1);
+      const react = (saga: (event: Copy) => unknown) => bank.all.sqsHandler({ saga })({ Records: [{ body: message }] });
+      await react(({ type }) => type);
+      if (bodies) {
+        assert.deepEqual(events, [event, event]);
+        assert.equal(await bank.open().state(sum), 1);
+      } else {
+        const error = { code: "bad_event", position: event!.position, message: /only a reference.*forStream/ };
+        assert.throws(() => events[0]!.data, error);
+        await assert.rejects(bank.open().state(sum), error);
+        context.mock.method(console, "error", () => {});
+        await assert.rejects(react(({ data }) => data));
+      }
+      bank.expectWarnings();
+    },
+  );
 }
 
 test("a query of the feed can name a stream, also for a saved state and an erasure", async (context) => {
@@ -469,9 +491,9 @@ test("a query of the feed can name a stream, also for a saved state and an erasu
     assert.deepEqual([await client.state(sumOf("a")), await client.state(sumOf("b"))], [1_000, 2]);
   }
   assert.equal((await all.matching([{ types: ["paid"], stream: "a" }]).last()).event?.stream, "a");
-  assert.equal((await all.erase([{ stream: "b" }])).events, 1);
+  assert.equal((await all.erase([{ stream: "b" }], { copiesOnly: true })).events, 1);
   assert.equal(await all.state(sum), 1_000);
-  bank.expectWarnings("forStream(name).erase");
+  bank.expectWarnings();
 });
 
 test("only a query of the feed can name a stream, and that of a link cannot", async (context) => {
@@ -506,9 +528,9 @@ test("a query with another stream is another query of a subscription", async (co
   await subscribe([{ types: ["paid"], stream: "b" }], true);
   await subscribe([{ stream: "b" }], true);
   assert.equal(patches(), 2);
-  bank.expectWarnings();
   await subscribe([], true);
-  bank.expectWarnings("loses its query");
+  assert.equal(patches(), 1);
+  bank.expectWarnings();
   await bank.all.unsubscribe("saga");
 });
 

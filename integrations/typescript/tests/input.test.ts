@@ -11,7 +11,13 @@ import type { Added } from "./support.js";
 
 type Vector = { name: string; id: string; input: string; key?: string; hash: string };
 
-const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
+const sum: Model<number, Added> = {
+  name: "sum",
+  version: 1,
+  query: MINE,
+  initial: 0,
+  apply: (total, { data }) => total + data,
+};
 const ORDER = { commandId: "c1", commandName: "order", input: { show: "opera", seats: 2 } };
 const unreachable = (): never => assert.fail("a repeat has called the user's code");
 
@@ -148,11 +154,8 @@ test("an input that could be taken for another one is refused", async () => {
 test("up to eight reads share a request, go alone after a failure, and stay so if the route is refused", async () => {
   const models = Object.fromEntries(range(10).map((index) => [index, { ...sum, name: `sum-${index}` }]));
   const addAll = (totals: Record<string, number>) => added(Object.values(totals).reduce((all, one) => all + one, 1));
-  const earlierRelease = async () =>
-    Response.json({ code: "bad_json", message: "unknown field `reads`" }, { status: 400 });
   const failures = [
     [undefined, 4],
-    [earlierRelease, 2],
     [refuse(403, "gateway"), 2],
     [refuse(404, "not_found"), 2],
     [refuse(422, "invalid"), 4],

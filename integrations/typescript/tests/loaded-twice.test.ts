@@ -88,6 +88,7 @@ test("a state is not kept if its codec loses the entries of a Set of another rea
   const newSet = (): Set<number> => runInNewContext("new Set()");
   const positions: imported.Model<Set<number>> = {
     name: "positions",
+    version: 1,
     query: [{ types: ["paid"] }],
     initial: newSet(),
     apply: (state, { position }) => state.add(position),

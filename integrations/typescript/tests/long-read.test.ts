@@ -13,7 +13,7 @@ import type { Added } from "./support.js";
 const EVENTS = 300;
 const PAGE_EVENTS = 10;
 const ADDRESS = { url: "http://memory.invalid", basin: "unit-tests", stream: "events" };
-const count: Model<number, Added> = { name: "count", query: MINE, initial: 0, apply: (count) => count + 1 };
+const count: Model<number, Added> = { name: "count", version: 1, query: MINE, initial: 0, apply: (count) => count + 1 };
 
 type Intercept = (parameters: URLSearchParams, forward: () => Promise<Response>) => Promise<Response>;
 

@@ -15,7 +15,13 @@ type Intercept = (request: Sent, forward: () => Promise<Response>) => Promise<Re
 /** With this time limit, no command loses its turn or gives up on a slow machine. */
 const PATIENT_MS = 600_000;
 
-const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
+const sum: Model<number, Added> = {
+  name: "sum",
+  version: 1,
+  query: MINE,
+  initial: 0,
+  apply: (total, { data }) => total + data,
+};
 const sumOf = (tag: string): Model<number, Added> => ({ ...sum, query: [{ tags: [tag] }] });
 const seats = (units: number) => capacity({ types: ["added"], tags: [TAG] }, units);
 const ones = (length: number) => added(...Array(length).fill(1));
@@ -105,6 +111,7 @@ test("only the counted item tolerates, and only what the new events leave", asyn
   const { client, sent } = watch(options);
   const stock: Model<{ left: number }, Added> = {
     name: "stock",
+    version: 1,
     query: [{ tags: ["recalled"] }, { tags: [TAG], types: ["added"] }],
     initial: { left: 10 },
     apply: ({ left }) => ({ left: left - 1 }),
@@ -307,6 +314,7 @@ test("a state that does not survive JSON is refused, unless the model has a code
   for (const [kind, value] of Object.entries(values)) {
     const model: Model<unknown, Added> = {
       name: kind,
+      version: 1,
       query: MINE,
       initial: null,
       apply: () => ({ list: [{ bad: value }] }),
@@ -318,6 +326,7 @@ test("a state that does not survive JSON is refused, unless the model has a code
   }
   const seen: Model<Map<number, Date>, Added> = {
     name: "seen",
+    version: 1,
     query: MINE,
     initial: new Map(),
     apply: (dates, { data }) => dates.set(data, new Date(data)),
@@ -336,7 +345,13 @@ test("a state that does not survive JSON is refused, unless the model has a code
 test("a saved state may be null, and one that cannot be decoded is ignored", async () => {
   const { stream, open, options } = await setUp();
   await stream.append(ones(10));
-  const nothing: Model<string | null, Added> = { name: "nothing", query: [], initial: "initial", apply: () => null };
+  const nothing: Model<string | null, Added> = {
+    name: "nothing",
+    version: 1,
+    query: [],
+    initial: "initial",
+    apply: () => null,
+  };
   await stream.state(nothing);
   const cold = watch(options);
   assert.deepEqual([await cold.client.state(nothing), cold.received.events], [null, 0]);
@@ -414,23 +429,16 @@ test("a command is not refused because its own first run has taken the last seat
   assert.equal((await command(client))?.isRepeat, true);
 });
 
-test("models work through a release that refuses states and tolerances", async () => {
+test("without an edition, a command keeps no state and tolerates nothing", async () => {
   const { stream, options } = await setUp();
   await stream.append(ones(10));
-  const unknown = (name: string) =>
-    Response.json({ code: "bad_query", message: `unknown field \`${name}\`` }, { status: 400 });
-  const old = watch(options, async ({ parameters }, forward) => {
-    if (parameters.has("state")) return unknown("state");
+  const old = watch(options, async (_request, forward) => {
     return Response.json({ ...(await (await forward()).json()), edition: undefined });
   });
   for (let n = 0; n < 2; n++) await old.client.decide(seats(20), buy);
   assert.deepEqual(tolerancesOf(old.sent), [0]);
-  assert.deepEqual(old.takeKinds(), ["read", "read", "append", "read", "read", "append"]);
-  const mixed = watch(options, async ({ body }, forward) =>
-    body.includes("tolerate") ? unknown("tolerate") : forward(),
-  );
-  await mixed.client.decide(seats(20), buy);
-  assert.equal(await stream.state(seats(20)), 7);
+  assert.deepEqual(old.takeKinds(), ["read", "append", "read", "append"]);
+  assert.equal(await stream.state(seats(20)), 8);
 });
 
 test("wrong models are named, and store nothing", async () => {

@@ -210,7 +210,22 @@ simulated("a cached page without a version takes no state, also from code with t
   const link = await world.store.open<Added>().link(capped(100));
   const page = await world.page({ ...link, codeVersion: undefined });
   assert.equal(await page.state(capped(1_000)), 560);
-  assert.match(world.warnings.join(), /Give both clients the same codeVersion/);
+  assert.match(world.warnings.join(), /Give the model a version/);
+});
+
+simulated("a page takes the state of a model with the same version, and of no other", async (world) => {
+  const capped = (cap: number, version: number): typeof sum => ({
+    ...sum,
+    version,
+    apply: (total, { data }) => total + Math.min(data, cap),
+  });
+  await world.backend.append(added(...Array(59).fill(1), 500));
+  const link = await world.store.open<Added>().link(capped(100, 1));
+  const page = () => world.page({ ...link, codeVersion: undefined });
+  // Only the handed state has the cap of the backend.
+  assert.equal(await (await page()).state(capped(1_000, 1)), 160);
+  assert.equal(await (await page()).state(capped(1_000, 2)), 560);
+  assert.match(world.warnings.join(), /differs in version/);
 });
 
 simulated("a brief failure does not take a whole interval", async (world) => {

@@ -7,7 +7,13 @@ import type { CatchUpOptions, Model } from "leat-events";
 import { added, memory, MINE, numbers, range, setUp, TAG } from "./support.js";
 import type { Added, Fault } from "./support.js";
 
-const sum: Model<number, Added> = { name: "sum", query: MINE, initial: 0, apply: (total, { data }) => total + data };
+const sum: Model<number, Added> = {
+  name: "sum",
+  version: 1,
+  query: MINE,
+  initial: 0,
+  apply: (total, { data }) => total + data,
+};
 
 test("a read ends at its limit or bound, and continues after its cursor", async () => {
   const { stream, open } = await setUp();
@@ -48,8 +54,8 @@ test("asOf includes its position or cursor, which must be in the stream", async 
   }
 });
 
-test("asOf includes the events of its millisecond, and needs a release that knows times", async () => {
-  const { stream, faulty } = await setUp();
+test("asOf includes the events of its millisecond", async () => {
+  const { stream } = await setUp();
   assert.equal(await stream.state(sum, { asOf: new Date() }), 0);
   await stream.append(added(1, 2));
   const { timestamp } = (await stream.last()).event!;
@@ -58,8 +64,6 @@ test("asOf includes the events of its millisecond, and needs a release that know
   const times = [-5, timestamp - 1, timestamp, timestamp + 86_400_000].map((timeMs) => new Date(timeMs));
   assert.deepEqual(await Promise.all(times.map((asOf) => stream.state(sum, { asOf }))), [0, 0, 3, 7]);
   assert.deepEqual(numbers(await stream.read(MINE, { asOf: times[2] })), [1, 2]);
-  const unknown = async () => Response.json({ code: "bad_query", message: "unknown field `until`" }, { status: 400 });
-  await assert.rejects(faulty([unknown]).read(MINE, { asOf: new Date() }), { code: "not_supported" });
 });
 
 test("a server that refuses the value of a parameter is not taken for an earlier release", async () => {
@@ -118,7 +122,7 @@ test("a time in another unit, or as a position, is reported", async (context) =>
   assert.deepEqual(hints, ["milliseconds", "milliseconds", "pass a Date", "pass a Date"]);
 });
 
-test("fromTime begins a read at the first event of that time, in both directions", async (context) => {
+test("fromTime begins a read at the first event of that time, in both directions", async () => {
   const { stream } = await setUp();
   assert.deepEqual(numbers(await stream.read(MINE, { fromTime: new Date() })), []);
   const times: Date[] = [];
@@ -139,9 +143,7 @@ test("fromTime begins a read at the first event of that time, in both directions
   for (const fromTime of [Date.now(), "2026-03-01", new Date(NaN), null]) {
     await assert.rejects(stream.read(MINE, { fromTime: fromTime as never }), /fromTime must be a valid Date/);
   }
-  const { mock } = context.mock.method(console, "warn", () => {});
-  await stream.state(sum, { fromTime: times[1] } as never);
-  assert.match(mock.calls[0]?.arguments[0], /state ignores the option "fromTime"/);
+  await assert.rejects(stream.state(sum, { fromTime: times[1] } as never), /state has no option "fromTime"/);
 });
 
 test("a read from a future time gets no event that is appended while it runs", async () => {

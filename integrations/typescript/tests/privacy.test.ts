@@ -102,12 +102,8 @@ testOfLeat("a token for a query reads its events without naming the query", asyn
 test("a link that would read everything is never returned", async () => {
   const { stream, faulty } = await setUp();
   for (const query of [[], [...MINE, { tags: [] }]]) await assert.rejects(stream.link(query), /would read all events/);
-  const unknownField = async () =>
-    Response.json({ code: "bad_json", message: "body: unknown field `query`" }, { status: 400 });
   const wholeStream = async () => Response.json({ link: `e30.${btoa('{"basin":"b","stream":"s"}')}.e30` });
-  for (const old of [unknownField, wholeStream]) {
-    await assert.rejects(faulty([(forward) => forward(), old]).link(MINE), { code: "not_supported" });
-  }
+  await assert.rejects(faulty([(forward) => forward(), wholeStream]).link(MINE), { code: "not_supported" });
   await assert.rejects(stream.link(MINE, { expiresIn: 0 }), { code: "invalid" });
   await assert.rejects(stream.link(MINE, { expiresIn: NaN }), /expiresIn must be/);
 });

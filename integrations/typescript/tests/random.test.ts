@@ -64,6 +64,7 @@ function deploy(simulation: Simulation): Models {
   const [initial, fee, isGenerous] = [10 * simulation.below(2), simulation.below(2), simulation.chance(0.3)];
   const account = (key: string): Model<number, Change> => ({
     name: "account",
+    version: 1,
     query: [{ tags: [tagOf(key)] }],
     initial,
     apply: isGenerous
@@ -73,6 +74,7 @@ function deploy(simulation: Simulation): Models {
   const uses = { types: ["ordered" as const] };
   const stock: Model<number, Change> = {
     name: "stock",
+    version: 1,
     query: [uses, { types: ["restocked"] }],
     initial: 4,
     apply: (left, { data }) => left + data.amounts!.stock!,

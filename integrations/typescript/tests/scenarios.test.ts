@@ -16,6 +16,7 @@ type AnyModel = Fold<any, string, Event>; // eslint-disable-line @typescript-esl
 type Description = Pick<AnyModel, "name" | "conflictsWith" | "erased" | "from"> & {
   fold: "sum" | "count" | "fragile" | "carts";
   query: Query;
+  version?: number | string | null;
   initial?: number;
   factor?: number;
   uses?: QueryItem;
@@ -49,7 +50,15 @@ type Scenario = {
 
 const EXPECTATIONS = ["is", "outcome", "saw", "error", "requests", "received", "data", "tags"];
 
-function modelOf({ fold, initial = 0, factor = 1, uses, capacity: units, ...rest }: Description): AnyModel {
+function modelOf({
+  fold,
+  initial = 0,
+  version = 1,
+  factor = 1,
+  uses,
+  capacity: units,
+  ...rest
+}: Description): AnyModel {
   if (units !== undefined) return capacity(uses!, units);
   const folds = {
     sum: (sum: number, { data }: Event) => sum + factor * data,
@@ -62,7 +71,13 @@ function modelOf({ fold, initial = 0, factor = 1, uses, capacity: units, ...rest
     },
   };
   const counts = uses && { uses, left: (left: number) => left };
-  return { ...rest, initial: fold === "carts" ? { open: null, all: [] } : initial, apply: folds[fold], counts };
+  return {
+    ...rest,
+    version: version ?? undefined,
+    initial: fold === "carts" ? { open: null, all: [] } : initial,
+    apply: folds[fold],
+    counts,
+  };
 }
 
 /** The requests of one step, and what happens between them. */

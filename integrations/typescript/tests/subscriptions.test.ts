@@ -97,7 +97,7 @@ test("a delay holds events back, and subscribing again changes it and the URL, b
   await deliverUntil(handler, () => a.events.length > 0);
   assert.deepEqual([b.events, c.events], [[], []]);
   await stream.subscribe("b", { url, delayMs: 100 });
-  await stream.subscribe("c", { url });
+  await stream.subscribe("c", { url, delayMs: 0 });
   memory?.advance(1);
   await deliverUntil(handler, () => b.events.length > 0 && c.events.length > 0);
   assert.deepEqual([b.numbers(), c.numbers()], [[1], [1]]);
@@ -321,7 +321,7 @@ testOfLeat("lost and trimmed events stop a receiver until it accepts that", asyn
   await stream.append(added(3));
   await call("POST", "/records", { records: [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x02" }] });
   while (await stream.read().catch(({ code }: LeatError) => code !== "events_gone")) await sleep(200);
-  await stream.subscribe("a", { url });
+  await stream.subscribe("a", { url, delayMs: 0 });
   const a = collector();
   const gaps = new Set<string>();
   const onExpired = (gap: object) => gaps.add(JSON.stringify(gap));
@@ -335,7 +335,7 @@ testOfLeat("lost and trimmed events stop a receiver until it accepts that", asyn
   assert.deepEqual([a.numbers(), [...gaps]], [[3], ['{"subscription":"a","position":1,"count":2}']]);
 });
 
-test("wrong options and an earlier release are named", async (context) => {
+test("wrong options are named", async (context) => {
   const { stream, faulty, url } = await setUpReceiver(context);
   const wrong: [object, RegExp][] = [
     [{}, /either a url or a queue/],
@@ -361,16 +361,6 @@ test("wrong options and an earlier release are named", async (context) => {
   for (const options of refused) {
     await assert.rejects(stream.subscribe("a", { url, ...options }), { code: "invalid", status: 422 });
   }
-  const unknownField = async () =>
-    Response.json({ code: "bad_json", message: "`format`: unknown field `format`" }, { status: 400 });
-  await assert.rejects(faulty([refuse(404, "subscription_not_found"), unknownField]).subscribe("a", { url }), {
-    code: "not_supported",
-  });
-  const existing = async () => Response.json({ stream: "a/ü ?", format: "events", url, position: 7 });
-  const fixedQuery = async () => Response.json({ code: "bad_json", message: "unknown field `query`" }, { status: 400 });
-  await assert.rejects(faulty([existing, fixedQuery]).subscribe("a", { url, query: MINE, changeQuery: true }), {
-    code: "not_supported",
-  });
   const ofRecords = async () => Response.json({ stream: "a/ü ?", url, position: 7 });
   await assert.rejects(faulty([ofRecords]).subscribe("a", { url }), {
     code: "other_subscription",

@@ -30,7 +30,7 @@ testOfLeat("a tenant's token runs commands, saves states, signs links and erases
     const tenant = new EventStream<Added>(limited);
     const own = [{ tags: [tag] }];
     const one = [{ type: "added" as const, tags: [tag], data: 1 }];
-    const count: Model<number, Added> = { name: "count", query: own, initial: 0, apply: (n) => n + 1 };
+    const count: Model<number, Added> = { name: "count", version: 1, query: own, initial: 0, apply: (n) => n + 1 };
     const seats = capacity({ types: ["added"], tags: [tag] }, 12);
 
     // Both tenants use the same ids.
@@ -91,6 +91,6 @@ testOfLeat("a tenant cannot make other clients leave out a tag", async () => {
   await stream.read();
   await stream.append([{ type: "added", tags: ["tenant:ann", "order:1"], data: 3 }]);
   const query = [{ tags: ["tenant:ann", "order:1"] }];
-  const sum: Model<number, Added> = { name: "sum", query, initial: 0, apply: (n, { data }) => n + data };
+  const sum: Model<number, Added> = { name: "sum", version: 1, query, initial: 0, apply: (n, { data }) => n + data };
   assert.equal(await stream.state(sum), 3);
 });

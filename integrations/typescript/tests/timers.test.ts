@@ -81,7 +81,7 @@ test("a repeat keeps the first time, and a model gets that time also on trial", 
   const { stream } = await setUp();
   const apply = (sum: number, { dueAt }: StoredEvent) => sum + (dueAt ?? assert.fail("no time"));
   const model = { name: "times", query: [], initial: 0, apply };
-  for (const dueAt of [LATER_MS, LATER_MS + HOUR_MS]) {
+  for (const dueAt of [LATER_MS, LATER_MS + 30_000]) {
     await stream.append([{ ...timer(dueAt), id: "once" }]);
     await stream.decide(model, () => [timer(new Date(dueAt))], { commandId: "once" });
   }
@@ -89,7 +89,7 @@ test("a repeat keeps the first time, and a model gets that time also on trial", 
   assert.equal(await stream.state(model), 2 * LATER_MS);
 });
 
-test("another due time is a duplicate, with or without a warning, by the clock of the store", async (context) => {
+test("another due time is refused, or a duplicate with or without a warning, by the clock of the store", async (context) => {
   type Vector = { stored: number | null; now: number; new: number | null; outcome: string };
   const file = new URL("../../../scenarios/vectors/due-times.json", import.meta.url);
   const warn = context.mock.method(console, "warn", () => {});
@@ -118,7 +118,7 @@ test("another due time is a duplicate, with or without a warning, by the clock o
   }
 });
 
-test("a series of timers with one id warns, also when the store delivers it late", async (context) => {
+test("another time after a timer has fired causes a warning, unless the input shows a retry", async (context) => {
   const warn = context.mock.method(console, "warn", () => {});
   const { store, inHours, subscribe } = inMemory();
   const stream = store.open({ events: defineEvents({ added: {} }) });
@@ -137,11 +137,10 @@ test("a series of timers with one id warns, also when the store delivers it late
     await plan(2, withInput);
     return new Response();
   });
-  const [ofAppend, ofCommand, ofInput] = warn.mock.calls.map((call) => call.arguments[0]);
-  for (const warning of [ofAppend, ofCommand]) {
+  assert.equal(warn.mock.callCount(), 2);
+  for (const warning of warn.mock.calls.map((call) => call.arguments[0])) {
     assert.match(warning, /:\d\dZ, and the new one is .*Z\. .* an id of its own/);
   }
-  assert.match(ofInput, /sets no new one/);
 });
 
 test("a declaration gives a time to an event that has none", async () => {
@@ -154,13 +153,44 @@ test("a declaration gives a time to an event that has none", async () => {
   assert.throws(() => defineEvents({ set: { dueAt: "at" as never } }), /dueAt must be a function/);
 });
 
-test("a release without timers is named as the cause", async () => {
-  const { faulty } = await setUp();
-  const unknown = (field: string) => async () =>
-    Response.json({ code: "bad_json", message: `unknown field \`${field}\`` }, { status: 400 });
-  const error = { code: "not_supported", message: /timer.*0\.1\.7/ };
-  await assert.rejects(faulty([unknown("due_at")]).append([timer(LATER_MS)]), error);
-  await assert.rejects(faulty([(forward) => forward(), unknown("when")]).subscribe("a", { url, when: "due" }), error);
+test("subscribe sends when exactly if it is given, and arrival decides a subscription that lacks it", async () => {
+  const { open } = await setUp();
+  const sent: unknown[] = [];
+  const stream = open({
+    fetch(target, init) {
+      if (init.body) sent.push([init.method, JSON.parse(String(init.body)).when]);
+      return fetch(target, init);
+    },
+  });
+  const options = { url: "http://127.0.0.1:1/", query: [{ types: ["added" as const] }] };
+  for (const when of [undefined, undefined, "arrival", "arrival", undefined] as const) {
+    await stream.subscribe("a", { ...options, when });
+  }
+  await stream.subscribe("b", { ...options, when: "arrival" });
+  assert.deepEqual(sent, [
+    ["PUT", undefined],
+    ["PATCH", "arrival"],
+    ["PUT", "arrival"],
+  ]);
+});
+
+test("a subscription without when stops at a timer whose type it names, until it is due or arrival is chosen", async () => {
+  const store = new MemoryStore();
+  const stream = store.open();
+  const options = { url, query: [{ types: ["added"] }] };
+  const seen: number[] = [];
+  const deliver = () => store.deliver(stream.fetchHandler({ a: ({ position }) => seen.push(position) }));
+  const inHours = (hours: number) => timer(store.now().getTime() + hours * HOUR_MS);
+  await stream.subscribe("a", options);
+  await stream.append([timer(undefined), inHours(1), timer(undefined), inHours(3)]);
+  await assert.rejects(deliver(), /stopped at the timer at position 1.*when: "due".*when: "arrival"/);
+  assert.deepEqual([seen, store.parked("a")], [[0], []]);
+  store.advance(2 * HOUR_MS);
+  await assert.rejects(deliver(), /stopped at the timer at position 3/);
+  assert.deepEqual(seen, [0, 1, 2]);
+  await stream.subscribe("a", { ...options, when: "arrival" });
+  await deliver();
+  assert.deepEqual(seen, [0, 1, 2, 3]);
 });
 
 test("when cannot change, also not by being left out, and excludes a delay", async () => {

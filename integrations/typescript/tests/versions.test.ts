@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { defineEvents, EventStream } from "leat-events";
-import type { DeclaredEvents, LeatError, Model, NewEvent, Query } from "leat-events";
+import type { DeclaredEvents, LeatError, Model, NewEvent, Options, Query } from "leat-events";
 import { z } from "zod";
 import { range, setUp } from "./support.js";
 
@@ -18,6 +18,8 @@ type Step = {
   commandId?: string;
   meanwhile?: Step[];
 };
+
+type Scenario = Pick<Options, "undeclared"> & { name: string; steps: Step[] };
 
 const EXPECTATIONS = ["is", "outcome", "saw", "count", "error"];
 
@@ -49,6 +51,7 @@ const RELEASES = {
 function balanceOf(release: Step["client"]): Model<number> {
   return {
     name: "balance",
+    version: 1,
     query: [{ types: [release === "v3" ? "credited" : "deposited"], tags: ["wallet:a"] }],
     initial: 0,
     apply(total, { data }) {
@@ -62,9 +65,9 @@ function balanceOf(release: Step["client"]): Model<number> {
   };
 }
 
-async function play(steps: Step[]): Promise<void> {
+async function play({ steps, undeclared }: Scenario): Promise<void> {
   const { options } = await setUp();
-  const open = (events: DeclaredEvents | undefined) => new EventStream({ ...options, events });
+  const open = (events: DeclaredEvents | undefined) => new EventStream({ ...options, events, undeclared });
   const clients = new Map(Object.entries(RELEASES).map(([name, events]) => [name, open(events)]));
 
   async function perform(step: Step): Promise<object> {
@@ -111,5 +114,5 @@ async function play(steps: Step[]): Promise<void> {
 }
 
 const file = new URL("../../../scenarios/events.json", import.meta.url);
-const scenarios: { name: string; steps: Step[] }[] = JSON.parse(readFileSync(file, "utf8"));
-for (const { name, steps } of scenarios) test(name, () => play(steps));
+const scenarios: Scenario[] = JSON.parse(readFileSync(file, "utf8"));
+for (const scenario of scenarios) test(scenario.name, () => play(scenario));

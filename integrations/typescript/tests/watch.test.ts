@@ -10,6 +10,7 @@ import type { Added, Fault } from "./support.js";
 /** The last three numbers that are not negative. It changes its argument. */
 const latest: Model<number[], Added> = {
   name: "latest",
+  version: 1,
   query: MINE,
   initial: [],
   erased: "skip",

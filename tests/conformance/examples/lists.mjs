@@ -175,14 +175,10 @@ await step("later events go to the newest model, and a change that the sample ca
   }
 })
 
-await step("a model that captures the time of each render becomes live, stays so, and is logged", async () => {
+await step("a model that captures the time of each render fails, and shows no state", async () => {
   await addTasks("clock", "ann")
-  await showTasks({ team: "clock", user: "ann", hasClock: true }, "live of-ann")
-  await showTasks({ team: "clock", user: "ann", hasClock: true }, "live of-ann")
-  await addTasks("clock", "ann")
-  await first.shows("ann: live of-ann of-ann")
-  assert.ok(!(await first.renders()).includes("ann: loading"))
-  assert.match(problems.splice(0).join(), /captures a value that keeps changing/)
+  await showTasks({ team: "clock", user: "ann", hasClock: true }, "failed")
+  assert.deepEqual(problems, [])
 })
 
 await step("refresh shows a write before the next poll, also if the model makes up ids", async () => {

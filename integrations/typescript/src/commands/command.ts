@@ -13,7 +13,7 @@
 
 import type { Turn, Turns } from "../common/turns.js";
 import type { Appended, Cursor, NewEvent, Query } from "../common/types.js";
-import { hasCode, isUnknownField, LeatError } from "../errors.js";
+import { hasCode, LeatError } from "../errors.js";
 import { withFirstId } from "../events/append.js";
 import type { Identified, Writer } from "../events/append.js";
 import type { Client } from "../events/client.js";
@@ -62,7 +62,6 @@ export class Command {
    */
   readonly #misalignments = new Set<unknown>();
   #isFirstAttempt = true;
-  #mayTolerate = true;
 
   constructor(client: CommandClient, call: Call) {
     this.#client = client;
@@ -209,21 +208,14 @@ export class Command {
     const { id } = this.#call;
     const { identified } = approval;
     // Releases of Leat that send no edition know no tolerance.
-    const tolerates = this.#mayTolerate && states.every(({ edition }) => edition !== undefined);
+    const tolerates = states.every(({ edition }) => edition !== undefined);
     const items: ConditionItem[] = tolerates ? approval.items : this.#models.flatMap(strictItems);
     // The next command waits only if these events would fail it.
     const failsNext = items.some((item) => !item.tolerate && identified.events.some((event) => matches(item, event)));
     if (!failsNext) turn.end();
     const condition = { failIfEventsMatch: id ? [...items, id.item] : items, after };
     const oldest = Math.max(...states.map((folded) => folded.oldest));
-    try {
-      return await this.#client.writer.appendDecided(identified, condition, oldest, this.#limits);
-    } catch (error) {
-      // During an upgrade, the append can reach an earlier release than the read.
-      if (!tolerates || !isUnknownField(error, "tolerate")) throw error;
-      this.#mayTolerate = false;
-      return this.#append(turn, approval, states, after);
-    }
+    return this.#client.writer.appendDecided(identified, condition, oldest, this.#limits);
   }
 
   #checkOneHistory(reads: Read[]): void {

@@ -16,7 +16,7 @@ import { appended } from "../events/append.js";
 import type { Client } from "../events/client.js";
 import { COMMAND_PREFIX, INPUT_HASH, withCommandTag } from "../events/command-tag.js";
 import { canonicalData } from "../events/data.js";
-import { describeDueTime, dueTimeWarning, hasOtherDueTime } from "../events/due-time.js";
+import { hasOtherDueTime, otherDueTime } from "../events/due-time.js";
 import type { StoredDueTime } from "../events/due-time.js";
 import { readAll } from "../events/long-read.js";
 import { START } from "../events/pages.js";
@@ -96,7 +96,6 @@ export class EarlierCommand {
   /** Returns the stored positions if the call is a retry that needs no decision. */
   recognise(query: Query): Appended | undefined {
     if (this.#input !== "same" || this.#otherEntities(query).length > 0) return undefined;
-    this.#warnAboutFiredTimer();
     return this.#positions;
   }
 
@@ -112,8 +111,7 @@ export class EarlierCommand {
     const isRetry = this.#input === "same" && this.#hasStoredEntities(query, decided);
     // Equal events count with any input, because another release may declare other tags for them.
     if (!isRetry && !this.#hasStoredEvents(decided)) throw this.#otherCommand(query);
-    if (this.#input === "same") this.#warnAboutFiredTimer();
-    else this.#checkDueTimes(decided);
+    if (this.#input !== "same") this.#checkDueTimes(decided);
     return this.#positions;
   }
 
@@ -159,21 +157,10 @@ export class EarlierCommand {
     if (this.#input === "other" && hasOtherDueTime(decided, this.#stored)) {
       throw this.#inUse("This call has another input and another due time. Another command needs another id.");
     }
-    const warning = dueTimeWarning(decided, this.#stored, this.#client.connection.storeTimeMs);
-    if (warning) this.#warn(`This call counts as a retry, although ${warning}.`);
-  }
-
-  /**
-   * Warns if the stored command's timer has already fired. A recurring timer that reuses one command id and input would
-   * otherwise end silently.
-   */
-  #warnAboutFiredTimer(): void {
-    const nowMs = this.#client.connection.storeTimeMs;
-    const fired = this.#stored.find(({ due_at }) => due_at !== undefined && due_at <= nowMs);
-    if (!fired) return;
-    const fact = `Its timer was due at ${describeDueTime(fired.due_at)}`;
-    const advice = "The next timer of a series needs a commandId of its own.";
-    this.#warn(`${fact}, and this call with the same input sets no new one. ${advice}`);
+    const difference = otherDueTime(decided, this.#stored, this.#client.connection.storeTimeMs);
+    if (difference?.kind === "moved") throw this.#inUse(`This call is no retry, because ${difference.text}.`);
+    // Each of these warnings concerns another request, whose timer may be lost, so none is left out.
+    if (difference) console.warn(`${this.#describe()} This call counts as a retry, although ${difference.text}.`);
   }
 
   #otherCommand(query: Query, details: { cause?: unknown } = {}): LeatError {
@@ -195,11 +182,6 @@ export class EarlierCommand {
 
   #inUse(reason: string, details: { cause?: unknown } = {}): LeatError {
     return new LeatError("id_in_use", `${this.#describe()} ${reason}`, { ...details, position: this.first });
-  }
-
-  /** Logs a warning each time, and not just once, because each concerns another request that may be dropped. */
-  #warn(reason: string): void {
-    console.warn(`${this.#describe()} ${reason}`);
   }
 
   #describe(): string {

@@ -100,6 +100,11 @@ export type Fold<State, Type extends string, Event> = {
    * that `apply` captures into the name, unless the query has them.
    */
   name: string;
+  /**
+   * Lets the client save the state in Leat, so that a new process need not fold all events. Change it with whatever
+   * `apply` calls or captures. Without it or the client's `codeVersion`, the state is only cached in the process.
+   */
+  version?: number | string;
   query: Query<Type>;
   initial: State;
   /** Returns the state after the event. It may change its argument, and must depend on nothing else. */
@@ -285,8 +290,8 @@ export type Options<OnErased extends "deliver" = never> = {
    */
   metadata?: Metadata | (() => Metadata | undefined);
   /**
-   * Stands for the code that models call, such as the id of a deployment. States of another version are not used, and a
-   * page takes the state of its backend only if both have the same version.
+   * Stands for the code that models and views call, such as the id of a deployment. With it, the states of all models
+   * are saved, as if each had this `version`.
    */
   codeVersion?: string;
   /**
@@ -303,7 +308,7 @@ export type Options<OnErased extends "deliver" = never> = {
   lost?: "error" | "skip";
   /**
    * With `error`, a stored event of a type that the option `events` lacks fails with `unknown_version`, and a new one
-   * is refused. Default: it is delivered, and the client warns once.
+   * is refused. With `deliver`, both pass unchecked. Default: `error` if the client has the option `events`.
    */
   undeclared?: "error" | "deliver";
   /**
@@ -319,6 +324,8 @@ export type EraseOptions = {
   dryRun?: boolean;
   /** Must be true for a query that matches every event. */
   confirmAll?: boolean;
+  /** Must be true for a feed, where an erasure removes only the copies, and the streams keep the data. */
+  copiesOnly?: boolean;
   signal?: AbortSignal;
 };
 

@@ -10,8 +10,9 @@
 
 import { utf8 } from "../common/bytes.js";
 import type { Appended, AppendedBatch, Condition, Cursor, NewEvent, Options, Query } from "../common/types.js";
-import type { Warnings } from "../common/warnings.js";
-import { explainOldRelease, hasCode, LeatError, UnknownOutcomeError, withAdvice } from "../errors.js";
+import { hasWarning } from "../common/warnings.js";
+import type { Warned, Warnings } from "../common/warnings.js";
+import { hasCode, LeatError, UnknownOutcomeError, withAdvice } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
@@ -25,7 +26,7 @@ import type { Declarations } from "./stored-form.js";
 
 const REQUEST_BYTES_MAX = 2 << 20;
 
-type Receipt = { first: number; last: number; warning?: string };
+type Receipt = Warned & { first: number; last: number };
 type BatchReceipt = Receipt & Pick<AppendedBatch, "positions" | "skipped">;
 
 /** One append, as each of its attempts sends it. */
@@ -94,7 +95,7 @@ export class Writer {
     return this.#send(sending, limits);
   }
 
-  /** Appends the events whose ids are new. A release that does not know `skip_stored` refuses the request. */
+  /** Appends the events whose ids are new. */
   async appendSkippingStored(events: readonly NewEvent[], limits: Limits): Promise<AppendedBatch> {
     const sending: Sending<BatchReceipt, AppendedBatch> = {
       body: JSON.stringify({ events, skip_stored: true }),
@@ -132,8 +133,8 @@ export class Writer {
       if (warning) {
         const message = `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`;
         // Each warning about a due time concerns another request, whose timer may be lost.
-        if (warning.includes("`due_at`")) console.warn(message);
-        else this.#warnings.once("retention", message);
+        if (hasWarning(receipt, "other_due_time")) console.warn(message);
+        else this.#warnings.once(hasWarning(receipt, "events_expire") ? "retention" : warning, message);
       }
       return resultOf(receipt, headers.get("leat-repeat") === "true" ? "repeat" : "new");
     };
@@ -172,23 +173,20 @@ export class Writer {
    */
   #explain(error: unknown, events: readonly NewEvent[], query: Query): unknown {
     if (!hasCode(error, "id_in_use") || !events.some(({ type }) => this.#declarations.has(type))) {
-      const explained = explainOldRelease(error, "due_at", "store a timer", "0.1.7");
-      return this.#declarations.explainDenial(explained, [...query, { types: events.map(({ type }) => type) }]);
+      return this.#declarations.explainDenial(error, [...query, { types: events.map(({ type }) => type) }]);
     }
     const { status, position, message } = error as LeatError;
     const fact = `The event at position ${position} has the id of the first new event, but another stored form.`;
     const cause = "If a release with other declarations has made this append, its events are stored already.";
     const remedy = "Keep the id, and read that event to compare it. A commandId recognises such repeats.";
-    // Leat 0.1.8 also refuses some due times, which only its message tells.
+    // Leat also refuses to move a timer that waits, and its message explains that.
     const opening = events.some(isTimer) ? `${message}.` : fact;
     return new LeatError("id_in_use", `${opening} ${cause} ${remedy}`, { status, position });
   }
 
   /** Like `#explain`, for an append that skips stored events. */
   #explainBatch(error: unknown, events: readonly NewEvent[]): unknown {
-    if (!(error instanceof LeatError) || error.code !== "id_in_use") {
-      return this.#explain(explainOldRelease(error, "skip_stored", "skip stored events", "0.1.12"), events, []);
-    }
+    if (!(error instanceof LeatError) || error.code !== "id_in_use") return this.#explain(error, events, []);
     const event = events[error.index ?? -1];
     if (!event || error.position === undefined || !this.#declarations.has(event.type)) return error;
     return withAdvice(error, "If a release with other declarations has stored this event, leave it out.");

@@ -129,7 +129,7 @@ function hidesContent(object: object): boolean {
 }
 
 /** It does not compare with `Object.prototype`, because a test runner can have several of those. */
-function isPlainObject(object: object): boolean {
+export function isPlainObject(object: object): boolean {
   const prototype: object | null = Object.getPrototypeOf(object);
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }

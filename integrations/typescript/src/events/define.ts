@@ -63,8 +63,9 @@ export type EventDeclaration<Schema = unknown, Versions = undefined> = {
   /**
    * Checks the data of each new and stored event. Its input is stored, and your code and `tags` get its output.
    *
-   * It must be synchronous, and must accept its input after the way through JSON. The client refuses an event to which
-   * the schema adds the time or a random value, but cannot notice a constant such as `.default(Date.now())`.
+   * It must be synchronous, and must accept its input after the way through JSON. The client refuses a new or stored
+   * event to which the schema adds the time or a random value, but cannot notice a constant such as
+   * `.default(Date.now())`.
    *
    * An error names the field but not its value. The messages of the schema are in its field `issues`, which logs do not
    * show.

@@ -15,6 +15,8 @@ export type StoredDueTime = { due_at?: number };
 /** An event that may be a timer. */
 type StoredTimer = StoredDueTime & { timestamp: number };
 
+type OtherDueTime = { kind: "moved" | "fired"; text: string };
+
 /** `derive` gives the time of an event that has none of its own. */
 export function withStoredDueTime(event: NewEvent, derive?: () => unknown): NewEvent & StoredDueTime {
   if (!derive && event.dueAt === undefined) return event;
@@ -56,32 +58,35 @@ export function hasOtherDueTime(sent: readonly StoredDueTime[], stored: readonly
   return sent.some(({ due_at }, index) => due_at !== stored[index]?.due_at);
 }
 
-/** A duplicate keeps the stored due times. This describes the first difference about which Leat would warn. */
-export function dueTimeWarning(
+/**
+ * Compares the due times of a request with those of the stored events that have its ids, as Leat does.
+ *
+ * Returns nothing for a retry. A timer that waits cannot be `moved`. Once it has `fired`, a late retry that computes
+ * its time again looks exactly like the next timer of a series, so that only causes a warning.
+ */
+export function otherDueTime(
   sent: readonly StoredDueTime[],
   stored: readonly StoredTimer[],
   nowMs: number,
-): string | undefined {
-  for (const [index, event] of stored.entries()) {
-    const newMs = sent[index]?.due_at;
-    if (isSameTimer(newMs, event, roundedUp(nowMs))) continue;
-    return (
-      `the stored due time is ${describeDueTime(event.due_at)}, and the new one is ${describeDueTime(newMs)}. ` +
-      "The stored time stays. Another timer, such as the next one of a series, needs an id of its own"
-    );
-  }
-  return undefined;
+): OtherDueTime | undefined {
+  const differences = stored.flatMap(
+    (event, index) => differenceOf(sent[index]?.due_at, event, roundedUp(nowMs)) ?? [],
+  );
+  return differences.find(({ kind }) => kind === "moved") ?? differences[0];
 }
 
-function isSameTimer(newMs: number | undefined, stored: StoredTimer, nowMs: number): boolean {
+function differenceOf(newMs: number | undefined, stored: StoredTimer, nowMs: number): OtherDueTime | undefined {
   const storedMs = stored.due_at;
-  if (newMs === storedMs) return true;
-  if (newMs === undefined || storedMs === undefined) return false;
-  const hasFired = storedMs <= nowMs;
+  if (newMs === storedMs) return undefined;
+  const fact = `the stored due time is ${describeDueTime(storedMs)}, and the new one is ${describeDueTime(newMs)}`;
+  if (storedMs !== undefined && storedMs <= nowMs) {
+    return { kind: "fired", text: `${fact}. The stored timer has fired, and another one needs an id of its own` };
+  }
   // A retry that computes `now + 1 h` again is later by at most the age of the stored event.
   const ageMs = Math.max(0, roundedUp(nowMs - stored.timestamp));
-  const shiftMs = newMs - storedMs;
-  return !hasFired && -RETRY_SLACK_MS <= shiftMs && shiftMs <= ageMs + RETRY_SLACK_MS;
+  const shiftMs = newMs === undefined || storedMs === undefined ? Infinity : newMs - storedMs;
+  if (-RETRY_SLACK_MS <= shiftMs && shiftMs <= ageMs + RETRY_SLACK_MS) return undefined;
+  return { kind: "moved", text: `${fact}. To move a timer, use a new id` };
 }
 
 export function describeDueTime(timeMs: number | undefined): string {

@@ -2,10 +2,9 @@
 
 import { isBuiltIn } from "../common/built-ins.js";
 import type { EraseOptions, Erasure, Query } from "../common/types.js";
-import { checkArray, checkOptions, LeatError } from "../errors.js";
+import { checkArray, LeatError } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Client } from "./client.js";
-import { FEED_NAME } from "./feed.js";
 import type { Declarations } from "./stored-form.js";
 
 /** The code of an answer after which the erasure has not advanced. */
@@ -23,27 +22,11 @@ type Answer = {
 };
 
 export async function erase(client: Client, query: Query, options: EraseOptions): Promise<Erasure> {
-  const erasure = await send(client, query, options);
-  if (options.dryRun) return erasure;
-  const { stream } = client.options;
-  // The erasure has succeeded, so a failure of this request must not fail the call.
-  const isFeed = await client.reader.isFeed({ signal: options.signal, isSingleAttempt: true }).catch(() => undefined);
-  if (isFeed ?? stream === FEED_NAME) {
-    console.warn(
-      `${JSON.stringify(stream)} is a feed, so erase removes only its copies, and their streams keep the data. ` +
-        "Call forStream(name).erase, which also reaches the feed, and its views at their next read.",
-    );
-  }
-  return erasure;
-}
-
-async function send(client: Client, query: Query, options: EraseOptions): Promise<Erasure> {
   const { connection, declarations } = client;
   checkArray(query, "The query of an erasure");
-  // A misspelt `dryRun` would erase.
-  checkOptions("erase", options, ["dryRun", "confirmAll", "signal"]);
-  const { dryRun, confirmAll, signal } = options;
-  const body = JSON.stringify({ query: declarations.expand(query), dry_run: dryRun, confirm_all: confirmAll });
+  const { dryRun, confirmAll, copiesOnly, signal } = options;
+  const flags = { dry_run: dryRun, confirm_all: confirmAll, copies_only: copiesOnly };
+  const body = JSON.stringify({ query: declarations.expand(query), ...flags });
   const request = {
     path: `${client.path}/erase`,
     parameters: { basin: client.options.basin },

@@ -11,6 +11,8 @@ import { FEED_NAME } from "./feed.js";
 import type { Page } from "./pages.js";
 import { BUILT_IN_RETENTION_SECS, FOREVER, isReadable } from "./setup.js";
 
+const TAKEN = "resource_already_exists";
+
 type Retention = { retention_policy?: { age?: number } | null };
 type Feed = Retention & { name: string; history: boolean; bodies: boolean; state: "enabling" | "active" | "removing" };
 type Basin = { create_stream_on_append?: boolean; default_stream_config?: Retention | null };
@@ -29,16 +31,13 @@ export class FeedSetup {
   async run(): Promise<void> {
     try {
       const feed = await this.#ensureFeed();
-      if (!feed) return;
       this.#checkFeed(feed);
       const basin = await this.#call<Basin>({ path: this.#basinPath }).catch(ignoring("permission_denied"));
       if (basin) this.#checkBasin(basin);
       await this.#ensureIndex();
     } catch (error) {
-      // A token that may not see the settings of streams learns only now that the name is taken.
-      if (hasCode(error, "resource_already_exists")) return this.#warnAboutStream();
       if (!(error instanceof LeatError) || error.code !== "permission_denied") throw error;
-      if (!error.message.includes("`--read-only`")) return this.#warnUnlessFeedExists(error);
+      if (error.reason !== "read_only") return this.#warnUnlessFeedExists(error);
       if (!(await isReadable(this.#client))) throw error;
     }
   }
@@ -50,8 +49,8 @@ export class FeedSetup {
     this.#warn(`${fact} If it is missing, call setUp with a token that may. ${refusal.message}`);
   }
 
-  /** Returns nothing if another feed or an ordinary stream is in the way. */
-  async #ensureFeed(): Promise<Feed | void> {
+  /** Throws if another feed or an ordinary stream is in the way. */
+  async #ensureFeed(): Promise<Feed> {
     let feed = await this.#findFeed().catch((error: unknown) => {
       if (!hasCode(error, "basin_not_found")) throw error;
       return this.#createBasin();
@@ -59,18 +58,18 @@ export class FeedSetup {
     if (!feed && (await this.#streamExists())) {
       // Another process may just have enabled the feed.
       feed = await this.#findFeed();
-      if (!feed) return this.#warnAboutStream();
+      if (!feed) throw this.#ordinaryStream();
     }
     if (!feed || feed.state === "removing") return this.#putFeed({ history: true, ...FOREVER });
     if (feed.name === FEED_NAME) return feed.state === "active" ? feed : this.#putFeed({});
     const fact = `The feed of the basin ${this.#basinName} is named ${JSON.stringify(feed.name)}`;
-    this.#warn(`${fact}, so setUp has not created "${FEED_NAME}". Open that name instead.`);
+    throw new LeatError(TAKEN, `${fact}, so setUp has not created "${FEED_NAME}". Open that name instead.`);
   }
 
   async #createBasin(): Promise<void> {
     const config = { create_stream_on_append: true, default_stream_config: FOREVER };
     const body = JSON.stringify({ basin: this.#client.options.basin, config });
-    await this.#call({ path: "basins", body }).catch(ignoring("resource_already_exists"));
+    await this.#call({ path: "basins", body }).catch(ignoring(TAKEN));
   }
 
   #findFeed(): Promise<Feed | undefined> {
@@ -78,9 +77,14 @@ export class FeedSetup {
   }
 
   /** Omitted settings keep their values. */
-  #putFeed(settings: object): Promise<Feed> {
+  async #putFeed(settings: object): Promise<Feed> {
     const body = JSON.stringify(settings);
-    return this.#call({ method: "PUT", path: `${this.#basinPath}/feed`, body, expects: "state" });
+    try {
+      return await this.#call({ method: "PUT", path: `${this.#basinPath}/feed`, body, expects: "state" });
+    } catch (error) {
+      // A token that may not see the settings of streams learns only now that the name is taken.
+      throw hasCode(error, TAKEN) ? this.#ordinaryStream() : error;
+    }
   }
 
   async #streamExists(): Promise<boolean> {
@@ -134,10 +138,10 @@ export class FeedSetup {
     this.#warn(`New streams of the basin ${this.#basinName} delete events after ${age} seconds: ${remedy}`);
   }
 
-  #warnAboutStream(): void {
+  #ordinaryStream(): LeatError {
     const fact = `"${FEED_NAME}" is an ordinary stream in the basin ${this.#basinName}`;
     const remedy = "To get the events of all streams, delete that stream, and call setUp again.";
-    this.#warn(`${fact}, so setUp has not enabled the feed. ${remedy}`);
+    return new LeatError(TAKEN, `${fact}, so setUp has not enabled the feed. ${remedy}`);
   }
 
   #warn(message: string): void {

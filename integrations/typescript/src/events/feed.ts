@@ -4,7 +4,6 @@
 // original's time and position are in the metadata. See "Feeds" in docs/design/clients.md.
 
 import type { NewEvent } from "../common/types.js";
-import type { Warnings } from "../common/warnings.js";
 import { LeatError } from "../errors.js";
 import type { Found } from "./found.js";
 
@@ -40,12 +39,21 @@ export function withoutFeedKeys(event: NewEvent): NewEvent {
   return kept.length === given.length ? event : { ...event, metadata: Object.fromEntries(kept) };
 }
 
-/** It only warns, because the user's code may need no data, or may fetch it. */
-export function warnAboutReference(warnings: Warnings, { stream, metadata, erased, position }: Found): void {
-  if (stream === undefined || erased || metadata?.["leat-type"] !== "reference") return;
-  const fact = `The event at position ${position} of the feed is only a reference, without data`;
-  const cause = "because it is too large or encrypted, or the feed has no bodies.";
-  warnings.once("reference", `${fact}, ${cause} Read it at its streamPosition with forStream(event.stream).`);
+/** Whether the feed has only a reference to an event, without its data. */
+export function isReference({ stream, metadata, erased, lost }: Found): boolean {
+  return stream !== undefined && !erased && !lost && metadata?.["leat-type"] === "reference";
+}
+
+/** Makes each access to the data of a reference fail. Code that needs only types and tags can do with it. */
+export function withUnreadableData(reference: Found): Found {
+  const { position } = reference;
+  const get = () => {
+    const fact = `The feed has only a reference to the event at position ${position}, without its data`;
+    const cause = 'because the record is encrypted or too large, or the feed has "bodies": false.';
+    const remedy = "Read it at its streamPosition with forStream(event.stream).";
+    throw new LeatError("bad_event", `${fact}, ${cause} ${remedy}`, { position });
+  };
+  return Object.defineProperties({ ...reference }, { data: { enumerable: true, get }, data_base64: { get } });
 }
 
 /** A basin that creates streams on append shows a missing stream as empty, which would hide a missing feed. */

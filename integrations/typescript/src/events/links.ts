@@ -1,7 +1,7 @@
 // Asks Leat for a link that reads only the events of a query.
 
 import type { Link, LinkOptions, Query } from "../common/types.js";
-import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, LeatError } from "../errors.js";
+import { checkArray, checkOptions, checkWholeNumber, LeatError } from "../errors.js";
 import type { Client } from "./client.js";
 import { matchesWholeStream, queryOfLink } from "./queries.js";
 
@@ -22,7 +22,7 @@ export async function createLink(client: Client, query: Query, options: LinkOpti
   const answer = await connection
     .call<{ link: string; expires_at: string }>({ path: "links", body, expects: "link", signal: options.signal })
     .catch((error: unknown) => {
-      throw explainOldRelease(declarations.explainDenial(error, query), "query", "limit a link to a query");
+      throw declarations.explainDenial(error, query);
     });
   const { link, expires_at } = answer.body;
   if (!queryOfLink(link)) {

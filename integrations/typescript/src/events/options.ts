@@ -2,24 +2,19 @@
 
 import type { AppendOptions, Condition, Options, RangeOptions } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
-import { checkArray, checkWholeNumber, isOptions } from "../errors.js";
+import { checkArray, checkOptions, checkWholeNumber, isOptions } from "../errors.js";
 import { withoutCopiedTag } from "./command-tag.js";
 
 const PAST = ["after", "before", "fromTime", "until", "asOf"];
-/** A link from the client for Python has these further fields. */
-const FIELDS_OF_PYTHON = ["expires_at", "events_url"];
+/** A link can be passed as the options of a client, and has these further fields. The last two come from Python. */
+const LINK_FIELDS = ["expiresAt", "expires_at", "events_url"];
+const CLIENT_OPTIONS = [
+  ...["url", "basin", "stream", "accessToken", "link", "start", "renewLink", "events", "metadata"],
+  ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch", "whileHidden"],
+];
 const INTERVAL_MS_MAX = 86_400_000;
 
-/**
- * The options of the methods that only warn about others, because their earlier releases have ignored those. A link
- * has `expiresAt` among its options.
- */
-const KNOWN = {
-  EventStream: [
-    ...["url", "basin", "stream", "accessToken", "link", "expiresAt", "start", "renewLink", "events", "metadata"],
-    ...["timeoutMs", "codeVersion", "extraReads", "erased", "lost", "undeclared", "fetch", "whileHidden"],
-  ],
-  setUp: [],
+const CALL_OPTIONS = {
   read: [...PAST, "limit", "backwards", "signal"],
   readBackwards: [...PAST, "limit", "signal"],
   last: [...PAST, "signal"],
@@ -30,33 +25,22 @@ const KNOWN = {
   append: ["failIfEventsMatch", "after", "signal"],
   decide: ["commandId", "commandName", "input", "inputKey", "signal"],
   unsubscribe: ["signal"],
-  close: [],
 } satisfies Record<string, string[]>;
 
-export type LenientMethod = keyof typeof KNOWN;
-
-export function warnAboutUnknown(warnings: Warnings, method: LenientMethod, options: object | undefined): void {
-  const known: string[] = KNOWN[method];
-  // `close` can be a listener, which gets any argument.
-  if (known.length > 0 && method !== "EventStream") checkNotBare(warnings, method, options ?? {});
-  if (known.includes("asOf")) warnAboutUnits(warnings, options ?? {});
-  for (const name of Object.keys(options ?? {})) {
-    if (known.includes(name) || (method === "EventStream" && FIELDS_OF_PYTHON.includes(name))) continue;
-    const list = known.length > 0 ? `only ${new Intl.ListFormat("en-GB").format(known)}` : "none";
-    warnings.once(
-      `option ${name} of ${method}`,
-      `${method} ignores the option ${JSON.stringify(name)}. It has ${list}.`,
-    );
-  }
+export function checkCallOptions(
+  client: { warnings: Warnings },
+  method: keyof typeof CALL_OPTIONS,
+  options: object,
+): void {
+  const known: string[] = CALL_OPTIONS[method];
+  checkNotBare(method, options, known);
+  checkOptions(method, options, known);
+  if (known.includes("asOf")) warnAboutUnits(client.warnings, options);
 }
 
 /** Notices the value of an option in the place of all options, as in `state(model, date)`. */
-function checkNotBare(warnings: Warnings, method: LenientMethod, options: object): void {
-  const known: string[] = KNOWN[method];
-  if (options instanceof AbortSignal) {
-    warnings.once(`signal of ${method}`, `${method} ignores a signal in the place of its options. Pass { signal }.`);
-  }
-  const isCursor = Object.keys(options).sort().join() === "history,position";
+function checkNotBare(method: string, options: object, known: readonly string[]): void {
+  const isCursor = isOptions(options) && Object.keys(options).sort().join() === "history,position";
   if (isOptions(options) && !isCursor) return;
   const likely = isCursor ? ["after", "asOf"] : ["asOf"];
   const example = likely.find((name) => known.includes(name)) ?? known[0];
@@ -96,10 +80,11 @@ export function checkClientOptions(options: Options<"deliver">): void {
   if (!["error", "skip"].includes(lost)) {
     throw new TypeError(`lost must be "error" or "skip", but is ${JSON.stringify(lost)}.`);
   }
-  // A mere warning would leave the hashes of personal data without a key.
   if ("inputKey" in options) {
     throw new TypeError("inputKey is no option of a client. Pass it to decide, with the input.");
   }
+  const fields = Object.entries(options).filter(([name]) => !LINK_FIELDS.includes(name));
+  checkOptions("EventStream", Object.fromEntries(fields), CLIENT_OPTIONS);
   if (typeof codeVersion !== "string") {
     throw new TypeError(`codeVersion must be a string, but is ${JSON.stringify(codeVersion)}.`);
   }

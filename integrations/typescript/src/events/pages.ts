@@ -5,12 +5,13 @@
 // and each page must continue that cursor. Otherwise the read fails with `events_gone`, `other_history` or
 // `beyond_end`. Erased and lost events fail it too, unless the user has chosen otherwise.
 //
-// To save round trips, the first pages of several reads can share one request. If the server or a gateway refuses that,
-// each read is sent alone.
+// To save round trips, the first pages of several reads can share one request. If a gateway refuses that, each
+// read is sent alone.
 
 import type { AnyEvent, Cursor, Options, Query, RangeOptions } from "../common/types.js";
-import type { Warnings } from "../common/warnings.js";
-import { checkWholeNumber, isUnknownField, LeatError } from "../errors.js";
+import { hasWarning } from "../common/warnings.js";
+import type { Warned, Warnings } from "../common/warnings.js";
+import { checkWholeNumber, LeatError } from "../errors.js";
 import { isAbort, isTemporary, namespaceOf, PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Answer, Connection, Limits, Request } from "../http/connection.js";
 import { ReadAhead } from "../http/read-ahead.js";
@@ -29,7 +30,7 @@ export const WAIT_SECS = 20;
 /** Gateways take URLs of about 8 KiB, which also have the name of the stream. */
 const URL_QUERY_BYTES_MAX = 6_000;
 const READS_PER_REQUEST_MAX = 8;
-/** Time for which reads are sent alone, after an earlier release or a gateway has refused several in one request. */
+/** Time for which reads are sent alone, after a gateway has refused several in one request. */
 const ALONE_MS = 600_000;
 /** How many requests a process may prefetch. It is low, because a new AWS account runs only ten functions at once. */
 const DEFAULT_EXTRA_READS = 3;
@@ -39,7 +40,7 @@ const REBUILT_FEED_POSITION_MIN = 2 ** 50;
 /** A batch with its erased and lost events. */
 export type FoundBatch<E extends AnyEvent = AnyEvent> = { events: Found<E>[]; cursor: Cursor };
 
-export type Page<E extends AnyEvent = AnyEvent> = {
+export type Page<E extends AnyEvent = AnyEvent> = Warned & {
   state?: { position: number; data: unknown };
   events: Found<E>[];
   head: number | null;
@@ -52,7 +53,6 @@ export type Page<E extends AnyEvent = AnyEvent> = {
   mark?: string;
   /** The ranges of positions in which events may have been erased after the mark `since`. */
   erased?: [first: number, last: number][];
-  warning?: string;
   /** Stands for the prefix that the token puts before the names of streams. */
   namespace?: string;
   /** The length of the answer that has brought the page. */
@@ -312,7 +312,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     if (!keepsMarks) {
       for (const event of page.events) this.#declarations.unmark(event);
     }
-    if (page.warning?.includes("`--read-only`")) {
+    if (hasWarning(page, "uncollected_changes")) {
       this.#warnings.once("uncollected changes", `Leat warns about ${this.#name}: ${page.warning}`);
     }
     page.namespace = namespaceOf(answer.headers);
@@ -345,9 +345,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   /** Gives a read that Leat has refused the error that `#checkContinues` has for the same cause. */
   #explain(error: unknown, cursor: Cursor): unknown {
     if (!(error instanceof LeatError)) return error;
-    // A history that Leat has never issued is `invalid`. In earlier releases, so is every other one.
-    const isOtherHistory = error.code === "invalid" && cursor.history !== null && error.message.includes("`history`");
-    if (isOtherHistory || error.code === "other_history") return this.otherHistory();
+    if (error.reason === "malformed_history" || error.code === "other_history") return this.otherHistory();
     if (error.code === "beyond_end") return this.#beyondEnd(cursor);
     if (error.code === "events_gone" && error.oldest !== undefined) {
       return this.#gapBefore(error.oldest, cursor.history);
@@ -359,10 +357,11 @@ export class Reader<E extends AnyEvent = AnyEvent> {
    * Fails if the page does not continue the cursor. Leat itself accepts a read from the start although the first events
    * are gone, and its earlier releases accept any position.
    */
-  #checkContinues({ head, oldest, history, warning }: Page<E>, cursor: Cursor): void {
+  #checkContinues(page: Page<E>, cursor: Cursor): void {
+    const { head, oldest, history } = page;
     const position = cursor.position ?? -1;
     if (position > (head ?? -1)) throw this.#beyondEnd(cursor);
-    if (oldest > position + 1) throw this.#gapBefore(oldest, history, warning);
+    if (oldest > position + 1) throw this.#gapBefore(oldest, history, page);
   }
 
   otherHistory(): LeatError {
@@ -377,13 +376,13 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return new LeatError("other_edition", `${fact} Repeat the call when that has ended, or raise timeoutMs.`);
   }
 
-  /** Builds the error for missing events before `oldest`. `warning` comes from the page that has shown the gap. */
-  eventsGone(oldest: number, remedy: string, warning?: string): LeatError {
-    return new LeatError("events_gone", `${this.#causeOfGap(oldest, warning)}. ${remedy}`, { oldest });
+  /** Builds the error for missing events before `oldest`. `page` is the one that has shown the gap. */
+  eventsGone(oldest: number, remedy: string, page: Warned = {}): LeatError {
+    return new LeatError("events_gone", `${this.#causeOfGap(oldest, page)}. ${remedy}`, { oldest });
   }
 
-  #causeOfGap(oldest: number, warning: string | undefined): string {
-    if (warning?.includes("--accept-feed")) return `Leat warns about ${this.#name}: ${warning}`;
+  #causeOfGap(oldest: number, page: Warned): string {
+    if (hasWarning(page, "incomplete_feed")) return `Leat warns about ${this.#name}: ${page.warning}`;
     if (oldest < REBUILT_FEED_POSITION_MIN) {
       return `The first ${oldest} events of ${this.#name} have expired or were trimmed`;
     }
@@ -398,9 +397,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return new LeatError("beyond_end", `Position ${position} is beyond the end of ${this.#name}.`);
   }
 
-  #gapBefore(oldest: number, history: string | null, warning?: string): LeatError {
+  #gapBefore(oldest: number, history: string | null, page?: Warned): LeatError {
     const cursor = JSON.stringify({ position: oldest - 1, history });
-    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`, warning);
+    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`, page);
   }
 
   /** Throws for an event without its content, unless the user wants it delivered or skipped. */
@@ -419,10 +418,9 @@ export class Reader<E extends AnyEvent = AnyEvent> {
   }
 }
 
-/** Whether an earlier release or a gateway refuses the kind of request, whatever its reads are. */
+/** Whether a gateway refuses the kind of request, whatever its reads are. */
 function refusesSeveralReads(error: LeatError): boolean {
-  const lacksRoute = ["gateway", "not_found", "redirect"].includes(error.code) && !isTemporary(error);
-  return lacksRoute || isUnknownField(error, "reads");
+  return ["gateway", "not_found", "redirect"].includes(error.code) && !isTemporary(error);
 }
 
 function* batchesOf<E extends AnyEvent>({ events, head, history }: Page<E>): Generator<FoundBatch<E>, void> {

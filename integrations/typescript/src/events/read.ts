@@ -1,7 +1,7 @@
 // Reads events for the user: forwards, backwards, in batches, and as of the past.
 
 import type { AsOf, CatchUpOptions, Cursor, Query, RangeOptions } from "../common/types.js";
-import { checkWholeNumber, explainOldRelease, LeatError } from "../errors.js";
+import { checkWholeNumber, LeatError } from "../errors.js";
 import { PAGE_EVENTS_MAX } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { hasCopiedTag, itemForRead } from "./command-tag.js";
@@ -70,9 +70,7 @@ export class Reads {
     const before = cursor && (cursor.position ?? -1) + 1;
     const start = { ...START, history: cursor?.history ?? null };
     const probe = { before, until, backwards: true, limit: 1, mayBeginLate: true, signal } as const;
-    const { head, history } = await reader.page(query, start, probe).catch((error: unknown) => {
-      throw explainOldRelease(error, "until", "read as of a time", "0.1.6");
-    });
+    const { head, history } = await reader.page(query, start, probe);
     if (!cursor) return { position: head, history };
     if ((cursor.position ?? -1) <= (head ?? -1)) return { position: cursor.position, history };
     const fact = `asOf is the position ${cursor.position}, which is beyond the end of ${JSON.stringify(stream)}.`;
@@ -115,9 +113,7 @@ export class Reads {
     const cursor = checkCursor(after);
     if (fromTime === undefined) return { after: cursor };
     const timeMs = timeOf("fromTime", fromTime);
-    return this.#client.reader.rangeFrom(query, cursor, timeMs, signal).catch((error: unknown) => {
-      throw explainOldRelease(error, "from_time", "read from a time", "0.1.12");
-    });
+    return this.#client.reader.rangeFrom(query, cursor, timeMs, signal);
   }
 }
 

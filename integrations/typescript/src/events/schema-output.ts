@@ -50,6 +50,13 @@ export function varies(type: EventType, data: unknown): boolean {
   return shifted !== undefined && shifted !== first;
 }
 
+/** Describes the fields of JSON at all depths. A schema fills in the same defaults for all data of one form. */
+export function formOf(data: unknown): string {
+  if (typeof data !== "object" || data === null) return data === null ? "null" : typeof data;
+  if (Array.isArray(data)) return `[${[...new Set(data.map(formOf))].sort()}]`;
+  return `{${Object.entries(data).map(([name, value]) => `${name}:${formOf(value)}`)}}`;
+}
+
 /** An output that contains itself has no text. */
 function textOf(output: unknown): string | undefined {
   try {

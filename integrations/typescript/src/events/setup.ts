@@ -1,5 +1,6 @@
 // Creates a stream and its basin, and warns about its retention.
 
+import { hasWarning } from "../common/warnings.js";
 import { hasCode } from "../errors.js";
 import type { Client } from "./client.js";
 import { FEED_NAME } from "./feed.js";
@@ -57,13 +58,13 @@ export async function isReadable(client: Client): Promise<boolean> {
 }
 
 /**
- * Whether the stream is empty, on a Leat that has warnings. Its first event then makes the retention infinite, unless
- * somebody has chosen it. In that case, the answer to that append has the warning.
+ * Whether the stream is empty. Its first event then makes the retention infinite, unless somebody
+ * has chosen it. In that case, the answer to that append has the warning.
  */
 async function awaitsFirstEvent(client: Client): Promise<boolean> {
   // A token that sets streams up need not be allowed to read them.
   const page = await firstPage(client).catch(() => undefined);
-  return page?.head === null && page.warning !== undefined;
+  return page?.head === null && hasWarning(page, "events_expire");
 }
 
 async function firstPage({ connection, options, path }: Client): Promise<Page> {

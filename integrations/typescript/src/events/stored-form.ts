@@ -18,26 +18,26 @@ import { presumedTag, unmark, withClearLastTag } from "./command-tag.js";
 import { canonicalData, checkData, checkFields, checkResult, copyOf, isPlainData } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
 import { withDueAt, withStoredDueTime } from "./due-time.js";
-import { withOrigin } from "./feed.js";
+import { isReference, withOrigin, withUnreadableData } from "./feed.js";
 import { isBare } from "./found.js";
 import type { Found } from "./found.js";
 import { itemsOf } from "./queries.js";
 import { hashSchema } from "./schema-hash.js";
-import { parse, varies } from "./schema-output.js";
+import { formOf, parse, varies } from "./schema-output.js";
 
 /** The key of the metadata that has the version of an event, unless that is 1. */
 export const VERSION_KEY = "client-event-version";
 
 const TESTED_FORMS_MAX = 1_000;
 
-/** The declarations of one client. Types without one pass as they are, unless the option `undeclared` forbids it. */
+/** The declarations of one client. The option `undeclared` says whether types without one are an error. */
 export class Declarations {
   readonly #types: readonly EventType[];
   /** Finds a type by its name in the code, or by any of its stored names. */
   readonly #byName = new Map<string, EventType>();
   readonly #warnings: Warnings;
-  readonly #undeclared: "error" | "warn" | "deliver";
-  /** The types and fields of the stored events that were tested for a varying output. */
+  readonly #undeclared: "error" | "deliver";
+  /** The types and fields of the stored events whose output was found not to vary. */
   readonly #testedForms = new Set<string>();
 
   constructor(
@@ -52,7 +52,7 @@ export class Declarations {
       throw new TypeError(`undeclared must be "error" or "deliver", but is ${JSON.stringify(undeclared)}.`);
     }
     if (undeclared === "error" && !events) throw new TypeError('undeclared: "error" needs the option events.');
-    this.#undeclared = undeclared ?? (events ? "warn" : "deliver");
+    this.#undeclared = undeclared ?? (events ? "error" : "deliver");
     this.#types = events?.declared.toSorted((one, other) => (one.name < other.name ? -1 : 1)) ?? [];
     this.#warnings = warnings;
     for (const type of this.#types) {
@@ -109,7 +109,10 @@ export class Declarations {
     if (!type && this.#undeclared !== "error") return withStoredDueTime(event);
     const refusal = (fault: string) =>
       new TypeError(`The new event ${JSON.stringify(event.type)} ${fault}, so nothing was stored.`);
-    if (!type) throw refusal("has a type that the option events does not declare");
+    if (!type) {
+      const { message } = refusal("has a type that the option events does not declare");
+      throw new TypeError(`${message} Declare it, or give the client the option undeclared: "deliver".`);
+    }
     if (event.type !== type.name) throw refusal(`must have its name in the code, ${JSON.stringify(type.name)}`);
     if (type.schema && event.data_base64 !== undefined) throw refusal("has data_base64, which no schema can check");
     // The schema gets what readers will get, and may change it.
@@ -166,6 +169,12 @@ export class Declarations {
     if (parsed.value !== undefined) event.data = parsed.value;
     else delete event.data;
     return event;
+  }
+
+  /** Returns a stored event for a model, view or reaction, whose code fails if it reads the data of a reference. */
+  decodeForApply(found: Found): Found {
+    const event = this.decode(found);
+    return isReference(found) ? withUnreadableData(event) : event;
   }
 
   /**
@@ -225,27 +234,21 @@ export class Declarations {
     notePresumedTag(stored);
     if (this.#undeclared === "deliver" || !stored.type) return stored;
     const fact = `${titleOf(stored)} has a type that this release does not declare.`;
-    if (this.#undeclared === "error") {
-      const remedy = "Deploy a release that declares it.";
-      throw new LeatError("unknown_version", `${fact} ${remedy}`, { position: stored.position });
-    }
-    const remedy = 'To stop at such events, pass undeclared: "error". If your code expects them, pass "deliver".';
-    this.#warnings.once("undeclared type", `${fact} Your code gets it unchecked. ${remedy}`);
-    return stored;
+    const remedy = 'Deploy a release that declares it. If your code expects such events, pass undeclared: "deliver".';
+    throw new LeatError("unknown_version", `${fact} ${remedy}`, { position: stored.position });
   }
 
-  /**
-   * Warns if the schema gives a stored event a random value or the current time. That is no error, because the event is
-   * stored already, and its other fields are right.
-   */
+  /** Throws if the schema gives a stored event a random value or the current time, as for a field that it lacks. */
   #checkOutput(type: EventType, stored: Found, data: unknown): void {
-    if (!type.schema || this.#testedForms.size >= TESTED_FORMS_MAX) return;
-    const form = `${type.name} ${data && typeof data === "object" ? Object.keys(data) : typeof data}`;
+    if (!type.schema) return;
+    const form = `${type.name} ${formOf(data)}`;
     if (this.#testedForms.has(form)) return;
+    if (varies(type, data)) {
+      const fact = "gets a random value or the time from its schema, so each read would get another.";
+      throw badEvent(stored, `${fact} Make that field optional, or give it a constant default`);
+    }
+    if (this.#testedForms.size >= TESTED_FORMS_MAX) this.#testedForms.clear();
     this.#testedForms.add(form);
-    if (!varies(type, data)) return;
-    const fact = `${titleOf(stored)} gets a random value or the time from its schema, so each read gets another.`;
-    this.#warnings.once(`output of ${type.name}`, `${fact} Make that field optional, or give it a constant default.`);
   }
 
   /**

@@ -223,8 +223,8 @@ export class Connection {
         `The answer of ${source} is incomplete, or not from Leat: ${describeBody(text, headers)}`,
       );
     }
-    const { code = "gateway", message = describeBody(text, headers), position, index, oldest } = answer ?? {};
-    const details = { status, position, index, oldest, namespace: namespaceOf(headers) };
+    const { code = "gateway", message = describeBody(text, headers), position, index, oldest, reason } = answer ?? {};
+    const details = { status, position, index, oldest, reason, namespace: namespaceOf(headers) };
     throw new LeatError(code, `Leat at ${source} has answered ${status}: ${message}`, details);
   }
 
@@ -331,7 +331,14 @@ function withoutQuery(url: string): string {
   return url.replace(/\?.*/s, "");
 }
 
-type ErrorBody = { code?: string; message?: string; position?: number; index?: number; oldest?: number };
+type ErrorBody = {
+  code?: string;
+  message?: string;
+  position?: number;
+  index?: number;
+  oldest?: number;
+  reason?: string;
+};
 
 function parseObject(text: string): ErrorBody | null {
   try {

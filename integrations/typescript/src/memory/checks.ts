@@ -28,10 +28,10 @@ export class Refusal extends Error {
   readonly status: number;
   readonly body: object;
 
-  constructor(status: number, code: string, message: string, numbers: Record<string, number> = {}) {
+  constructor(status: number, code: string, message: string, fields: Record<string, number | string> = {}) {
     super(message);
     this.status = status;
-    this.body = { code, message, ...numbers };
+    this.body = { code, message, ...fields };
   }
 }
 

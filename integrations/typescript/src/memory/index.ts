@@ -153,7 +153,7 @@ export class MemoryStore {
     for (let calls = 0; calls < CALLS_MAX; calls++) {
       const times = subscriptions().map(({ nextCallMs }) => nextCallMs);
       const callMs = Math.min(...times);
-      if (callMs > this.#clock.nowMs) return;
+      if (callMs > this.#clock.nowMs) return checkNoneHasStopped(subscriptions());
       // A reaction that repeats itself with a delay ends when it reaches the present.
       if (callMs > latestMs && callMs <= presentMs) calls = 0;
       latestMs = callMs;
@@ -189,6 +189,12 @@ export class MemoryStore {
 }
 
 shareClass("MemoryStore", MemoryStore);
+
+/** Leat shows this in the status of the subscription, at which no test would look. */
+function checkNoneHasStopped(subscriptions: readonly Subscription[]): void {
+  const stopped = subscriptions.find(({ stop }) => stop !== undefined);
+  if (stopped) throw new Error(stopped.stop);
+}
 
 /** Reads an answer as Leat does. A header counts only if it names an event of the call. */
 function outcomeOf({ ok, status, headers }: Response, { positions, nextPosition }: Call): Outcome {

@@ -3,7 +3,8 @@
 import { isSameEvent } from "../commands/repeats.js";
 import { utf8 } from "../common/bytes.js";
 import type { Query } from "../common/types.js";
-import { dueTimeWarning } from "../events/due-time.js";
+import type { Warned } from "../common/warnings.js";
+import { otherDueTime } from "../events/due-time.js";
 import type { Page } from "../events/pages.js";
 import { matchesEverything, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
@@ -22,7 +23,7 @@ const LARGE_PAGE_BYTES_MAX = 4 << 20;
 export type Stored = Event & { position: number; timestamp: number; erased?: true; stream?: string };
 /** `copy` is the event's entry in the feed, and there `origin` is the metadata that the feed has added. */
 export type Entry = { event: Stored; bytes: number; arrivalMs: number; copy?: Entry; origin?: Record<string, string> };
-export type Receipt = { first: number; last: number; isRepeat: boolean; warning?: string };
+export type Receipt = Warned & { first: number; last: number; isRepeat: boolean };
 
 export type Read = {
   query: Query;
@@ -191,10 +192,17 @@ export class Log {
   }
 
   erase(body: unknown): object {
-    const given = fieldsOf(body, { query: "list", dry_run: "flag", confirm_all: "flag" });
+    const given = fieldsOf(body, { query: "list", dry_run: "flag", confirm_all: "flag", copies_only: "flag" });
     if (!given.query) throw invalid("an erasure in memory needs a `query`");
     const query = parseQuery(given.query);
     this.checkQuery(query);
+    if (this.isFeed && !given.copies_only) {
+      const remedy = 'erase the events in their streams, or add `"copies_only":true`';
+      throw invalid(
+        `this stream is a feed, so an erasure removes only its copies, and the streams keep the data: ${remedy}`,
+      );
+    }
+    if (!this.isFeed && given.copies_only) throw invalid("this stream holds no copies: leave `copies_only` out");
     if (matchesEverything(query) && !given.confirm_all && !given.dry_run) {
       throw invalid('this query matches every event: to erase all of them, add `"confirm_all":true`');
     }
@@ -315,9 +323,12 @@ export class Log {
     if (!events.every(isStored)) {
       throw new Refusal(409, "id_in_use", explain("its append had other events"), { position });
     }
-    const difference = dueTimeWarning(events, stored, nowMs);
-    const warning = difference && explain(`another \`due_at\`: ${difference}`);
-    return { first: position, last: position + events.length - 1, isRepeat: true, warning };
+    const receipt = { first: position, last: position + events.length - 1, isRepeat: true };
+    const difference = otherDueTime(events, stored, nowMs);
+    if (!difference) return receipt;
+    const message = explain(`another \`due_at\`: ${difference.text}`);
+    if (difference.kind === "moved") throw new Refusal(409, "id_in_use", message, { position });
+    return { ...receipt, warning: message, warning_details: [{ code: "other_due_time", position }] };
   }
 
   #nextChange(waitMs: number, signal: AbortSignal | undefined): Promise<void> {
@@ -352,8 +363,9 @@ export function randomId(): string {
 }
 
 function checkedId(name: string, id: string): string {
-  if (!/^[\da-f]{16}$/.test(id)) throw invalid(`\`${name}\` must be the value from a page, got ${JSON.stringify(id)}`);
-  return id;
+  if (/^[\da-f]{16}$/.test(id)) return id;
+  const message = `\`${name}\` must be the value from a page, got ${JSON.stringify(id)}`;
+  throw name === "history" ? new Refusal(422, "invalid", message, { reason: "malformed_history" }) : invalid(message);
 }
 
 /** As in Leat, the order of items, types and tags is a part of the key. */

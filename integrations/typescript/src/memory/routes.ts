@@ -84,9 +84,7 @@ export class Routes {
         if (!this.#basin(name).hasFeed) throw new Refusal(404, "feed_not_found", `basin \`${name}\` has no feed`);
         return Response.json(FEED);
       case "PUT basins/*/feed":
-        if (!fieldsOf(body, { history: "flag", retention_policy: "any" }).history) {
-          throw invalid('a feed in memory needs `"history":true`');
-        }
+        checkFeed(body);
         this.#basin(name).enableFeed();
         return Response.json(FEED);
       case "POST streams":
@@ -185,6 +183,11 @@ export class Routes {
   #log(basin: string, name: string): Log {
     return this.#basin(basin).log(name);
   }
+}
+
+function checkFeed(body: unknown): void {
+  const { history, retention_policy } = fieldsOf(body, { history: "flag", retention_policy: "any" });
+  if (!history || !retention_policy) throw invalid('a feed in memory needs `"history":true` and a `retention_policy`');
 }
 
 function queryIn(parameters: URLSearchParams): Query {

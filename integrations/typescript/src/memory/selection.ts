@@ -1,18 +1,18 @@
 // Selects the events that an append with `skip_stored` stores, as `src/engine/events/selection.rs` does.
 
 import { isSameEvent } from "../commands/repeats.js";
-import { dueTimeWarning } from "../events/due-time.js";
+import type { Warned } from "../common/warnings.js";
+import { otherDueTime } from "../events/due-time.js";
 import { invalid, Refusal } from "./checks.js";
 import type { Event } from "./checks.js";
 
 type Placed = Event & { position: number; timestamp: number; erased?: true };
 
-export type Selection = {
+export type Selection = Warned & {
   /** The events to store, from the end of the stream on. */
   fresh: Event[];
   positions: number[];
   skipped: number[];
-  warning?: string;
 };
 
 /** Throws a `Refusal` if an event has no id, or differs from the earlier event with its id. */
@@ -23,7 +23,7 @@ export function selectNew(events: readonly Event[], stored: readonly Placed[], n
   const inRequest = new Map<string | undefined, Placed>();
   for (const [index, event] of events.entries()) {
     const first = inRequest.get(event.id) ?? { ...event, position: index, timestamp: nowMs };
-    if (!isSameEvent(event, first)) throw idInUse("an earlier event of this request", { index });
+    if (!isDuplicate(event, first, nowMs)) throw idInUse("an earlier event of this request", { index });
     inRequest.set(event.id, first);
   }
 
@@ -39,15 +39,22 @@ export function selectNew(events: readonly Event[], stored: readonly Placed[], n
       byId.set(event.id, { ...event, position, timestamp: nowMs });
       continue;
     }
-    if (!isSameEvent(event, earlier)) throw idInUse(`the event at position ${position}`, { index, position });
+    if (!isDuplicate(event, earlier, nowMs)) throw idInUse(`the event at position ${position}`, { index, position });
     selection.skipped.push(index);
-    const difference = dueTimeWarning([event], [earlier], nowMs);
-    selection.warning ??= difference && `event ${index} was skipped, but has another \`due_at\`: ${difference}`;
+    const difference = otherDueTime([event], [earlier], nowMs);
+    if (!difference || selection.warning) continue;
+    selection.warning = `event ${index} was skipped, but has another \`due_at\`: ${difference.text}`;
+    selection.warning_details = [{ code: "other_due_time", position, index }];
   }
   return selection;
 }
 
+function isDuplicate(event: Event, earlier: Placed, nowMs: number): boolean {
+  return isSameEvent(event, earlier) && otherDueTime([event], [earlier], nowMs)?.kind !== "moved";
+}
+
 function idInUse(earlier: string, numbers: { index: number; position?: number }): Refusal {
-  const fact = `event ${numbers.index} has the \`id\` of ${earlier}, but another type, other tags or other data`;
-  return new Refusal(409, "id_in_use", `${fact}, so nothing was stored`, numbers);
+  const fact = `event ${numbers.index} has the \`id\` of ${earlier}, but another type, other tags, other data`;
+  const message = `${fact} or another \`due_at\`, so nothing was stored: give it a new id, or leave it out`;
+  return new Refusal(409, "id_in_use", message, numbers);
 }

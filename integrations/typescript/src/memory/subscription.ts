@@ -2,6 +2,7 @@
 
 import { utf8 } from "../common/bytes.js";
 import type { Query } from "../common/types.js";
+import { describeDueTime } from "../events/due-time.js";
 import { Agenda } from "./agenda.js";
 import type { Item, When } from "./agenda.js";
 import { BATCH_EVENTS_MAX, checkRange, fieldsOf, invalid, malformed, parseQuery, required } from "./checks.js";
@@ -48,6 +49,8 @@ export class Subscription {
   readonly #log: Log;
   readonly #clock: Clock;
   readonly #agenda: Agenda;
+  /** Without `when`, it stops at a timer that is not yet due, if its query names that type. */
+  #hasChosenWhen: boolean;
   /** The calls that have failed since an event was done. */
   #failures = 0;
   /** The time of its creation, last change or last call. No call is dated earlier. */
@@ -61,6 +64,7 @@ export class Subscription {
     if (when !== "arrival" && when !== "due") throw malformed("`when` must be `arrival` or `due`");
     this.name = name;
     this.#basin = basin;
+    this.#hasChosenWhen = fields.when !== undefined;
     this.#fixed = { format, stream: required(stream, "stream"), query: parseQuery(query), group_by_tag, when };
     this.#log = logOf(this.#fixed.stream);
     this.#log.checkQuery(this.#fixed.query);
@@ -77,7 +81,10 @@ export class Subscription {
   }
 
   change(body: unknown): void {
-    const { query, ...changes } = fieldsOf(body, { ...CHANGEABLE, query: FIXED.query });
+    const { query, when, ...changes } = fieldsOf(body, { ...CHANGEABLE, query: FIXED.query, when: FIXED.when });
+    if (when !== undefined && (when !== "arrival" || this.#fixed.when !== "arrival")) {
+      throw invalid("`when` cannot be changed");
+    }
     const removed = Object.entries(body as object).flatMap(([field, value]) => (value === null ? [field] : []));
     const nextQuery = query || removed.includes("query") ? parseQuery(query) : undefined;
     if (nextQuery) this.#log.checkQuery(nextQuery);
@@ -94,6 +101,7 @@ export class Subscription {
       this.#fixed.query = nextQuery;
     }
     this.settings = settings;
+    this.#hasChosenWhen ||= when !== undefined;
     this.#activeMs = this.#clock.nowMs;
   }
 
@@ -104,6 +112,7 @@ export class Subscription {
       ...this.settings,
       stream: this.#log.isFeed ? null : this.#fixed.stream,
       headers: undefined,
+      stops_at_timers: this.#typesOfStop.length > 0 || undefined,
       position: this.#agenda.position,
       tail: this.#log.tail,
     };
@@ -113,14 +122,31 @@ export class Subscription {
   get nextCallMs(): number {
     const first = this.#agenda.items.find((item) => this.#matchOf(item));
     if (!first) return Infinity;
-    return Math.max(this.#dueMsOf(first), this.#failures > 0 ? this.#clock.nowMs : this.#activeMs);
+    return Math.max(
+      this.#dueMsOf(first),
+      this.#stopMsOf(first),
+      this.#failures > 0 ? this.#clock.nowMs : this.#activeMs,
+    );
+  }
+
+  /** Says why the subscription has stopped, if its next event is a timer for which it has not chosen `when`. */
+  get stop(): string | undefined {
+    const first = this.#dueAt(this.#clock.nowMs).find((item) => this.#matchOf(item));
+    if (!first || this.#stopMsOf(first) <= this.#clock.nowMs) return undefined;
+    const dueTime = describeDueTime(this.#stopMsOf(first));
+    const timer = `the timer at position ${first.position}, which is not due until ${dueTime}`;
+    const remedy =
+      'To get timers at their due times, subscribe with when: "due". To get them at once, pass when: "arrival".';
+    return `The subscription ${JSON.stringify(this.name)} has stopped at ${timer}. ${remedy}`;
   }
 
   /** Returns the call with the events that are due at `nextCallMs`. An event must be waiting. */
   beginCall(): Call {
     const { queue, batch_events = BATCH_EVENTS_MAX, batch_bytes = Infinity } = this.settings;
     this.#activeMs = this.nextCallMs;
-    const due = this.#dueAt(this.#activeMs).flatMap((item) => this.#matchOf(item) ?? []);
+    const items = this.#dueAt(this.#activeMs);
+    const end = items.findIndex((item) => this.#stopMsOf(item) > this.#activeMs);
+    const due = (end < 0 ? items : items.slice(0, end)).flatMap((item) => this.#matchOf(item) ?? []);
     const room = Math.min(batch_bytes, queue ? MESSAGE_BYTES_MAX : Infinity) - ENVELOPE_BYTES;
     const events: Stored[] = [];
     let bytes = 0;
@@ -151,6 +177,16 @@ export class Subscription {
 
   #matchOf({ position }: Item): Entry | undefined {
     return this.#log.matching(this.#fixed.query, position, position + 1)[0];
+  }
+
+  get #typesOfStop(): string[] {
+    return this.#hasChosenWhen ? [] : this.#fixed.query.flatMap(({ types = [] }) => types);
+  }
+
+  /** The time until which the subscription stops at an event, or 0. */
+  #stopMsOf(item: Item): number {
+    const event = this.#matchOf(item)?.event;
+    return event && this.#typesOfStop.includes(event.type) ? (event.due_at ?? 0) : 0;
   }
 
   #dueMsOf({ timeMs }: Item): number {

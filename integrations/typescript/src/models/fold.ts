@@ -16,7 +16,7 @@ export type Snapshot = {
   cursor: Cursor;
   /** Releases of Leat up to 0.1.3 send none. */
   edition: string | undefined;
-  /** Events since the state was last saved. */
+  /** Events since the state was last saved, or all of them if it never is. */
   unsaved: number;
 };
 
@@ -56,6 +56,10 @@ export class Fold {
     return this.#snapshot.cursor;
   }
 
+  get unsaved(): number {
+    return this.#snapshot.unsaved;
+  }
+
   get hasSeveralEditions(): boolean {
     return this.#hasSeveralEditions;
   }
@@ -84,7 +88,7 @@ export class Fold {
     for (const event of accepted) {
       const { position, type } = event;
       try {
-        this.#state = model.apply(this.#state, declarations.decode(event));
+        this.#state = model.apply(this.#state, declarations.decodeForApply(event));
       } catch (error) {
         noteFailure(error, { model: model.name, position, type });
         throw error;

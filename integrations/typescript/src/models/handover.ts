@@ -16,7 +16,16 @@ import type { Identity, Sample } from "./identity.js";
 const RENEWAL_MS_MAX = 5_000;
 
 /** What the models of both sides must have in common. */
-type Traits = { query: Query; initial: unknown; erased: string; lost: string; from: string; codeVersion: string };
+type Traits = {
+  query: Query;
+  initial: unknown;
+  erased: string;
+  lost: string;
+  from: string;
+  codeVersion: string;
+  /** It is missing for a model without one. */
+  version?: string;
+};
 
 /** The content of the field `start` of a link. The client for Python writes it, too, but without a sample. */
 type Start = Traits & {
@@ -104,9 +113,9 @@ function startFor({ connection, options, warnings, isChild }: Client, identity: 
     return undefined;
   }
   // A bundler changes the text of equal code, and equal text can use the constants of the deployment before.
-  if (own.codeVersion === "") {
+  if (!identity.isSaved) {
     const fact = `This page cannot tell whether its backend has the same code for the model ${JSON.stringify(name)}`;
-    warnings.once("no version of link", `${fact}, so it reads all its events. Give both clients the same codeVersion.`);
+    warnings.once("no version of link", `${fact}, so it reads all its events. Give the model a version.`);
     return undefined;
   }
   return start;
@@ -123,13 +132,14 @@ function checkDeclarations(identity: Identity, start: Start): void {
 }
 
 function traitsOf({ model, initialJson, erased }: Identity, options: Options<"deliver">): Traits {
-  const { query, from = "start" } = model;
+  const { query, from = "start", version } = model;
   const { lost = "error", codeVersion = "" } = options;
-  return { query, initial: JSON.parse(initialJson), erased, lost, from, codeVersion };
+  return { query, initial: JSON.parse(initialJson), erased, lost, from, codeVersion, version: version?.toString() };
 }
 
 function differingTrait(own: Traits, other: Traits): keyof Traits | undefined {
   if (canonicalQuery(own.query) !== canonicalQuery(other.query)) return "query";
+  if ((own.version ?? "") !== (other.version ?? "")) return "version";
   const traits = ["initial", "erased", "lost", "from", "codeVersion"] as const;
   return traits.find((trait) => JSON.stringify(own[trait], sortKeys) !== JSON.stringify(other[trait], sortKeys));
 }

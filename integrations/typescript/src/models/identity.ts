@@ -1,10 +1,14 @@
 // Tells the states of a model from those that other code has made.
+//
+// A hash of the model's functions cannot see the code that they call. Within a process that code stays the same, but
+// a deployment can correct it. So a state leaves the process only if the user vouches for it with a version. The hash
+// and the sample catch some of the changes for which the user has forgotten a new version.
 
 import { hash, hashCode } from "../common/code-hash.js";
 import type { Options, StoredEvent } from "../common/types.js";
 import { VERSION_KEY } from "../events/stored-form.js";
 import type { Declarations } from "../events/stored-form.js";
-import { isCapacity } from "./model.js";
+import { isCapacity, runsNoUserCode } from "./model.js";
 import type { AnyModel } from "./model.js";
 import { decodeState, encodeState } from "./state-json.js";
 
@@ -18,6 +22,8 @@ export type Identity = {
   model: AnyModel;
   declarations: Declarations;
   savedName: string;
+  /** Whether the state is saved in Leat, and other processes may begin with it. */
+  isSaved: boolean;
   /** Identifies the state among those of all streams of the basin. */
   key: string;
   initialJson: string;
@@ -41,16 +47,18 @@ export type Sample = {
 };
 
 export function identify(model: AnyModel, options: Options<"deliver">, declarations: Declarations): Identity {
-  const { name, query, apply, codec, from = "start" } = model;
+  const { name, version, query, apply, codec, from = "start" } = model;
   const { lost = "error", codeVersion = "" } = options;
   const erased = model.erased ?? defaultForErased(model, options);
   const initialJson = encodeState(model, model.initial, "copy");
   const code = [apply, codec?.encode, codec?.decode].map(hashCode);
   const { types, code: casts } = declarations.identityOf(query);
   const parts = [initialJson, code, types, casts, codeVersion, erased, lost, from];
+  if (version !== undefined) parts.push(String(version));
+  const isSaved = version !== undefined || codeVersion !== "" || runsNoUserCode(model);
   const savedName = `${name};${hash(JSON.stringify(parts))}`;
   const key = keyPrefixOf(options) + JSON.stringify([savedName, query]);
-  return { model, declarations, savedName, key, initialJson, erased };
+  return { model, declarations, savedName, isSaved, key, initialJson, erased };
 }
 
 /** Begins the keys of a stream's states and turns, which the clients of several streams keep in one place. */
@@ -104,7 +112,7 @@ function resultOf(identity: Identity, first: readonly string[], later: readonly 
   let state = decodeState(model, initialJson);
   const results = [first, ...later.map((event) => [event])].map((events) => {
     try {
-      for (const event of events) state = model.apply(state, declarations.decode(JSON.parse(event)));
+      for (const event of events) state = model.apply(state, declarations.decodeForApply(JSON.parse(event)));
       return encodeState(model, state);
     } catch {
       // A later event lacks those before it, and only the last state of a fold must be JSON.

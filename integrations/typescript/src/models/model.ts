@@ -1,6 +1,7 @@
 // Checks models, and defines that of a capacity.
 
 import { utf8 } from "../common/bytes.js";
+import { hashCode } from "../common/code-hash.js";
 import type { Fold, Query, QueryItem } from "../common/types.js";
 import { hasCopiedTag, withoutCopiedTag } from "../events/command-tag.js";
 import { isItem, isQuery, isSameItem, itemsOf } from "../events/queries.js";
@@ -9,6 +10,7 @@ import type { Declarations } from "../events/stored-form.js";
 /** Leat allows 512 bytes, and the client adds a hash to the name. */
 const NAME_BYTES_MAX = 480;
 const CAPACITY_NAME = "leat-used-units";
+const takeUnit = (left: number) => left - 1;
 
 export type AnyModel = Fold<unknown, string, unknown>;
 
@@ -38,7 +40,7 @@ export function capacity(one: QueryItem | number, other: QueryItem | number): Ca
     name: CAPACITY_NAME,
     query: [uses],
     initial: units,
-    apply: (left) => left - 1,
+    apply: takeUnit,
     counts: { uses, left: (left) => left },
     // The used units are saved, so a saved state stays right when the capacity changes.
     codec: { encode: (left) => units - left, decode },
@@ -47,6 +49,11 @@ export function capacity(one: QueryItem | number, other: QueryItem | number): Ca
 
 export function isCapacity({ name }: AnyModel): boolean {
   return name === CAPACITY_NAME;
+}
+
+/** Whether the model is a capacity, and not a copy of one with the user's own `apply`. */
+export function runsNoUserCode(model: AnyModel): boolean {
+  return isCapacity(model) && hashCode(model.apply) === hashCode(takeUnit);
 }
 
 export function isModel(value: unknown): boolean {
@@ -59,11 +66,14 @@ export function checkModel(value: unknown, what = "A model"): AnyModel {
     throw new TypeError(`${what} must be an object with name, query, initial and the function apply.`);
   }
   const model = value as AnyModel;
-  const { name, query, conflictsWith = query, counts, codec, erased, from } = model;
+  const { name, version, query, conflictsWith = query, counts, codec, erased, from } = model;
   if (typeof name !== "string" || name === "" || utf8(name).length > NAME_BYTES_MAX) {
     throw new TypeError(`The name of a model must have 1 to ${NAME_BYTES_MAX} bytes, but is ${JSON.stringify(name)}.`);
   }
   const invalid = (rule: string) => new TypeError(`In the model ${JSON.stringify(name)}, ${rule}.`);
+  if (version !== undefined && (typeof version === "string" ? version === "" : !Number.isFinite(version))) {
+    throw invalid("version must be a number, or a string that is not empty");
+  }
   if (!isQuery(query)) throw invalid("query must be an array of items with types and tags");
   if (!isQuery(conflictsWith)) throw invalid("conflictsWith must be an array of items with types and tags");
   if (codec && (typeof codec.encode !== "function" || typeof codec.decode !== "function")) {
@@ -96,9 +106,10 @@ export function withStoredNames(model: AnyModel, { needsNames, expandItem }: Dec
 /** Returns a copy of the model in which each item of a query is changed. */
 function withItems(model: AnyModel, change: (item: QueryItem) => QueryItem): AnyModel {
   // The model can be an instance of a class. A spread would lose its methods, and they can use private fields.
-  const { name, query, initial, conflictsWith, counts, codec, erased, from } = model;
+  const { name, version, query, initial, conflictsWith, counts, codec, erased, from } = model;
   return {
     name,
+    version,
     initial,
     codec,
     erased,

@@ -2,7 +2,7 @@
 //
 // Folding all events of a model for each command would get slower as the stream grows. So a fold begins with a state in
 // this client's cache, or else with a snapshot that is saved in Leat, and reads only the later events. Both are keyed
-// by the model's name, query and code.
+// by the model's name, query and code. Only a model with a version has snapshots, as `identity` explains.
 //
 // An erasure changes events that a state already includes. Leat reports that as a new *edition* of the stream, at which
 // the fold drops its state and starts again. If the edition keeps changing, the client folds from the first event until
@@ -13,9 +13,8 @@
 // docs/design/clients.md.
 
 import type { Cursor } from "../common/types.js";
-import { hasCode, isUnknownField, LeatError } from "../errors.js";
+import { hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
-import { warnAboutReference } from "../events/feed.js";
 import { LongRead } from "../events/long-read.js";
 import { START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
@@ -36,6 +35,8 @@ const SAVE_AFTER_EVENTS = 10;
 /** A long fold saves its progress after this many pages, or this time. */
 const SAVE_AFTER_PAGES = 5;
 const SAVE_AFTER_MS = 5_000;
+/** A model that is not saved gets a warning when its state includes this many events. */
+const LONG_FOLD_EVENTS = 10_000;
 export const STATE_BYTES_MAX = 1 << 20;
 /**
  * How many attempts to fold are abandoned at a new edition, before the client folds across editions. Erasures and
@@ -146,7 +147,7 @@ export class States {
   /** Caches a state, and returns its data if the caller must save it. Other calls then count it as saved. */
   #cacheForSaving(folded: Folded): Saved | undefined {
     const { identity, json, sample, timestamp, cursor, edition, unsaved } = folded;
-    if (!this.#cacheIfSound(folded) || unsaved < SAVE_AFTER_EVENTS) return undefined;
+    if (!this.#cacheIfSound(folded) || !identity.isSaved || unsaved < SAVE_AFTER_EVENTS) return undefined;
     const data: Saved = { state: JSON.parse(json), sample, timestamp };
     if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return undefined;
     this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
@@ -236,6 +237,7 @@ export class States {
         if (onChange === "restart") return "saved state";
       }
       fold.apply(page, this.#accepted(identity, page.events));
+      if (!identity.isSaved && fold.unsaved >= LONG_FOLD_EVENTS) this.#warnAboutLongFold(running);
       if (!page.has_more) return fold;
       let later: Step | undefined;
       if (pages - lastSave.pages >= SAVE_AFTER_PAGES || performance.now() - lastSave.atMs > SAVE_AFTER_MS) {
@@ -294,7 +296,6 @@ export class States {
       if (page.oldest > 0 && model.from !== "oldest") throw this.#eventsGone(model, page);
       return cutBefore(page, options.before ?? Infinity);
     } catch (error) {
-      if (state !== undefined && isUnknownField(error, "state")) return "first event";
       if (cursor.position === null && cursor.history === null) throw error;
       if (!CURSOR_CODES.some((code) => hasCode(error, code))) throw error;
       this.#cache.delete(key);
@@ -339,41 +340,49 @@ export class States {
       const remedy = 'To count it, use { ...capacity(…), erased: "deliver" }. With "skip" there, this warning ends.';
       this.#warn("skipped unit", identity, `${fact} ${remedy}`);
     }
-    for (const event of events) warnAboutReference(this.#client.warnings, event);
     return this.#client.reader.accepted(events, erased);
   }
 
   #reproduces(identity: Identity, sample: Sample): boolean {
     if (reproduces(identity, sample)) return true;
     const fact = "gets another state from the same events than before, so they are folded again.";
-    const remedy = "Put the values that apply captures into the name, and change codeVersion with code that it calls.";
+    const remedy = "Put the values that apply captures into the name, and change version with code that it calls.";
     this.#warn("other results", identity, `${fact} ${remedy}`);
     return false;
   }
 
   #checkInitial(identity: Identity): void {
     if (!initialSurvives(identity.model)) {
-      const fact = "begins with another state than initial, which has a getter or something that its codec loses.";
-      this.#warn("lossy initial", identity, `${fact} Use plain values, or a codec that keeps all of it.`);
+      const fact = `The model ${JSON.stringify(identity.model.name)} would begin with another state than initial`;
+      const cause = "which has a getter or something that its codec loses.";
+      throw new TypeError(`${fact}, ${cause} Use plain values, or a codec that keeps all of it.`);
     }
     if (encodeState(identity.model, identity.model.initial) === identity.initialJson) return;
     const fact = "has one object in several places of initial. Each place begins with a copy of its own.";
     this.#warn("shared initial", identity, fact);
   }
 
+  /** A version would spare neither a fold of the past nor a link any events, because they get no saved state. */
+  #warnAboutLongFold({ identity, options }: Attempt): void {
+    if (options.isPast || this.#client.connection.link.text) return;
+    const fact = `has folded ${LONG_FOLD_EVENTS.toLocaleString("en")} events, and each new process folds them again.`;
+    const remedy = "To save its state, give it a version, and change that with all code that apply calls.";
+    this.#warn(`long fold of ${identity.model.name}`, identity, `${fact} ${remedy}`);
+  }
+
   #warn(kind: string, { model }: Identity, text: string): void {
     this.#client.warnings.once(kind, `The model ${JSON.stringify(model.name)} ${text}`);
   }
 
-  #eventsGone({ name }: AnyModel, { oldest, warning }: Page): LeatError {
+  #eventsGone({ name }: AnyModel, page: Page): LeatError {
     const remedy = `If the model ${JSON.stringify(name)} is right without them, give it the field from: "oldest".`;
-    return this.#client.reader.eventsGone(oldest, remedy, warning);
+    return this.#client.reader.eventsGone(page.oldest, remedy, page);
   }
 }
 
-function firstReadOf({ model, savedName }: Identity, start: Snapshot | Origin): FirstRead {
+function firstReadOf({ model, savedName, isSaved }: Identity, start: Snapshot | Origin): FirstRead {
   if (typeof start === "object") return { query: model.query, cursor: start.cursor };
-  return { query: model.query, cursor: START, state: start === "saved state" ? savedName : undefined };
+  return { query: model.query, cursor: START, state: isSaved && start === "saved state" ? savedName : undefined };
 }
 
 /**

@@ -145,7 +145,7 @@ export class Watch {
     hooks?.onFold(folded);
     if (folded.edition === earlier?.edition && folded.unsaved < SAVE_AFTER_EVENTS) return folded;
     await states.keep(folded, signal);
-    return { ...folded, unsaved: 0 };
+    return folded.identity.isSaved ? { ...folded, unsaved: 0 } : folded;
   }
 
   #warn({ message }: Error): void {
@@ -160,7 +160,6 @@ export class Watch {
 }
 
 function checkWatchOptions(options: WatchOptions): void {
-  if (options instanceof AbortSignal) throw new TypeError("watch needs its signal in an object: { signal }.");
   checkOptions("watch", options, ["intervalMs", "signal", "onOffline", "onOnline"]);
   checkInterval(options.intervalMs);
   for (const name of ["onOffline", "onOnline"] as const) {

@@ -6,7 +6,7 @@
 //
 // The content does not show the values that `apply` captures. So a render also tries its model on the sample of the
 // state, as the method `state` does, and starts a new watch if the result differs. No watch can catch up with a value
-// that is new in each render, such as the time, so the hook gives that check up after a few restarts in a row.
+// that is new in each render, such as the time, so the hook fails after a few restarts in a row.
 
 "use client";
 
@@ -47,7 +47,7 @@ const LOADING = { status: "loading" } as const;
 const DISCARDED_RESULTS_MAX = 10;
 /** The delay of each new watch once renders keep replacing it. Otherwise the page would send requests nonstop. */
 const RESTART_PAUSE_MS = 5_000;
-/** After this many restarts in a row for other captured values, the hook keeps the model that it has. */
+/** After this many restarts in a row for other captured values, the hook fails. */
 const MISMATCHES_MAX = 3;
 
 /**
@@ -93,8 +93,15 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
     };
     const show = (change: Change<State>) => update((earlier) => ({ ...earlier, watched: change(earlier.watched) }));
     const onFold = (folded: Folded) => update((earlier) => withSampleOf(folded, earlier));
-    const hooked: HookedOptions = { intervalMs, signal };
-    if (mismatches.inARow < MISMATCHES_MAX) hooked[FOLD_HOOKS] = { newestModel: () => watch.newestModel, onFold };
+    if (mismatches.inARow >= MISMATCHES_MAX) {
+      show(() => ({ status: "failed", error: changingValue(model.name) }));
+      return undefined;
+    }
+    const hooked: HookedOptions = {
+      intervalMs,
+      signal,
+      [FOLD_HOOKS]: { newestModel: () => watch.newestModel, onFold },
+    };
     const isRestarting = discardedResults.current >= DISCARDED_RESULTS_MAX;
     // Strict mode ends the first effect at once, which then has sent no request.
     const ready = isRestarting ? pause(RESTART_PAUSE_MS, signal) : Promise.resolve();
@@ -110,7 +117,6 @@ export function useWatch<State, E extends AnyEvent, OnErased extends "deliver", 
   useEffect(() => {
     if (!sampled) return;
     mismatches.inARow = isOfOtherModel ? mismatches.inARow + 1 : 0;
-    if (mismatches.inARow === MISMATCHES_MAX) warnAboutChangingValue(model.name);
     if (isOfOtherModel) setRestarts((count) => count + 1);
   }, [sampled, isOfOtherModel]);
 
@@ -156,8 +162,8 @@ function warnAboutRestarts(name: string): void {
   console.warn(`${fact} Create the client in useMemo or outside the component, and keep query and initial constant.`);
 }
 
-function warnAboutChangingValue(name: string): void {
+function changingValue(name: string): TypeError {
   const fact = `The model ${JSON.stringify(name)} captures a value that keeps changing, such as the time`;
   const remedy = "Use that value outside apply, or put it into the name.";
-  console.warn(`${fact}, so useWatch now ignores changes of all values that apply captures. ${remedy}`);
+  return new TypeError(`${fact}, so useWatch cannot show its state. ${remedy}`);
 }

@@ -10,11 +10,11 @@ import { encodeState } from "../models/state-json.js";
 /** A text that is equal for models with the same content. It cannot show the values that their functions capture. */
 export function keyOf(given: unknown): string {
   const model = checkModel(given);
-  const { name, query, initial, apply, codec, erased, from } = model;
+  const { name, version, query, initial, apply, codec, erased, from } = model;
   // A capacity encodes its used units, so only `initial` itself shows how many it has.
   const start = [encodeState(model, initial, "copy"), isObject(initial) ? null : String(initial)];
   const code = [apply, codec?.encode, codec?.decode].map(String);
-  return JSON.stringify([name, query, start, code, erased, from]);
+  return JSON.stringify([name, version, query, start, code, erased, from]);
 }
 
 /**

@@ -6,7 +6,7 @@ import type { Warnings } from "../common/warnings.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { withWholeCharacters } from "../events/data.js";
-import { haveSameOrigin, warnAboutReference, withOrigin } from "../events/feed.js";
+import { haveSameOrigin, withOrigin } from "../events/feed.js";
 import type { Found } from "../events/found.js";
 import type { Reader } from "../events/pages.js";
 import type { Declarations } from "../events/stored-form.js";
@@ -80,11 +80,10 @@ export class Receiver {
     const events: Found[] = [];
     for (const element of sent) {
       const event = element.reference ? await this.#read(element) : element;
-      warnAboutReference(this.warnings, event);
       // A timer can wait for years, so its erasure is to be expected.
       if (event.erased && envelope.when === "due") continue;
       if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
-      else if (this.#accepts(event, options)) events.push(this.#declarations.decode(event));
+      else if (this.#accepts(event, options)) events.push(this.#declarations.decodeForApply(event));
     }
     return withHidden({ subscription, events, isResent: resent === true }, { history });
   }

@@ -1,7 +1,7 @@
 // Creates, changes and deletes the subscriptions of a stream.
 
 import type { Query } from "../common/types.js";
-import { checkArray, checkOptions, checkWholeNumber, explainOldRelease, hasCode, LeatError } from "../errors.js";
+import { checkArray, checkOptions, checkWholeNumber, hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { FEED_NAME } from "../events/feed.js";
 import type { Reader } from "../events/pages.js";
@@ -35,6 +35,8 @@ type Shown = Record<string, unknown> & {
   query?: Query;
   group_by_tag?: string | null;
   position: number;
+  /** Whether it has not chosen `when`, and so stops at a timer that is not yet due. */
+  stops_at_timers?: boolean;
 };
 
 export class Subscriptions {
@@ -82,18 +84,10 @@ export class Subscriptions {
   }
 
   async #create(name: string, options: SubscribeOptions): Promise<void> {
-    const { query, groupByTag, signal } = options;
-    // Leat 0.1.6 would also refuse the default.
-    const when = options.when === "due" ? "due" : undefined;
+    const { query, groupByTag, when, signal } = options;
     const fixed = { format: "events", stream: this.#stream, query, group_by_tag: groupByTag, when };
     const body = JSON.stringify({ ...fixed, ...startOf(options), ...settingsOf(options) });
-    await this.#connection
-      .call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal })
-      .catch((error: unknown) => {
-        const ofTimers = explainOldRelease(error, "when", "send timers", "0.1.7");
-        const explained = explainOldRelease(ofTimers, "history", "begin a subscription at a cursor", "0.1.5");
-        throw explainOldRelease(explained, "format", "send events to a subscription");
-      });
+    await this.#connection.call({ method: "PUT", path: this.#pathOf(name), body, expects: "position", signal });
   }
 
   /** Sends only differences, because each change costs a write and ends the pause after a failed call. */
@@ -110,6 +104,7 @@ export class Subscriptions {
       throw new LeatError("other_subscription", `${fact} ${remedy}${loss}`, { position: found.position });
     }
     if (hasOtherQuery(found, options) && !options.changeQuery) throw otherQuery(name, found, options);
+    checkRemovals(name, found, options);
     // Resuming would let a trial restore call the real receivers, and would overrule an operator.
     if (found.status === "paused") {
       console.warn(
@@ -119,13 +114,9 @@ export class Subscriptions {
     }
     const changes = changesTo(found, options);
     if (changes.length === 0) return;
-    warnAboutRemovals(name, found, options);
     const body = JSON.stringify(Object.fromEntries(changes));
-    await this.#connection
-      .call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal: options.signal })
-      .catch((error: unknown) => {
-        throw explainOldRelease(error, "query", "change the query of a subscription", "0.1.6");
-      });
+    const { signal } = options;
+    await this.#connection.call({ method: "PATCH", path: this.#pathOf(name), body, expects: "position", signal });
     const dropped = droppedTypes(found, options.query ?? []);
     if (dropped) console.warn(`The subscription ${JSON.stringify(name)} has a new query. ${dropped}`);
   }
@@ -174,15 +165,19 @@ function settingsOf(options: SubscribeOptions): Record<string, unknown> {
 }
 
 /**
- * A missing delay means none. Other missing settings stay as an operator may have set them. Leat does not show headers,
- * so they always differ.
+ * Missing settings stay as an operator may have set them. Leat does not show headers, so they always differ.
  */
 function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][] {
   const wanted: Record<string, unknown> = { ...settingsOf(options), delay_ms: options.delayMs || null };
   // Leat shows the URL of a queue that was given by its name.
   if (found.queue?.endsWith(`/${options.queue}`)) delete wanted.queue;
   if (hasOtherQuery(found, options)) wanted.query = options.query ?? [];
-  return Object.entries(wanted).filter(([field, value]) => value !== undefined && value !== (found[field] ?? null));
+  const changes = Object.entries(wanted).filter(
+    ([field, value]) => value !== undefined && value !== (found[field] ?? null),
+  );
+  // Leat also shows `arrival` for a subscription that has not chosen it. A new query can make that choice matter.
+  const choosesArrival = options.when === "arrival" && (found.stops_at_timers || "query" in wanted);
+  return choosesArrival ? [...changes, ["when", "arrival"]] : changes;
 }
 
 /** The usual advice, to subscribe again from the same position, would lose timers or send deadlines early. */
@@ -194,17 +189,19 @@ function checkWhen(name: string, { when, position }: Shown, wanted: string): voi
   throw new LeatError("other_subscription", `${fact} ${remedy}`, { position });
 }
 
-/** Programs remove a delay or a query by leaving it out, but the same happens if they only forget it. */
-function warnAboutRemovals(name: string, found: Shown, options: SubscribeOptions): void {
-  const subject = `The subscription ${JSON.stringify(name)}`;
-  if (found.delay_ms && options.delayMs === undefined) {
-    console.warn(
-      `${subject} loses its delay of ${found.delay_ms} ms, because subscribe got no delayMs. ` +
-        "All waiting events are sent now. Pass the delay in each call, or delayMs: 0 to remove it.",
-    );
+/** A call that leaves the delay or the query out may mean to keep it or to remove it, so it must say which. */
+function checkRemovals(name: string, found: Shown, { delayMs, query }: SubscribeOptions): void {
+  const refusal = (text: string) =>
+    new LeatError("other_subscription", `The subscription ${JSON.stringify(name)} ${text}`, {
+      position: found.position,
+    });
+  if (found.delay_ms && delayMs === undefined) {
+    const remedy = "Pass the delay in each call. To remove it, and send all waiting events now, pass delayMs: 0.";
+    throw refusal(`has a delay of ${found.delay_ms} ms, and this call has no delayMs. ${remedy}`);
   }
-  if (!matchesEverything(found.query ?? []) && matchesEverything(options.query ?? [])) {
-    console.warn(`${subject} loses its query ${JSON.stringify(found.query)}, and gets all events from now on.`);
+  if (query === undefined && !matchesEverything(found.query ?? [])) {
+    const remedy = "Pass the query in each call. To get all events, pass query: [].";
+    throw refusal(`has the query ${JSON.stringify(found.query)}, and this call has none. ${remedy}`);
   }
 }
 

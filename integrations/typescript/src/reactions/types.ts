@@ -15,15 +15,19 @@ export type SubscribeOptions<Type extends string = string> = Target & {
   query?: Query<Type>;
   /**
    * Gives an existing subscription this query for the events after its position. It keeps its parked events. By
-   * default, another query fails the call.
+   * default, another query fails the call. To remove the query, pass `query: []`.
    */
   changeQuery?: boolean;
   /**
    * An event is sent no earlier than this long after its append. 0 removes the delay of an existing subscription, so
-   * all waiting events come at once. **Leaving it out does the same,** and logs a warning.
+   * all waiting events come at once. A call that leaves it out fails if the subscription has a delay.
    */
   delayMs?: number;
-  /** With `due`, an event is sent at its `dueAt`, or at once if it has none. It cannot change. Default: `arrival`. */
+  /**
+   * With `due`, an event is sent at its `dueAt`, or at once if it has none. With `arrival`, timers are sent at once,
+   * too. It cannot change. Without it, events are sent at once, but the subscription stops at a timer that is not yet
+   * due, if its query names that type.
+   */
   when?: "arrival" | "due";
   /** Where a new subscription begins: after the cursor of a read, or at a position. Default: `end`. */
   from?: "start" | "end" | Cursor | number;

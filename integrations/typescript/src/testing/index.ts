@@ -6,7 +6,7 @@ import { spawn } from "node:child_process";
 import { createRequire } from "node:module";
 import type { Socket } from "node:net";
 import { join } from "node:path";
-import { messageOf } from "../errors.js";
+import { checkOptions, messageOf } from "../errors.js";
 
 const SERVER_PACKAGE = "leat-server";
 const START_TIMEOUT_MS = 60_000;
@@ -47,7 +47,9 @@ export interface TestServerOptions {
  * const leat = await startLeat();
  * @throws {Error} with the output of the server, if it is not found or does not start.
  */
-export async function startLeat({ args = [] }: TestServerOptions = {}): Promise<TestServer> {
+export async function startLeat(options: TestServerOptions = {}): Promise<TestServer> {
+  checkOptions("startLeat", options, ["args"]);
+  const { args = [] } = options;
   if (process.platform === "win32") throw new Error("Leat does not run on Windows. Run the tests in WSL.");
   const program = await findProgram();
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("LEAT_"));

@@ -43,8 +43,12 @@ export type Identity = {
   place: string;
   /** How the places begin that this view looks after: those of all views of its stream. */
   prefixes: string[];
+  /** How the places of the real stream begin. */
+  prefix: string;
   /** How the places with this name and version begin. */
   family: string;
+  /** Stands for the name alone, and begins the id of each build. */
+  owner: string;
   /** Stands for the name and the version. */
   label: string;
   /** Stands for the text of `apply` and `erase`. It is empty if that does not count. */
@@ -97,16 +101,29 @@ export function identify<Db>(definition: Definition<Db>, client: Client, namespa
   const plainPrefix = `leat_${hashOf(basin, stream).slice(0, 12)}_`;
   const prefix = namespace ? `leat_${hashOf(basin, stream, namespace).slice(0, 12)}_` : plainPrefix;
   const label = hashOf(name, String(version));
+  const owner = hashOf(name).slice(0, 12);
   const declared = client.declarations.identityOf(query);
   const code = definition.hashCode ? hashOf(hashCode(apply), hashCode(erase)) : "";
   const casts = definition.hashCode ? declared.code : "";
   const settings = [codeVersion, lost, from, badEvents];
   const whole = hashOf(basin, stream, namespace, label, query, schema, code, declared.types, casts, settings);
-  const readable = `${name}_${version}`.toLowerCase().replace(/[^a-z\d]+/g, "_");
-  const family = `${prefix}${readable.slice(0, READABLE_CHARACTERS_MAX)}_${label.slice(0, LABEL_CHARACTERS)}`;
+  const family = familyOf(prefix, name, version);
   // Release 0.1.5 has kept the rows of tenants under the plain prefix.
   const prefixes = [...new Set([prefix, plainPrefix])];
-  return { place: family + whole.slice(LABEL_CHARACTERS), prefixes, family, label, code };
+  return { place: family + whole.slice(LABEL_CHARACTERS), prefixes, prefix, family, owner, label, code };
+}
+
+/** How the places of a view with this name and version begin. */
+export function familyOf(prefix: string, name: string, version: number | string): string {
+  return `${prefix}${readable(`${name}_${version}`)}_${hashOf(name, String(version)).slice(0, LABEL_CHARACTERS)}`;
+}
+
+/** The form that a text has in the name of a place. */
+export function readable(text: string): string {
+  return text
+    .toLowerCase()
+    .replace(/[^a-z\d]+/g, "_")
+    .slice(0, READABLE_CHARACTERS_MAX);
 }
 
 /** Whether the user's query is one for all events. */

@@ -19,12 +19,15 @@ export type Place<Db> = {
   isMissingTable(error: unknown): boolean;
   /** Any transaction would create a missing file. */
   isMissingFile?(): boolean;
-  /** The other places in the same folder or database whose names have this prefix. */
-  neighbours(prefix: string): Promise<Place<Db>[]>;
+  /**
+   * The other places in the same folder or database whose names have this prefix. For upkeep, they wait only briefly
+   * for a lock, and those of other roles are left out.
+   */
+  neighbours(prefix: string, purpose: "upkeep" | "erasure"): Promise<Place<Db>[]>;
   /** A new place for a comparison. */
   throwaway(): Place<Db>;
-  /** Removes erased bytes from the files, if that is due. */
-  scrub?(): Promise<void>;
+  /** Removes erased bytes from the files, if that is due. The result says whether some are left. */
+  scrub?(): Promise<"done" | "postponed">;
   /** Removes the file if it has no tables, and nobody else has it open. */
   removeIfEmpty?(): void;
   close?(): void;

@@ -25,6 +25,7 @@ import { Home } from "./home.js";
 import type { Setup } from "./home.js";
 import { isRecent, thisMoment } from "./moments.js";
 import type { Moment } from "./moments.js";
+import { dropOtherVersions, locationOf } from "./other-versions.js";
 import type { Requested } from "./source.js";
 import { Tables } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
@@ -115,6 +116,19 @@ export class Engine<Db> implements OpenView<Db> {
     return this.#track(untilAborted(this.#home.hasTables({ signal }), signal));
   }
 
+  async locate(signal: AbortSignal | undefined): Promise<string> {
+    await this.#track(untilAborted(this.#home.locate({ signal }), signal));
+    return locationOf(this.#home.parts.tables.place);
+  }
+
+  dropOtherVersions(kept: readonly string[], signal: AbortSignal | undefined): Promise<void> {
+    return untilAborted(this.#track(dropOtherVersions(this.#home.parts, this.#home.identity, kept)), signal);
+  }
+
+  hasAllErasures(signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#track(untilAborted(this.#hasAllErasures(signal), signal));
+  }
+
   async afterErasure(signal: AbortSignal | undefined): Promise<void> {
     const catchUp = () => this.#inTurn(signal, () => this.#catchUp({ signal }));
     if (await this.#track(this.#saveAfter(catchUp, signal))) return;
@@ -172,6 +186,13 @@ export class Engine<Db> implements OpenView<Db> {
         pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX);
       }
     }
+  }
+
+  async #hasAllErasures(signal: AbortSignal | undefined): Promise<boolean> {
+    if (!(await this.#home.hasTables({ signal }))) return true;
+    const { source, tables } = this.#home.parts;
+    const checkpoint = (await tables.status())?.checkpoint;
+    return !checkpoint || checkpoint.position === null || checkpoint.mark === (await source.mark({ signal }));
   }
 
   async #status(signal: AbortSignal | undefined): Promise<ViewStatus> {

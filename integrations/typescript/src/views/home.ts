@@ -66,10 +66,15 @@ export class Home<Db> {
     return this.#source.namespace || isProbe ? undefined : first;
   }
 
-  /** Whether the real stream has tables. Unlike `find`, it creates none. */
-  async hasTables(limits: Limits): Promise<boolean> {
+  /** Finds the place of the real stream. Unlike `find`, it creates no tables. */
+  async locate(limits: Limits): Promise<void> {
     if (!this.#isSettled) await this.#source.head(limits).catch((error: unknown) => this.#throwIfUnanswered(error));
     this.settle();
+  }
+
+  /** Whether the real stream has tables. It creates none. */
+  async hasTables(limits: Limits): Promise<boolean> {
+    await this.locate(limits);
     return this.parts.tables.exist();
   }
 

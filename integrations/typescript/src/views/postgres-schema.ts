@@ -56,11 +56,11 @@ export class PostgresSchema implements Place<Db> {
     return stateOf(error) === UNDEFINED_TABLE;
   }
 
-  async neighbours(prefix: string): Promise<PostgresSchema[]> {
-    const sql = `SELECT nspname FROM pg_namespace
-      WHERE starts_with(nspname, $1) AND nspname != $2 AND pg_has_role(nspowner, 'USAGE')`;
+  async neighbours(prefix: string, purpose: "upkeep" | "erasure"): Promise<PostgresSchema[]> {
+    const ofOwnRole = purpose === "upkeep" ? "AND pg_has_role(nspowner, 'USAGE')" : "";
+    const sql = `SELECT nspname FROM pg_namespace WHERE starts_with(nspname, $1) AND nspname != $2 ${ofOwnRole}`;
     const rows = await this.transaction("read", (session) => session.query(sql, prefix, this.#name));
-    const settings = `SET LOCAL lock_timeout = ${NEIGHBOUR_LOCK_MS}`;
+    const settings = purpose === "upkeep" ? `SET LOCAL lock_timeout = ${NEIGHBOUR_LOCK_MS}` : "";
     return rows.map(({ nspname }) => new PostgresSchema(this.#pool, String(nspname), this.#timeoutMs, settings));
   }
 

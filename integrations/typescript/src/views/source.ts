@@ -1,7 +1,7 @@
 // Requests the pages and erasures that follow the checkpoint of a view.
 
 import type { Cursor } from "../common/types.js";
-import { hasCode, isUnknownField, LeatError } from "../errors.js";
+import { hasCode, LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { LongRead } from "../events/long-read.js";
 import { LARGE_PAGE_EVENTS, START } from "../events/pages.js";
@@ -107,15 +107,17 @@ export class Source {
     return { position: head, history };
   }
 
+  /** The mark that stands for all erasures of the stream so far. */
+  async mark(limits: Limits): Promise<string | undefined> {
+    return (await this.#send(START, { ...limits, backwards: true, limit: 1 })).mark;
+  }
+
   /** Returns the event for `apply` or `erase`, or nothing if the view skips it, as it may a lost one. */
   decode(event: Found): Found | undefined {
     const { declarations, reader } = this.#client;
     if (event.lost) return reader.accepted([event], "deliver")[0];
     if (event.erased) return this.#decodeErased(event);
-    if (event.metadata?.["leat-type"] !== "reference") return declarations.decode(event);
-    // A view that needs only types and tags can do with the references of a feed.
-    const reference = declarations.decode({ ...event, reference: true });
-    return Object.defineProperty(reference, "data", { enumerable: true, get: refuseReference });
+    return declarations.decodeForApply(event);
   }
 
   typeOf(event: Found): string {
@@ -146,16 +148,10 @@ export class Source {
   }
 
   async #page(cursor: Cursor, options: Options): Promise<Page> {
-    const { connection, reader } = this.#client;
-    const send = () => this.#send(cursor, { ...options, limit: options.limit ?? LARGE_PAGE_EVENTS });
-    // During an upgrade, the next attempt may reach a later release.
-    const isEarlierRelease = (error: unknown) => isUnknownField(error, "since");
-    const page = await connection.retry(send, isEarlierRelease, options.signal).catch((error: unknown) => {
-      throw isEarlierRelease(error) || isUnknownField(error, "state") ? this.#marksUnsupported() : error;
-    });
+    const page = await this.#send(cursor, { ...options, limit: options.limit ?? LARGE_PAGE_EVENTS });
     if (page.oldest > 0 && this.#view.from !== "oldest") {
       const remedy = `If the view ${JSON.stringify(this.#view.name)} may go on, give it the field from: "oldest".`;
-      throw reader.eventsGone(page.oldest, remedy, page.warning);
+      throw this.#client.reader.eventsGone(page.oldest, remedy, page);
     }
     if (page.mark !== undefined || page.head === null) return page;
     throw page.edition === undefined ? this.#noIndex() : this.#marksUnsupported();
@@ -183,11 +179,6 @@ export class Source {
 /** Whether the tables may have something that the stream has not, if a request has failed with this error. */
 export function isOutdated(error: unknown): boolean {
   return OUTDATED_CODES.some((code) => hasCode(error, code));
-}
-
-function refuseReference(): never {
-  const fact = "The feed has only a reference to this event, without its data.";
-  throw new Error(`${fact} The feed has "bodies": false, or the record is encrypted or too large for it.`);
 }
 
 /** Joins sorted ranges that are close to each other. */

@@ -1,6 +1,6 @@
 // The file of SQLite that has the tables of one view.
 
-import { mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import type { DatabaseSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
@@ -72,31 +72,34 @@ export class SqliteFile implements Place<DatabaseSync> {
     return statSync(this.#path, { throwIfNoEntry: false }) === undefined;
   }
 
-  async neighbours(prefix: string): Promise<SqliteFile[]> {
-    if (this.#isTemporary) return [];
+  async neighbours(prefix: string, purpose: "upkeep" | "erasure"): Promise<SqliteFile[]> {
     const folder = dirname(this.#path);
+    if (this.#isTemporary || !existsSync(folder)) return [];
     const names = readdirSync(folder).filter((name) => name.startsWith(prefix) && name.endsWith(".sqlite"));
     const others = names.filter((name) => name !== basename(this.#path));
-    return others.map((name) => new SqliteFile(NEIGHBOUR_LOCK_MS, join(folder, name)));
+    const lockWaitMs = purpose === "upkeep" ? NEIGHBOUR_LOCK_MS : this.#lockWaitMs;
+    return others.map((name) => new SqliteFile(lockWaitMs, join(folder, name)));
   }
 
   throwaway(): SqliteFile {
     return new SqliteFile(this.#lockWaitMs);
   }
 
-  scrub(): Promise<void> {
+  scrub(): Promise<"done" | "postponed"> {
     return this.#withConnection(async (connection) => {
       const { last, sinceMs } = unscrubbedIn(connection);
-      if (last === null) return;
+      if (last === null) return "done";
       const isLarge = bytesOf(connection) > (this.#isTemporary ? COPY_BYTES_MAX : SMALL_BYTES_MAX);
-      if (isLarge && Date.now() - sinceMs < SCRUB_AFTER_MS) return;
+      if (isLarge && Date.now() - sinceMs < SCRUB_AFTER_MS) return "postponed";
       // While a reader is in the way, each attempt would add the whole file to the log.
-      if (!(await truncateLog(connection))) return;
+      if (!(await truncateLog(connection))) return "postponed";
       optimizeSearchTables(connection);
       // `apply` can have created tables.
       keepRowids(connection);
       connection.exec("VACUUM");
-      if (await truncateLog(connection)) connection.prepare(`DELETE FROM ${UNSCRUBBED} WHERE id <= ?`).run(last);
+      if (!(await truncateLog(connection))) return "postponed";
+      connection.prepare(`DELETE FROM ${UNSCRUBBED} WHERE id <= ?`).run(last);
+      return "done";
     });
   }
 

@@ -161,6 +161,19 @@ export class Tables<Db> {
     await this.#inTables("write", (session) => session.query("UPDATE leat_view SET used_at_ms = $1", Date.now()));
   }
 
+  /** Returns the id of the build. Unlike `status`, it fails if the tables exist, and the role may not read them. */
+  async buildId(): Promise<string | undefined> {
+    const read = async (session: Session<Db>) => {
+      const names = await session.tableNames();
+      return names.includes("leat_view") ? (await statusIn(session))?.checkpoint.id : undefined;
+    };
+    // Another process can drop the tables between the two statements, but not during a change of the schema.
+    return this.place.transaction("read", read).catch((error: unknown) => {
+      this.#ignoreMissing(error);
+      return this.place.transaction("schema", read);
+    });
+  }
+
   /** Returns whether it has dropped the tables. */
   async dropIfUnusedSince(usedAtMs: number): Promise<boolean> {
     const isDropped = await this.#inTables("schema", async (session) => {
@@ -199,7 +212,7 @@ export class Tables<Db> {
         if (isPassing(cause)) throw cause;
         throw new TypeError(`${titleOf(this.#definition)} has a schema that fails: ${messageOf(cause)}`, { cause });
       });
-      const checkpoint = { id: randomUUID(), position: null, history: null, mark: null };
+      const checkpoint = { id: `${this.#identity.owner}-${randomUUID()}`, position: null, history: null, mark: null };
       const { label, code } = this.#identity;
       const sql = "INSERT INTO leat_view VALUES ($1, $2, $3, $4, NULL)";
       await session.query(sql, textOf(checkpoint), label, code, Date.now());

@@ -39,7 +39,7 @@ export class Upkeep<Db> {
       await tables.noteUse();
       if (tables.isNew && (await this.#hasOtherCode())) this.#warnOfOtherCode();
       const places: Place<Db>[] = [];
-      for (const prefix of identity.prefixes) places.push(...(await tables.place.neighbours(prefix)));
+      for (const prefix of identity.prefixes) places.push(...(await tables.place.neighbours(prefix, "upkeep")));
       for (const place of someOf(places)) {
         await this.#attempt(() => this.#sweep(place, current));
         place.close?.();
@@ -50,7 +50,7 @@ export class Upkeep<Db> {
   /** Whether other tables have the name and the version of this view, but were built by other code. */
   async #hasOtherCode(): Promise<boolean> {
     const { definition, identity, tables } = this.#setup;
-    for (const place of someOf(await tables.place.neighbours(identity.family))) {
+    for (const place of someOf(await tables.place.neighbours(identity.family, "upkeep"))) {
       // The sweep reports the failures.
       const status = await new Tables(place, definition, identity).status().catch(() => undefined);
       place.close?.();
@@ -66,7 +66,7 @@ export class Upkeep<Db> {
     const other = new Tables(place, definition, identity);
     const status = await other.status();
     // A process can have ended between a drop and its scrub.
-    if (!status) return place.scrub?.();
+    if (!status) return void (await place.scrub?.());
     const unusedMs = Date.now() - status.usedAtMs;
     if (unusedMs < DAY_MS) return;
     const isAbandoned = status.checkpoint.mark !== current.mark || unusedMs >= UNUSED_MS_MAX;
@@ -82,7 +82,7 @@ export class Upkeep<Db> {
     warnings.once(`same version of ${definition.name}`, `${fact} ${remedy}`);
   }
 
-  async #attempt(work: () => Promise<void>): Promise<void> {
+  async #attempt(work: () => Promise<unknown>): Promise<void> {
     const { definition, warnings } = this.#setup;
     try {
       await work();

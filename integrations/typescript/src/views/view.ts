@@ -2,9 +2,10 @@
 
 import { shareClass, shared } from "../common/shared.js";
 import type { AnyEvent, ErasedEvent, EraseOptions, Erasure, Query, StoredEvent } from "../common/types.js";
-import { checkArray, checkOptions, messageOf } from "../errors.js";
+import { checkArray, checkOptions, LeatError, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { erase } from "../events/erase.js";
+import { FEED_NAME } from "../events/feed.js";
 
 /** SQL tables, and how the events of the type `E` change them. `Db` is the handle of the database. */
 export type ViewDefinition<E extends AnyEvent, Db> = {
@@ -62,7 +63,10 @@ export type SelectOptions = {
 
 /** The options of `erase`. */
 export type EraseWithViewsOptions<E extends AnyEvent> = EraseOptions & {
-  /** These views take the erasure before the call returns, so that new processes still find their copies. */
+  /**
+   * These views take the erasure before the call returns, and the tables of their other versions in the same folder or
+   * database are dropped.
+   */
   views?: readonly View<E, unknown>[];
 };
 
@@ -97,6 +101,12 @@ export type OpenView<Db> = {
   beforeErasure(signal: AbortSignal | undefined): Promise<void>;
   /** Whether the view has tables for this stream. It creates none. */
   hasTables(signal: AbortSignal | undefined): Promise<boolean>;
+  /** Returns the file or schema for this stream. It creates none. */
+  locate(signal: AbortSignal | undefined): Promise<string>;
+  /** Drops the tables of the view's other versions, apart from those in `kept`. It must follow `locate`. */
+  dropOtherVersions(kept: readonly string[], signal: AbortSignal | undefined): Promise<void>;
+  /** Whether the tables are missing, empty, or have taken all erasures so far. */
+  hasAllErasures(signal: AbortSignal | undefined): Promise<boolean>;
   /** Catches up, and replaces a copy that the erasure has ended. */
   afterErasure(signal: AbortSignal | undefined): Promise<void>;
   check(signal: AbortSignal | undefined): Promise<void>;
@@ -125,9 +135,12 @@ export function checkNotNested(method: string, forbidden: readonly Callback[]): 
 export class OpenViews {
   readonly #client: Client;
   readonly #views = new Map<string, { view: object; opened: OpenView<unknown> }>();
+  /** The views of the feed, if this client comes from its `forStream`. */
+  readonly #ofFeed: OpenViews | undefined;
 
-  constructor(client: Client) {
+  constructor(client: Client, parent?: OpenViews) {
     this.#client = client;
+    this.#ofFeed = parent && (parent.#client.options.stream === FEED_NAME ? parent : parent.#ofFeed);
   }
 
   open<E extends AnyEvent, Db>(method: string, view: View<E, Db>): OpenView<Db> {
@@ -149,21 +162,23 @@ export class OpenViews {
 
   /** No view can keep events from being erased: erasing a bad event is one way to get a stopped view going. */
   async erase<E extends AnyEvent>(query: Query, given: EraseWithViewsOptions<E>): Promise<Erasure> {
-    // A misspelt `dryRun` would erase.
-    checkOptions("erase", given, ["dryRun", "confirmAll", "views", "signal"]);
+    checkOptions("erase", given, ["dryRun", "confirmAll", "copiesOnly", "views", "signal"]);
     const { views = [], ...options } = given;
     checkArray(views, "The views of an erasure");
-    const opened = views.map((view) => ({ name: view?.name, view: this.open("erase", view) }));
+    const opened = views.map((view) => this.open("erase", view));
     if (options.dryRun) return erase(this.#client, query, options);
+    const { signal } = options;
     // A failure that lasts comes again afterwards.
-    for (const { view } of opened) await view.beforeErasure(options.signal).catch(() => undefined);
+    for (const view of opened) await view.beforeErasure(signal).catch(() => undefined);
     const erasure = await erase(this.#client, query, options);
-    for (const { name, view } of opened) {
-      await this.#afterErasure(name, view, options.signal).catch((error: unknown) => {
-        const fact = `The events are erased, but the view ${JSON.stringify(name)} is left to its next read`;
-        this.#client.warnings.once(`erasure in ${name}`, `${fact}: ${messageOf(error)}`);
-      });
+    const failures: LeatError[] = [];
+    for (const view of views) {
+      const noteFailure = (cause: unknown) => void failures.push(incompleteErasure(view.name, cause));
+      // This must follow the erasure, or a process that runs another version could store the data again.
+      await this.#dropOtherVersions(view, views, signal).catch(noteFailure);
+      await this.#afterErasure(view, views, signal).catch(noteFailure);
     }
+    if (failures[0]) throw failures[0];
     return erasure;
   }
 
@@ -175,19 +190,54 @@ export class OpenViews {
     await Promise.all(views.map(({ opened }) => opened.close()));
   }
 
+  /** An erasure can name several versions of one view, which all keep their tables. */
+  async #dropOtherVersions<E extends AnyEvent>(
+    view: View<E, unknown>,
+    named: readonly View<E, unknown>[],
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    const versions = named.filter(({ name }) => name === view.name);
+    const kept = await Promise.all(versions.map((version) => this.open("erase", version).locate(signal)));
+    await this.open("erase", view).dropOtherVersions(kept, signal);
+  }
+
   /**
    * A view does not know its stream, so a client from `forStream` may have been given a view of the feed. Building that
    * for one aggregate would leave personal data in tables that nobody reads, and that no later erasure reaches.
    */
-  async #afterErasure(name: string, view: OpenView<unknown>, signal: AbortSignal | undefined): Promise<void> {
+  async #afterErasure<E extends AnyEvent>(
+    view: View<E, unknown>,
+    named: readonly View<E, unknown>[],
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
     const { isChild, options, warnings } = this.#client;
+    const { name } = view;
+    const opened = this.open("erase", view);
     // If the view had a copy, `beforeErasure` has made tables of it.
-    if (!isChild || (await view.hasTables(signal))) return view.afterErasure(signal);
+    if (!isChild || (await opened.hasTables(signal))) return this.#catchUp(name, opened, signal);
+    if (this.#ofFeed) await this.#ofFeed.#dropOtherVersions(view, named, signal);
     warnings.once(
       `no tables of ${name}`,
       `The events are erased, but the view ${JSON.stringify(name)} has neither tables nor a copy for the stream ` +
-        `${JSON.stringify(options.stream)}, so it is left to its next read. If it is a view of the feed, leave it ` +
-        "out of views, and call select on the feed before and after the erasure, which saves its new copy.",
+        `${JSON.stringify(options.stream)}, so it is left to its next read. If it is a view of the feed, ` +
+        "call select on the feed before and after the erasure, which saves its new copy.",
     );
   }
+
+  /** A view can fail after it has taken the erasure, as at a later bad event. Then only its next read is affected. */
+  async #catchUp(name: string, view: OpenView<unknown>, signal: AbortSignal | undefined): Promise<void> {
+    try {
+      await view.afterErasure(signal);
+    } catch (error) {
+      if (!(await view.hasAllErasures(signal).catch(() => false))) throw error;
+      const fact = `The events are erased, but the view ${JSON.stringify(name)} is left to its next read`;
+      this.#client.warnings.once(`erasure in ${name}`, `${fact}: ${messageOf(error)}`);
+    }
+  }
+}
+
+function incompleteErasure(name: string, cause: unknown): LeatError {
+  const fact = `The events are erased, but the view ${JSON.stringify(name)} may still have their data.`;
+  const remedy = "Call erase again, or drop those tables yourself.";
+  return new LeatError("erasure_incomplete", `${fact} ${messageOf(cause).replace(/\.$/, "")}. ${remedy}`, { cause });
 }

@@ -256,7 +256,12 @@ inEachPlace(
     test("a reference of a feed stops a view that needs its data, and no other", async () => {
       const { open, view, define, add } = await setUpView(place);
       await add("ann");
-      const asReference = (event: object) => ({ ...event, data: undefined, metadata: { "leat-type": "reference" } });
+      const asReference = (event: object) => ({
+        ...event,
+        stream: "a",
+        data: undefined,
+        metadata: { "leat-type": "reference" },
+      });
       const client = open(changing((page) => ({ ...page, events: (page.events as object[]).map(asReference) })));
       await assert.rejects(names(client, view), { code: "view_stopped", position: 0, message: /only a reference/ });
       const apply: Definition["apply"] = (db, { type }) => sql(db, "INSERT INTO people VALUES (0, $1)", type);

@@ -252,25 +252,12 @@ inEachPlace(
       });
     }
 
-    test("an earlier release is a passing error, and starts no build", async (context) => {
-      const { open, view, add, applied } = await setUpView(place);
-      const pass = fastClock(context);
-      let refusals = 0;
-      const refusal = () => {
-        pass(DAY_MS);
-        return Response.json({ code: "bad_query", message: "unknown query parameter `since`" }, { status: 400 });
-      };
-      const client = open(async (_url, forward) => (refusals-- > 0 ? refusal() : forward()));
+    test("a page without a mark is an error, and starts no build", async () => {
+      const { client, open, view, add, applied } = await setUpView(place);
       await add("ann");
       const withoutMark = open(changing((page) => ({ ...page, mark: undefined })));
       await assert.rejects(names(withoutMark, view), { code: "marks_unsupported" });
-      await names(client, view);
-      refusals = 1;
       assert.deepEqual(await names(client, view), ["ann"]);
-      refusals = Infinity;
-      await assert.rejects(names(client, view), { code: "marks_unsupported" });
-      refusals = 0;
-      await names(client, view);
       assert.deepEqual(applied, ["ann"]);
     });
 
