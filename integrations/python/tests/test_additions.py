@@ -5,7 +5,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from functools import partial
 from itertools import product
+from math import isnan
 from random import Random
+from typing import Any
 from unittest.mock import patch
 from uuid import UUID, uuid4
 
@@ -196,6 +198,14 @@ class Additions(InMemory, WarningCase):
                     error = self.assert_fails("bad_event", read)
                     self.assertRegex(str(error), r"position 6 gets a random value.*data.lines.*\.id.*constant default")
         self.assert_warnings()
+
+    def test_a_value_that_equals_no_copy_of_itself_does_not_fail_a_read(self):
+        class Measured(BaseModel):
+            value: float
+            guard: Any = Field(default_factory=object)
+
+        self.stream.append([Event("measured", data={"value": "NaN"})])
+        self.assertTrue(isnan(self.stream.last(event_type("measured", Measured).query()).data.value))
 
     def test_an_upcast_can_fill_a_missing_field_that_would_vary(self):
         self.stream.append([Event("line", data={})])

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import MISSING, fields, is_dataclass
 from datetime import date, datetime, time
 from enum import Enum
-from operator import methodcaller
+from operator import eq, methodcaller, ne
 from types import NoneType, UnionType
 from typing import Any, Literal, Protocol, Union, get_args, get_origin, get_type_hints
 
@@ -81,7 +81,7 @@ def imported(module: str, name: str) -> Any:
     return getattr(sys.modules.get(module), name, MISSING)
 
 
-def changed_path(before: Any, after: Any, path: str) -> str | None:
+def changed_path(before: Any, after: Any, path: str, is_equal: Callable[[Any, Any], object] = eq) -> str | None:
     """Names the first part that differs. It needs no `__eq__`, and takes a list and a tuple for the same `Sequence`."""
     if isinstance(before, datetime) and isinstance(after, datetime):
         # In the hour that a time zone has twice, Python takes no time for equal to one with a fixed offset.
@@ -89,14 +89,22 @@ def changed_path(before: Any, after: Any, path: str) -> str | None:
     parts_before = parts_of(before)
     parts_after = parts_of(after)
     if parts_before is None or parts_after is None:
-        return None if before == after else path
+        return None if is_equal(before, after) else path
     if shape_of(before) is not shape_of(after) or parts_before.keys() != parts_after.keys():
         return path
     is_collection = shape_of(before) in (list, dict)
     for name, part in parts_before.items():
-        if changed := changed_path(part, parts_after[name], f"{path}[…]" if is_collection else f"{path}.{name}"):
+        inner = f"{path}[…]" if is_collection else f"{path}.{name}"
+        if changed := changed_path(part, parts_after[name], inner, is_equal):
             return changed
     return None
+
+
+def may_be_equal(one: Any, other: Any) -> bool:
+    """NaN, and an object of a class without `__eq__`, differ even from their own copy."""
+    if type(one) is type(other) and type(one).__eq__ is object.__eq__ and not isinstance(one, Enum):
+        return True
+    return bool(one == other or (ne(one, one) and ne(other, other)))
 
 
 def shape_of(value: Any) -> type:

@@ -15,7 +15,7 @@ from ..common.checks import check_names
 from ..common.types import Event, StoredEvent
 from ..errors import ErrorCode, LeatError
 from .command_tag import COMMAND_PREFIX
-from .conversion import changed_path, conversion_of
+from .conversion import changed_path, conversion_of, may_be_equal
 from .defaults import Completed, form_of, lacks_computed_scalar, with_computed
 from .event_json import check_keys, has_data
 
@@ -151,7 +151,7 @@ class Declared:
                 return self._load(data)
             # A validator may change what it gets.
             instance = self._load(deepcopy(data))
-            path = self._varying_path(data, instance)
+            path = changed_path(instance, self._load(deepcopy(data)), "data", may_be_equal)
         except (TypeError, ValueError) as error:
             fact = f"has version {found} of {event.type!r}, and does not fit the class {self.kind.__name__}"
             raise refusal("bad_event", event, f"{fact}: {error}") from error

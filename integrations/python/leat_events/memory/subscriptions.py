@@ -65,7 +65,7 @@ class MemorySubscription:
         self._active_ms = clock.now_ms
         self._has_chosen_when = "when" in body
         given = {field: value for field, value in body.items() if field not in ("position", "history")}
-        self.settings = {"when": "arrival"} | given
+        self.settings: Json = {"when": "arrival"} | given
         if stream.is_feed:
             del self.settings["stream"]
         start = body.get("position", len(stream.events))
