@@ -388,7 +388,7 @@ for (const config of BASINS) {
     const early = new EventStream(await asker.link(PAID));
     await assert.rejects(early.forStream("a").read(), { code: "permission_denied" });
 
-    await bank.call("PUT", bank.feedPath, { name: "changes", history: true });
+    await bank.call("PUT", bank.feedPath, { name: "changes", history: true, ...FOREVER });
     const page = new EventStream(await changes.link(PAID));
     for (const reader of [page, page.forStream("a")]) {
       assert.deepEqual(
