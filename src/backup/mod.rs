@@ -17,7 +17,8 @@
 //! | `earlier` | the generations with which a run compares the store |
 //! | `loss` | finds the saved records that a stream has lost |
 //! | `selection`, `candidates` | the part of a generation that is restored, and the generations that may have it |
-//! | `restore` | chooses a generation, and restores its tokens and sections |
+//! | `restore` | chooses a generation, and restores its sections |
+//! | `tokens` | restores the access tokens that were not revoked |
 //! | `marker` | the marker of an unfinished restore |
 //! | `pass`, `opening` | a pass of a restore over the rows of a generation, and the creation of its basins and buckets |
 //! | `job`, `restorer` | one stream to restore, and its restore |
@@ -65,6 +66,7 @@ mod selection;
 mod subscriptions;
 mod table;
 mod takeover;
+mod tokens;
 mod unused;
 mod verify;
 

@@ -287,6 +287,8 @@ pub struct Restored {
     pub bytes: u64,
     /// Number of access tokens that were created.
     pub tokens: u64,
+    /// Access tokens that were left out, because the newest generation lacks them or has another secret for them.
+    pub(crate) revoked_tokens: Findings,
     /// Number of feeds that were built.
     pub feeds: u64,
     /// Number of subscriptions that were created. They are paused.
@@ -422,6 +424,10 @@ impl Restored {
         self.erased_in_feeds.write_below(
             f,
             "Copies that were erased only in these feeds come back with their streams; repeat those erasures",
+        )?;
+        self.revoked_tokens.write_below(
+            f,
+            "Left out as revoked, because the newest generation does not have them; issue new tokens if you need them",
         )?;
         self.remains.write_below(
             f,

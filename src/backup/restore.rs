@@ -7,7 +7,7 @@
 //!
 //! Two rules keep a restore from undoing what users did on purpose. A whole store is restored only into an empty one,
 //! since every deleted stream would return otherwise. Access tokens are restored only before the first basin or bucket
-//! exists, since a revocation leaves no trace. See `docs/design/backup.md`.
+//! exists, and only if no later generation shows their revocation (`tokens.rs`). See `docs/design/backup.md`.
 
 use std::collections::HashSet;
 
@@ -19,14 +19,14 @@ use crate::backup::restorer::{Expired, Restorer};
 use crate::backup::save::{load_record, source_id};
 use crate::backup::scan::newest_first;
 use crate::backup::table::{load_row, load_section, section_of};
+use crate::backup::tokens::{TokenRestore, Tokens};
 use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
 use crate::runtime::concurrent::each;
 use crate::runtime::progress::Progress;
 use crate::service::Service;
 use crate::service::walk::Container;
-use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Row, Subject};
-use crate::storage::{cas::header::State, key};
-use crate::store::{Store, write_despite_throttling};
+use crate::storage::cas::header::State;
+use crate::storage::format::backup::{self, DAMAGE_MAX, Generation, Subject};
 use crate::types::{error::describe, time::rfc3339};
 
 /// A restore that is ready to run. It never changes what exists, so it can be repeated.
@@ -180,7 +180,14 @@ impl Restore {
             ..Restored::default()
         };
         if *selection == Selection::Store {
-            self.restore_tokens(mode, tokens, &mut report).await?;
+            let tokens = TokenRestore {
+                archive,
+                generation,
+                store: &**target.engine().store(),
+                mode,
+                tokens,
+            };
+            Box::pin(tokens.run(&mut report)).await?;
         }
         let activity = if mode == Mode::DryRun {
             "Comparing"
@@ -265,72 +272,6 @@ impl Restore {
             pass.problem(&self.selection.key(), why);
         }
     }
-
-    /// Restores the access tokens, before the first basin or bucket. A store that already has a basin or bucket gets no tokens, because
-    /// it may have revoked them, which leaves no trace.
-    async fn restore_tokens(
-        &self,
-        mode: Mode,
-        tokens: Tokens,
-        report: &mut Restored,
-    ) -> Result<()> {
-        let store = &**self.target.engine().store();
-        let mode = if tokens == Tokens::Named {
-            Mode::DryRun
-        } else {
-            mode
-        };
-        let sections = &self.generation.sections;
-        for section in sections.iter().skip(section_of(sections, key::TOKENS)) {
-            let rows = match load_section(&self.archive, section).await {
-                // The pass over all rows reports the damage.
-                Err(error) if error.is_damage() => continue,
-                rows => rows?,
-            };
-            let saved: Vec<_> = rows
-                .values()
-                .filter(|row| row.key.starts_with(key::TOKENS))
-                .collect();
-            let mut lacking = each(saved, |row| restore_token(store, row, mode));
-            while let Some(row) = lacking.next().await {
-                match (row?, tokens) {
-                    (None, _) => {}
-                    (Some(_), Tokens::Restored) => report.tokens += 1,
-                    (Some(row), Tokens::Named) => report.problems.add(format!(
-                        "{}: not restored, because it may have been revoked",
-                        Subject::describe(&row.key)
-                    )),
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Creates an access token, and returns its row. Returns `None` if the store already has the token.
-async fn restore_token<'a>(store: &dyn Store, row: &'a Row, mode: Mode) -> Result<Option<&'a Row>> {
-    if store.get(&row.key).await?.is_some() {
-        return Ok(None);
-    }
-    if mode == Mode::Apply {
-        let written = write_despite_throttling(store, &row.key, row.document(), None).await;
-        // An earlier attempt may have stored the token.
-        if let Err(error) = written
-            && store.get(&row.key).await?.is_none()
-        {
-            return Err(error.into());
-        }
-    }
-    Ok(Some(row))
-}
-
-/// What happens to the access tokens that a store lacks.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Tokens {
-    /// The tokens are created.
-    Restored,
-    /// The tokens are only listed in the report, because they may have been revoked.
-    Named,
 }
 
 /// The newest of the generations with these keys that has the selection, and was complete at `at_ms` or began exactly then.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leat::backup::{Expired, Mode, Restored, Selection};
 use leat::repair::Repairer;
+use leat::storage::key;
 use leat::store::Operation;
 
 use crate::helpers::backups::{DAY, keeping, restore, small, whole_basin};
@@ -304,6 +305,38 @@ async fn a_restore_that_continues_brings_back_no_revoked_token() {
         "{restored}"
     );
     assert_eq!(target.service_list("tokens/").await, []);
+}
+
+#[apply(simulated_test!)]
+async fn a_restore_leaves_out_the_tokens_that_the_newest_generation_lacks() {
+    let cluster = small();
+    let source = keeping(&cluster).await;
+    let issue = async |id: &str, fixture: &str| {
+        let key = key::token(&id.try_into().expect("valid"));
+        let written = cluster.store.put(&key, frozen(fixture, &"".into())).await;
+        written.expect("written");
+        key
+    };
+    let kept = issue("kept", "token-1.bin").await;
+    let revoked = issue("revoked", "token-1.bin").await;
+    issue("reissued", "token-1.bin").await;
+    source.append("s", &["a"]).await.expect("appended");
+    let before = source.save().await;
+    tokio::time::sleep(DAY).await;
+    cluster.store.delete(&revoked).await.expect("deleted");
+    issue("reissued", "token-1-events.bin").await;
+    source.save().await;
+
+    let (target, restored) = source.copy(Some(&before)).await;
+    let tokens = target.service_list("tokens/").await;
+    assert_eq!(Vec::from_iter(tokens.iter().map(|it| &it.key)), [&kept]);
+    let text = restored.to_string();
+    let (_, named) = text.split_once("Left out as revoked").expect("named");
+    assert!(
+        named.contains("`revoked`") && named.contains("`reissued`") && !named.contains("`kept`"),
+        "{text}"
+    );
+    assert_eq!((restored.tokens, restored.problems.count), (1, 0));
 }
 
 async fn restore_store(source: &Process, target: &Process) -> leat::backup::Result<Restored> {
