@@ -69,8 +69,7 @@ pub(super) fn prefixes(manifest: &Manifest, incarnation: Incarnation) -> Vec<Str
     {
         prefixes.push(key::pages(hash, incarnation));
     }
-    // An interrupted process leaves its submission behind. If no commit has ever used the inbox, it is not listed, and
-    // a lifecycle rule removes the submission.
+    // An interrupted process leaves its submission behind. For an inbox that no commit has used, see `unused_inbox`.
     if manifest.inbox.epoch > 0 {
         prefixes.push(key::inbox(hash, incarnation));
         if manifest.has_used_express() {
@@ -78,6 +77,23 @@ pub(super) fn prefixes(manifest: &Manifest, incarnation: Incarnation) -> Vec<Str
         }
     }
     prefixes
+}
+
+/// The inbox in the main store, if no commit has used an inbox, so that [`prefixes`] leaves it out.
+///
+/// It can have the submission of a process that has stopped. In an S3 bucket, a lifecycle rule removes that, which saves
+/// a listing for every stream.
+pub(super) fn unused_inbox(manifest: &Manifest, incarnation: Incarnation) -> Option<String> {
+    (manifest.inbox.epoch == 0).then(|| key::inbox(&manifest.hash, incarnation))
+}
+
+/// Like [`unused_inbox`] for the express store, which has no lifecycle rule.
+pub(super) fn unused_express_inbox(
+    manifest: &Manifest,
+    incarnation: Incarnation,
+) -> Option<String> {
+    let is_unused = manifest.inbox.epoch == 0 && manifest.has_used_express();
+    is_unused.then(|| key::express_inbox(&manifest.hash, incarnation))
 }
 
 /// The listing of a prefix.

@@ -1,14 +1,15 @@
-//! Removes the earlier versions of a manifest from the express store.
+//! Removes the earlier versions of a manifest, and abandoned submissions, from the express store.
 //!
-//! Commits leave these versions behind, and they can hold records that the stream has removed since. An outage of the
-//! express store must not hold up the retention. So a failed removal fails the visit only after its commit.
+//! Commits leave these versions behind, and they can hold records that the stream has removed since. A process that
+//! stops can leave a submission, for which this store has no lifecycle rule. An outage of the express store must not
+//! hold up the retention. So a failed removal fails the visit only after its commit.
 
 use crate::storage::format::expiry::SLACK_MS;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Place;
 use crate::storage::placement::OUTDATED_MS;
-use crate::store;
-use crate::sweeper::visit_work::VisitWork;
+use crate::store::{self, Store, list_all};
+use crate::sweeper::{Sweeper, garbage::GRACE_MS, visit_work::VisitWork};
 
 /// Shortest time until a visit for versions in the express store, so that it can remove several.
 const LEFTOVERS_MS_MIN: u64 = 60 * 60 * 1_000;
@@ -22,9 +23,18 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    /// Removes the versions that are old enough. Keeps a failure for [`Self::into_result`].
-    pub(super) async fn remove(work: &VisitWork<'_>) -> Self {
-        match work.due.stream.remove_versions_before(&work.newest).await {
+    /// Removes the versions and submissions that are old enough. Keeps a failure for [`Self::into_result`].
+    pub(super) async fn remove(sweeper: &Sweeper, work: &VisitWork<'_>) -> Self {
+        let removal = async {
+            let removable_ms = work.due.stream.remove_versions_before(&work.newest).await?;
+            if let Some(inbox) =
+                sweeper.unused_express_inbox(&work.newest.doc, work.due.incarnation)
+            {
+                remove_abandoned(&*work.due.store, inbox, work.started_ms).await?;
+            }
+            Ok(removable_ms)
+        };
+        match removal.await {
             Ok(removable_ms) => Self {
                 removable_ms,
                 error: None,
@@ -57,4 +67,14 @@ impl Leftovers {
     pub(super) fn into_result(self) -> store::Result<()> {
         self.error.map_or(Ok(()), Err)
     }
+}
+
+/// Removes the submissions that are older than the grace period, for which no writer waits any more.
+async fn remove_abandoned(store: &dyn Store, inbox: String, now_ms: u64) -> store::Result<()> {
+    for listed in list_all(store, inbox).await? {
+        if listed.last_modified_ms.saturating_add(GRACE_MS) < now_ms {
+            store.delete(&listed.key).await?;
+        }
+    }
+    Ok(())
 }

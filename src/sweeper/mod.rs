@@ -22,7 +22,7 @@
 //! | `index_edit` | builds the index pages for such a commit |
 //! | `search` | searches for the orphans of an interrupted visit, or on request |
 //! | `orphans` | finds the objects that no manifest refers to |
-//! | `leftovers` | removes earlier versions of a manifest from the express store |
+//! | `leftovers` | removes earlier versions of a manifest, and abandoned submissions, from the express store |
 //! | `garbage` | lists and removes objects |
 //! | `report`, `error` | result of a sweep |
 //! | `events/` | the steps of a visit that maintain erasures, the event index and saved states |
@@ -59,11 +59,11 @@ use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::{SWEEP_LAST_SUCCESS, SWEEPS};
 use crate::service::Service;
 use crate::storage::format::{manifest::Manifest, manifest_limits::ManifestLimits};
-use crate::store::{BoundedStore, BulkStore, Purpose};
+use crate::store::{BoundedStore, BulkStore, Purpose, StoreUrl};
 use crate::sweeper::permits::{CleanupLocks, MemoryPermit};
 use crate::sweeper::sweep::Sweep;
 use crate::types::error::describe;
-use crate::types::id::random_below;
+use crate::types::id::{Incarnation, random_below};
 use crate::types::time::{Clock, Deadline};
 
 /// Keys in one LIST request.
@@ -114,6 +114,8 @@ pub struct Sweeper {
     large_visits: Semaphore,
     large_copies: Semaphore,
     cleanups: CleanupLocks,
+    /// Whether a lifecycle rule removes abandoned submissions from the main store.
+    has_lifecycle_rules: bool,
 }
 
 impl Sweeper {
@@ -130,6 +132,16 @@ impl Sweeper {
             large_visits: Semaphore::new(CONCURRENT_LARGE_VISITS),
             large_copies: Semaphore::new(CONCURRENT_LARGE_COPIES),
             cleanups: CleanupLocks::default(),
+            has_lifecycle_rules: true,
+        }
+    }
+
+    /// Adapts the sweeper to the kind of its main store. Only a general purpose bucket gets lifecycle rules from
+    /// `leat setup`, so in any other store the sweeper does their work on the inboxes.
+    pub(crate) fn for_store(self, main: &StoreUrl) -> Self {
+        Self {
+            has_lifecycle_rules: main.bucket().is_some() && !main.is_directory_bucket(),
+            ..self
         }
     }
 
@@ -195,6 +207,25 @@ impl Sweeper {
     /// Returns the number of streams that were left out because of an error, which is logged.
     pub async fn request_orphan_searches(&self) -> Result<u64> {
         search::request_all(self).await
+    }
+
+    /// The prefixes that a search or a purge lists for an incarnation.
+    fn prefixes(&self, manifest: &Manifest, incarnation: Incarnation) -> Vec<String> {
+        let mut prefixes = garbage::prefixes(manifest, incarnation);
+        if !self.has_lifecycle_rules {
+            prefixes.extend(garbage::unused_inbox(manifest, incarnation));
+        }
+        prefixes
+    }
+
+    /// The inbox in the express store that [`Self::prefixes`] leaves out, if there is such a store.
+    fn unused_express_inbox(
+        &self,
+        manifest: &Manifest,
+        incarnation: Incarnation,
+    ) -> Option<String> {
+        garbage::unused_express_inbox(manifest, incarnation)
+            .filter(|_| self.service.has_express_store())
     }
 
     fn manifest_limits(&self) -> &ManifestLimits {

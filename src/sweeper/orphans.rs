@@ -58,7 +58,7 @@ impl<'a> Orphans<'a> {
         if is_regular_search_due(sweeper, base, started_ms)
             || spare_chunks::needs_search(&work.newest.doc, started_ms, sweeper.manifest_limits())
         {
-            let prefixes = garbage::prefixes(base, due.incarnation);
+            let prefixes = sweeper.prefixes(base, due.incarnation);
             candidates =
                 Candidates::list(&*due.store, &work.newest.doc, prefixes, started_ms).await?;
             work.progress.collected_ms = (!candidates.is_partial).then_some(started_ms);

@@ -128,7 +128,12 @@ impl<'a> Purge<'a> {
     async fn try_remove_objects(&mut self, current: &Manifest) -> Result<bool> {
         let store = &*self.due.store;
         let mut removed = 0;
-        for prefix in garbage::prefixes(current, self.due.incarnation) {
+        let mut prefixes = self.sweeper.prefixes(current, self.due.incarnation);
+        prefixes.extend(
+            self.sweeper
+                .unused_express_inbox(current, self.due.incarnation),
+        );
+        for prefix in prefixes {
             let mut pages = garbage::pages(prefix);
             while let Some(page) = pages.next(store).await? {
                 let objects: Vec<_> = page.into_iter().map(UnusedObject::from).collect();

@@ -38,7 +38,7 @@ impl Search<'_> {
             return Ok(Attempt::Finished);
         };
         let now_ms = sweeper.clock.now_ms();
-        let prefixes = garbage::prefixes(base, due.incarnation);
+        let prefixes = sweeper.prefixes(base, due.incarnation);
         let candidates = Candidates::list(&*due.store, base, prefixes, now_ms).await?;
         if sweeper.options.dry_run {
             candidates.count(report);

@@ -305,7 +305,7 @@ impl Visit<'_> {
             orphans.count(report);
             return Ok(Attempt::Finished);
         }
-        let express_leftovers = Leftovers::remove(&work).await;
+        let express_leftovers = Leftovers::remove(self.sweeper, &work).await;
         orphans.schedule_searches(&work).await?;
         // Retention, part 2: the commit drops the trimmed and expired records that are stored in the manifest itself.
         let results = StepResults {

@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use leat::storage::format::usage::UsageStream;
+use leat::storage::format::{manifest::Manifest, usage::UsageStream};
+use leat::storage::key;
+use leat::store::{self, S3Options, list_all};
+use leat::types::id::ObjectId;
 use serde_json::{Value, json};
 
 use crate::support::client::{Client, WITHIN, records};
@@ -568,4 +571,28 @@ async fn an_object_with_an_invalid_key_does_not_end_a_verification() {
     let response = put.header("if-none-match", "*").send().await.unwrap();
     assert_eq!(response.status(), 200);
     run(&["inspect", "--verify"]);
+}
+
+#[tokio::test]
+async fn the_purge_removes_an_abandoned_submission_from_a_folder() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let server = ServerOptions::on_folder(folder.path())
+        .flag("--sweep-interval-ms", "0")
+        .start();
+    let client = Client::with_basin_on(&server, "demo-basin").await;
+    client.stream("s").await;
+    client.append_bodies("s", &[&"x".repeat(100_000)]).await;
+    let url = format!("file://{}", folder.path().display());
+    let store = store::open(&url.parse().unwrap(), &S3Options::default()).unwrap();
+    let listed = list_all(&*store, "manifest/".to_owned()).await.unwrap();
+    let stored = store.get(&listed[0].key).await.unwrap().unwrap();
+    let manifest = Manifest::decode_any(&stored.bytes).unwrap();
+    let inbox = key::inbox(&manifest.hash, manifest.header.incarnation);
+    let submission = key::submission(&inbox, 0, ObjectId::from_slice(&[1; 16]).unwrap());
+    store.put(&submission, "private".into()).await.unwrap();
+
+    client.delete("/streams/s").send().await.is(202);
+    let swept = report(folder.path(), &["sweep", "--format=json"]);
+    assert_eq!(swept["streams_purged"], 1, "{swept}");
+    assert!(store.get(&submission).await.unwrap().is_none());
 }

@@ -18,7 +18,6 @@ use crate::storage::damage::journal_survey;
 use crate::storage::damage::lost_stream::catalog_entries;
 use crate::storage::erasures::{StoredErasure, drop_scheduled};
 use crate::storage::format::erasures::erasure::{Erasure, Journals, Part, Stage};
-use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store::{Listed, Store, is_key, list_all};
 use crate::sweeper::events::states::{Goal, ListedStates};
@@ -203,7 +202,12 @@ impl<'a> ErasureVisit<'a> {
         };
         stream.remove_outdated_versions(&found.doc).await?;
         let mut prefixes = garbage::prefixes(&found.doc, part.incarnation());
-        let inboxes = unused_inboxes(&found.doc, part);
+        let inboxes = garbage::unused_inbox(&found.doc, part.incarnation())
+            .into_iter()
+            .chain(garbage::unused_express_inbox(
+                &found.doc,
+                part.incarnation(),
+            ));
         if !found.doc.header.is_live() || found.doc.header.incarnation != part.incarnation() {
             for inbox in inboxes {
                 let listed = list_all(store, inbox).await?;
@@ -259,19 +263,6 @@ async fn is_in_catalog(store: &dyn Store, part: &Part) -> Result<bool> {
     Ok(entries
         .iter()
         .any(|entry| entry.incarnation == part.incarnation()))
-}
-
-/// The inboxes of a stream that no commit has used, and at which no visit looks. They can have the submission of a process
-/// that has stopped.
-fn unused_inboxes(current: &Manifest, part: &Part) -> Vec<String> {
-    if current.inbox.epoch > 0 {
-        return Vec::new();
-    }
-    let mut inboxes = vec![key::inbox(&current.hash, part.incarnation())];
-    if current.has_used_express() {
-        inboxes.push(key::express_inbox(&current.hash, part.incarnation()));
-    }
-    inboxes
 }
 
 fn failed(key: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {

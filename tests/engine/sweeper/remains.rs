@@ -1,17 +1,20 @@
-//! Copies of removed records leave the store in time: spare chunks, and earlier manifests in the express store.
+//! Copies of removed records leave the store in time: spare chunks, and earlier manifests and abandoned submissions in
+//! the express store.
 //!
-//! Nothing crashes, and all sweeps have the options of production.
+//! All sweeps have the options of production.
 
 use std::time::Duration;
 
 use leat::service::durable::StreamSnapshot;
+use leat::storage::{format::manifest::Manifest, key};
 use leat::store::Operation;
 use leat::types::config::StreamConfigLayer;
 use leat::types::durable::ContentType;
+use leat::types::id::ObjectId;
 use leat::types::record::AppendInput;
 use tokio::time::sleep;
 
-use crate::helpers::cluster::{Cluster, Process, record};
+use crate::helpers::cluster::{Cluster, Process, basin, name, record};
 use crate::helpers::durable_streams::{at, new, post};
 use crate::helpers::erasure::{secret, secrets_in};
 use crate::helpers::fake_store::Fault;
@@ -163,4 +166,37 @@ async fn expired_records_leave_the_express_store_after_several_visits() {
         process.append("s", &[&secret(2)]).await.expect("appended");
         assert_gone_within(&cluster, 26 * HOUR).await;
     }
+}
+
+#[apply(simulated_test!)]
+async fn an_abandoned_submission_leaves_the_express_store_with_its_stream_or_its_records() {
+    for is_deleted in [true, false] {
+        let cluster = cluster().with_express();
+        let process = with_secret(&cluster, kept_for(2 * HOUR.as_secs()), 20).await;
+        let listed = process.service_list("express/manifest/").await.remove(0);
+        let stored = cluster.store.get(&listed.key).await.expect("read");
+        let manifest = Manifest::decode_any(&stored.expect("listed").bytes).expect("intact");
+        let inbox = key::express_inbox(&manifest.hash, manifest.header.incarnation);
+        let id = ObjectId::from_slice(&[1; 16]).expect("16 bytes");
+        let submission = key::submission(&inbox, 0, id);
+        let written = cluster.store.put(&submission, secret(2).into()).await;
+        written.expect("written");
+        if is_deleted {
+            let deleted = Box::pin(process.service.delete_stream(&basin(), &name("s"))).await;
+            deleted.expect("deleted");
+        }
+        assert_gone_within(&cluster, 30 * HOUR).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_purge_of_a_standard_stream_lists_no_inbox() {
+    let cluster = cluster();
+    let process = with_secret(&cluster, kept_for(DAY.as_secs()), 20).await;
+    let deleted = Box::pin(process.service.delete_stream(&basin(), &name("s"))).await;
+    deleted.expect("deleted");
+    sleep(26 * HOUR).await;
+    let report = process.sweep_as(Default::default()).await.expect("swept");
+    assert_eq!(report.streams_purged, 1);
+    assert_eq!(process.faults.count(Operation::List, "inbox/"), 0);
 }
