@@ -9,17 +9,15 @@ use crate::types::{error::Invalid, time::parse_rfc3339_ns};
 pub(crate) struct TimeBound {
     /// Milliseconds since 1970, rounded up.
     pub(crate) ms: u64,
-    is_number: bool,
 }
 
 impl TimeBound {
     /// Parses a time, a number of milliseconds, or a day, which means its start in UTC.
     pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
         let text = text.trim();
-        let is_year_or_day = text.len() == "2026".len() || text.len() == "20260131".len();
-        if is_year_or_day && let Some(day) = date_in_digits(text) {
+        if let Some(date) = date_in_digits(text) {
             return Err(Invalid(format!(
-                "a number counts as milliseconds since 1970, but this one looks like a date: write {day}"
+                "a number counts as milliseconds since 1970, but this one looks like a date: write {date}"
             )));
         }
         let number = text.parse().ok();
@@ -27,14 +25,7 @@ impl TimeBound {
             .or_else(|| date_ms(text))
             .or_else(|| start_of_day_ms(text))
             .ok_or_else(|| Invalid(why_no_time(text).to_owned()))?;
-        let is_number = number.is_some();
-        Ok(Self { ms, is_number })
-    }
-
-    /// The date that the bound spells, if it was given as a number such as `202601`. That number may also be sound,
-    /// because writers can choose small timestamps.
-    pub(crate) fn spelled_date(self) -> Option<String> {
-        date_in_digits(&self.ms.to_string()).filter(|_| self.is_number)
+        Ok(Self { ms })
     }
 }
 
@@ -127,39 +118,24 @@ mod tests {
             ("0", 0),
             ("1000", 1_000),
             ("20260000", 20_260_000),
+            ("202613", 202_613),
+            ("20260", 20_260),
+            ("2026013112305", 2_026_013_112_305),
+            ("1970-01-01T00:03:22.601Z", 202_601),
         ] {
             assert_eq!(TimeBound::parse(text).unwrap().ms, expected, "{text}");
         }
     }
 
     #[test]
-    fn a_number_that_spells_a_month_or_time_counts_as_milliseconds_but_names_that_date() {
-        for (text, expected) in [
-            ("202601", Some("2026-01-01")),
-            ("2026013112", Some("2026-01-31T12:00:00Z")),
-            ("202601311230", Some("2026-01-31T12:30:00Z")),
-            ("20260131123059", Some("2026-01-31T12:30:59Z")),
-            ("202613", None),
-            ("20260", None),
-            ("1767225600000", None),
-            ("2026013112305", None),
-        ] {
-            let bound = TimeBound::parse(text).unwrap();
-            assert_eq!(bound.ms.to_string(), text);
-            assert_eq!(bound.spelled_date().as_deref(), expected, "{text}");
-        }
-        let same_digits = TimeBound::parse("1970-01-01T00:03:22.601Z").unwrap();
-        assert_eq!(
-            (same_digits.ms, same_digits.spelled_date()),
-            (202_601, None)
-        );
-    }
-
-    #[test]
     fn an_ambiguous_bound_is_refused_with_the_right_spelling() {
         for (text, advice) in [
             ("2026", "write 2026-01-01"),
+            ("202601", "write 2026-01-01"),
             ("20260131", "write 2026-01-31"),
+            ("2026013112", "write 2026-01-31T12:00:00Z"),
+            ("202601311230", "write 2026-01-31T12:30:00Z"),
+            ("20260131123059", "write 2026-01-31T12:30:59Z"),
             ("2026-01-31 12:00", "lacks its time zone"),
             ("2026-02-30", "must be a day"),
             ("01/02/2026", "must be a day"),

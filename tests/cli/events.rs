@@ -225,12 +225,8 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
     user.fails("read --from-time 20260101", "", "write 2026-01-01");
     user.fails("read --until 2026", "", "write 2026-01-01");
     for flag in ["--from-time", "--until"] {
-        let month = user.run(&format!("read {flag} 202601"), "");
-        assert!(month.status.success());
-        let warning = format!("warning: {flag} 202601 counts as milliseconds since 1970");
-        assert!(stderr(&month).contains(&warning), "{}", stderr(&month));
+        user.fails(&format!("read {flag} 202601"), "", "write 2026-01-01");
     }
-    assert!(!stderr(&user.run(&in_ms, "")).contains("counts as milliseconds"));
     user.fails("read --from-time 1767225600", "", "like seconds");
     let without_zone = user.run("read --until 2026-01-01T00:00:00", "");
     assert!(stderr(&without_zone).contains("lacks its time zone"));
@@ -244,17 +240,13 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
 }
 
 #[tokio::test]
-async fn an_append_warns_that_it_drops_the_timestamp_of_a_new_event() {
+async fn an_append_refuses_the_timestamp_of_a_new_event() {
     let (_server, _client, user) = start().await;
-    for (fields, warns) in [
-        (r#""timestamp":1767225600000"#, true),
-        (r#""timestamp":1767225600000,"position":0"#, false),
-        (r#""timestamp":null"#, false),
-    ] {
-        let output = user.run("append", &format!(r#"{{"type":"a",{fields}}}"#));
-        assert!(output.status.success(), "{fields}");
-        assert_eq!(stderr(&output).contains("`leat import`"), warns, "{fields}");
-    }
+    let input = r#"[{"type":"a"},{"type":"a","timestamp":1767225600000}]"#;
+    user.fails("append", input, "number 2 of stdin has a `timestamp`");
+    user.ok("append", r#"{"type":"a","timestamp":1,"position":0}"#);
+    user.ok("append", r#"{"type":"a","timestamp":null}"#);
+    assert_eq!(user.positions("read"), [0, 1]);
 }
 
 #[tokio::test]
@@ -310,16 +302,29 @@ async fn an_append_has_a_condition_and_is_stored_once_with_its_id() {
 }
 
 #[tokio::test]
-async fn stdin_is_data_on_request_and_is_never_dropped_without_a_warning() {
+async fn stdin_is_data_on_request_and_its_waiting_bytes_are_never_dropped() {
     let (_server, _client, user) = start().await;
     let person = "\u{feff}{\"name\":\"Cy\"}\r\n";
-    let warnings = |words: &str| stderr(&user.run(words, person));
-    assert_eq!(warnings("append --type a --data -"), "");
-    assert_eq!(warnings("append --type a --data 1"), "");
-    assert!(warnings("append --type a").contains("add `--data -`"));
-    let mut without_input = user.command("append --type a");
-    without_input.stdin(Stdio::null());
-    assert_eq!(stderr(&without_input.output().unwrap()), "");
+    user.ok("append --type a --data -", person);
+    user.ok("append --type a --data 1", person);
+    let append_with = |stdin: Stdio| {
+        let mut command = user.command("append --type a");
+        command.stdin(stdin).output().unwrap()
+    };
+    let (mut reader, mut writer) = std::io::pipe().unwrap();
+    // The command must not wait for a pipe that stays open.
+    for stdin in [Stdio::null(), reader.try_clone().unwrap().into()] {
+        let output = append_with(stdin);
+        assert!(output.status.success() && output.stderr.is_empty());
+    }
+    writer.write_all(person.as_bytes()).unwrap();
+    drop(writer);
+    let file = std::fs::File::open("Cargo.toml").unwrap();
+    for stdin in [reader.try_clone().unwrap().into(), file.into()] {
+        let output = append_with(stdin);
+        assert!(!output.status.success() && stderr(&output).contains("add `--data -`"));
+    }
+    assert_eq!(std::io::read_to_string(&mut reader).unwrap(), person);
     for input in ["", "1\n2\n"] {
         user.fails("append --type a --data -", input, "must be one value");
     }
@@ -513,6 +518,19 @@ async fn an_erasure_shows_its_preview_and_needs_consent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_says_copies_only_exactly_if_its_flag_is_given() {
+    let done = (200, r#"{"records":1,"copies":0,"is_complete":true}"#);
+    for (flag, expected) in [("", Value::Null), ("--copies-only", json!(true))] {
+        let script = Script::of(&[done, done]).await;
+        script.user.ok(&format!("erase --tag x --yes {flag}"), "");
+        let requests = script.requests();
+        let sent = requests.iter().map(|(_, body)| parse(body));
+        let sent = sent.map(|mut body| body["copies_only"].take());
+        assert_eq!(Vec::from_iter(sent), [expected.clone(), expected]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_is_repeated_until_it_is_complete() {
     let part = r#"{"records":1,"copies":0,"searched":9,"is_complete":false}"#;
     let all = r#"{"records":2,"copies":0,"searched":99,"is_complete":true}"#;
@@ -659,7 +677,7 @@ async fn the_waiting_timers_of_all_pages_are_printed_by_their_times() {
 }
 
 #[tokio::test]
-async fn an_event_without_the_version_of_its_type_stops_a_person_and_warns_a_script() {
+async fn an_event_without_the_version_of_its_type_is_refused() {
     let (_server, _, user) = start().await;
     let warning = |words, input| stderr(&user.run(words, input));
     let append = "append --type billed --data 5";
@@ -674,16 +692,18 @@ async fn an_event_without_the_version_of_its_type_stops_a_person_and_warns_a_scr
 
     #[cfg(target_os = "linux")]
     assert!(user.in_terminal(append, "").contains("nothing was stored"));
-    assert_eq!(user.positions("read"), [0, 1]);
     let line = r#"{"type":"billed","data":7}"#;
-    assert!(warning(append, "").contains("have the version 2"));
-    assert!(warning("append", line).contains("--event-version"));
+    user.fails(append, "", "have the version 2");
+    user.fails("append", line, "--event-version");
+    user.ok("append --type a,b --data 1 --event-version 2", "");
+    user.fails("append --type a,b --data 1", "", "have the version 2");
+    assert_eq!(user.positions("read"), [0, 1, 2]);
     assert_eq!(warning("append --event-version 1", line), "");
     assert!(!warning("append", &first).contains("version"));
     for input in [&first, r#"[{"type":"a"},{"type":"b"}]"#] {
         user.fails("append --event-version 2", input, "new events of one type");
     }
-    assert_eq!(user.positions("read").len(), 5);
+    assert_eq!(user.positions("read").len(), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]

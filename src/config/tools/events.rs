@@ -155,8 +155,8 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "TIME", value_parser = DueTime::parse, requires = "event_type")]
     pub(crate) due_at: Option<DueTime>,
 
-    /// Version of the data, which clients use for upcasting. Omitting it for a versioned type is an error in a terminal,
-    /// and a warning elsewhere [default: 1]
+    /// Version of the data, which clients use for upcasting. Required if the newest events of the type have a version
+    /// above 1 [default: 1]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     pub(crate) event_version: Option<u32>,
 
@@ -187,6 +187,10 @@ pub(crate) struct EraseArgs {
 
     #[command(flatten)]
     pub(crate) selection: QueryArgs,
+
+    /// Erase only the copies in a feed or among parked events (copies_only); the original streams keep the data
+    #[arg(long)]
+    pub(crate) copies_only: bool,
 
     /// Show what would be done, but change nothing
     #[arg(long)]

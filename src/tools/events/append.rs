@@ -5,9 +5,7 @@
 //! event must have its own id, because a random one would never be found in the stream.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io::{self, IsTerminal, Read};
-use std::os::{fd::AsFd, unix::fs::FileTypeExt};
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
@@ -84,9 +82,6 @@ pub(crate) struct Append<'a> {
     /// The id of the first event, if this command generated it.
     #[serde(skip)]
     random_id: Option<String>,
-    /// Whether the event has no data although stdin may have some.
-    #[serde(skip)]
-    ignores_stdin: bool,
 }
 
 #[derive(Deserialize)]
@@ -100,6 +95,10 @@ struct AppendResponse {
 impl<'a> Append<'a> {
     /// Takes the event of the flags, or reads stdin to its end.
     pub(crate) fn new(args: &'a AppendArgs) -> Result<Self, BoxError> {
+        if args.event_type.is_some() && args.data.is_none() && has_waiting_input() {
+            return Err("nothing was stored, because stdin has bytes that --type would ignore: add `--data -` to store them as the \
+                        event's data, or `< /dev/null` for an event without data".into());
+        }
         let mut events = match &args.event_type {
             Some(event_type) => vec![Event {
                 event_type: Some(event_type.clone()),
@@ -135,9 +134,7 @@ impl<'a> Append<'a> {
             (None, given) => first.id.clone_from(given),
             (Some(_), _) => {}
         }
-        let lacks_data = args.event_type.is_some() && args.data.is_none();
         Ok(Self {
-            ignores_stdin: lacks_data && may_have_input().unwrap_or(false),
             events,
             condition: args.condition.as_deref(),
             skip_stored: args.skip_stored,
@@ -145,36 +142,24 @@ impl<'a> Append<'a> {
         })
     }
 
-    /// Checks for events without a schema version whose type has newer versions, since readers would upcast them by
-    /// mistake. That is an error at a terminal. A script only gets a warning, because it may predate the new version.
+    /// Refuses events without a schema version whose type has newer versions, since readers would upcast them by mistake.
     pub(crate) async fn check_versions(&self, client: &Client<'_>) -> Result<(), BoxError> {
         let doubtful = self.events.iter().filter(|event| event.may_lack_version());
         let types: BTreeSet<_> = doubtful.flat_map(|event| &event.event_type).collect();
         for event_type in types {
-            let version = match newest_version(client, event_type).await {
-                Some(version @ 2..) => version,
-                Some(_) => continue,
-                None => break,
-            };
-            let problem = format!(
-                "the newest events of type {event_type:?} have the version {version}, but readers take one without a version \
-                 for 1, and upcast it: name the version of your data with --event-version"
-            );
-            if io::stderr().is_terminal() {
-                return Err(format!("nothing was stored, because {problem}").into());
+            let newest = newest_version(client, event_type).await;
+            let newest = newest.map_err(|failure| format!("nothing was stored: {failure}"))?;
+            if let Some(version @ 2..) = newest {
+                return Err(format!(
+                    "nothing was stored, because the newest events of type {event_type:?} have the version {version}, but readers \
+                     take one without a version for 1, and upcast it: name the version of your data with --event-version"
+                ).into());
             }
-            note(&format!("warning: {problem}"));
         }
         Ok(())
     }
 
     pub(crate) async fn send(&self, client: &Client<'_>) -> Result<(), BoxError> {
-        if self.events.iter().any(Event::has_own_timestamp) {
-            note(
-                "warning: `timestamp` is ignored, because an append gives its events the current time; \
-                 to keep their timestamps, use `leat import`",
-            );
-        }
         let body = serde_json::to_string(self)?;
         let call = client.call::<AppendResponse>("events", "", Some(&body), Patience::Short);
         let answer = match call.await {
@@ -196,11 +181,6 @@ impl<'a> Append<'a> {
         } = answer.body;
         if let Some(warning) = warning {
             note(&format!("warning: {warning}"));
-        }
-        if self.ignores_stdin {
-            note(
-                "warning: stdin was not read, so the event has no data; add `--data -` to read its data from there",
-            );
         }
         if let Some(skipped) = skipped {
             let stored = self.events.len().saturating_sub(skipped.len());
@@ -261,12 +241,10 @@ fn data_of_flag(flag: Option<&Data>) -> Result<Option<Box<RawValue>>, BoxError> 
     }
 }
 
-/// Whether stdin is a pipe, a socket, or a file that is not empty.
-fn may_have_input() -> io::Result<bool> {
-    let stdin = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let metadata = stdin.metadata()?;
-    let kind = metadata.file_type();
-    Ok(kind.is_fifo() || kind.is_socket() || kind.is_file() && metadata.len() > 0)
+/// Whether a pipe, socket or file on stdin has unread bytes. This neither waits for bytes nor consumes them.
+fn has_waiting_input() -> bool {
+    let stdin = io::stdin();
+    !stdin.is_terminal() && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
 }
 
 fn read_stdin() -> Result<Vec<u8>, BoxError> {
@@ -321,6 +299,8 @@ fn parse_events(input: &[u8]) -> Result<Vec<Event>, BoxError> {
             "has no `type`"
         } else if event.metadata_base64.is_some() {
             "has `metadata_base64`, which only `leat import` can store"
+        } else if event.has_own_timestamp() {
+            "has a `timestamp`, but an append gives its events the current time: leave it out, or keep it with `leat import`"
         } else {
             events.push(event);
             continue;

@@ -40,6 +40,8 @@ pub(super) struct Failure {
     message: String,
     /// Whether the request may have an effect nevertheless.
     pub(super) is_indefinite: bool,
+    /// Whether the same request may succeed later.
+    pub(super) is_temporary: bool,
     /// For a long poll that a gateway may have cut off, the time for which it had waited.
     pub(super) cut_after: Option<Duration>,
 }
@@ -104,6 +106,7 @@ impl<'a> Client<'a> {
         sent.map_err(|failure| Failure {
             message: self.explain(&failure),
             is_indefinite: failure.is_indefinite,
+            is_temporary: failure.is_temporary(),
             cut_after,
         })
     }

@@ -5,14 +5,34 @@
 
 use std::{collections::BTreeMap, io};
 
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 
 use crate::config::{stores::BoxError, tools::events::EraseArgs};
 use crate::runtime::question::confirm;
 use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
-use crate::types::display::count;
+use crate::types::{display::count, query::Query};
+
+/// The body of an erasure or its dry run.
+#[derive(Serialize)]
+struct EraseRequest {
+    query: Query,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
+    /// Omitted unless set, because servers before 0.2.0 refuse this field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    copies_only: bool,
+}
+
+impl EraseRequest {
+    fn new(args: &EraseArgs) -> Self {
+        Self {
+            query: args.selection.query(),
+            dry_run: false,
+            copies_only: args.copies_only,
+        }
+    }
+}
 
 /// The response to an erasure or its dry run. It has types and tags only in a dry run whose token may read.
 #[derive(Deserialize)]
@@ -32,7 +52,11 @@ struct EraseResponse {
 
 /// Shows what would be erased. Without `--dry-run` or `--yes`, it then asks, and fails if the user does not agree.
 pub(crate) async fn preview(client: &Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
-    let body = json!({"query": args.selection.query(), "dry_run": true}).to_string();
+    let body = EraseRequest {
+        dry_run: true,
+        ..EraseRequest::new(args)
+    };
+    let body = serde_json::to_string(&body)?;
     let call = client.call::<EraseResponse>("erase", "", Some(&body), Patience::Short);
     let answer = call.await?;
     let lines = answer.body.preview();
@@ -48,7 +72,7 @@ pub(crate) async fn preview(client: &Client<'_>, args: &EraseArgs) -> Result<(),
 
 /// Sends the erasure request until the erasure is complete. Each request continues where the last one stopped.
 pub(crate) async fn run(client: &Client<'_>, args: &EraseArgs) -> Result<(), BoxError> {
-    let body = json!({"query": args.selection.query()}).to_string();
+    let body = serde_json::to_string(&EraseRequest::new(args))?;
     let mut has_begun = false;
     loop {
         let call = client.call::<EraseResponse>("erase", "", Some(&body), Patience::Short);

@@ -58,7 +58,6 @@ pub(crate) async fn run(
     mode: Mode,
     reached: &mut ResumePoint,
 ) -> Result<(), BoxError> {
-    warn_of_dates_in_digits(times);
     let query = args.selection.query();
     let limit = args.limit.unwrap_or(u64::MAX);
     let (mut after, given_history) = match args.after {
@@ -143,19 +142,6 @@ async fn fetch(
     let (route, body) = place_query(query, &mut parameters);
     let answer = client.call(route, &parameters, body.as_deref(), patience);
     Ok(answer.await?.body)
-}
-
-fn warn_of_dates_in_digits(times: TimeArgs) {
-    for (flag, bound) in [("--from-time", times.from_time), ("--until", times.until)] {
-        if let Some(bound) = bound
-            && let Some(date) = bound.spelled_date()
-        {
-            note(&format!(
-                "warning: {flag} {} counts as milliseconds since 1970; if you mean a date, write {date}",
-                bound.ms
-            ));
-        }
-    }
 }
 
 /// Fails if a page does not continue directly after the position `after`. The client must check this itself: release

@@ -1,15 +1,16 @@
 //! Finds the schema version of the newest events of a type.
 //!
-//! `leat events append` uses it to catch a forgotten `--event-version`. The check is best effort: it reads only a
-//! sample, and is skipped if the read fails.
+//! `leat events append` uses it to catch a forgotten `--event-version`. The check reads only a sample, and is
+//! skipped if the server refuses the read.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::client::encode;
-use crate::tools::events::client::{Client, Patience};
+use crate::client::place_query;
+use crate::tools::events::client::{Client, Failure, Patience};
 use crate::types::event_version::{SAMPLE_EVENTS, VERSION};
+use crate::types::query::{Query, QueryItem};
 
 #[derive(Deserialize)]
 struct Page {
@@ -22,13 +23,23 @@ struct Event {
     metadata: BTreeMap<String, String>,
 }
 
-/// The highest version among the newest events of a type, or 1 if none has one. Returns `None` if the read fails, since
-/// the token may permit only appends.
-pub(super) async fn newest_version(client: &Client<'_>, event_type: &str) -> Option<u32> {
-    let event_type = encode(event_type);
-    let parameters = format!("&type={event_type}&backwards=true&limit={SAMPLE_EVENTS}");
-    let read = client.call::<Page>("events", &parameters, None, Patience::Short);
-    let events = read.await.ok()?.body.events;
+/// The highest version among the newest events of a type, or 1 if none has one. Returns `None` if the server refuses
+/// the read, since the token may permit only appends.
+pub(super) async fn newest_version(
+    client: &Client<'_>,
+    event_type: &str,
+) -> Result<Option<u32>, Failure> {
+    let query = Query::from(QueryItem::of_type(event_type));
+    let mut parameters = format!("&backwards=true&limit={SAMPLE_EVENTS}");
+    let (route, body) = place_query(&query, &mut parameters);
+    let read = client.call::<Page>(route, &parameters, body.as_deref(), Patience::Short);
+    let events = match read.await {
+        Ok(response) => response.body.events,
+        Err(failure) if failure.is_temporary => return Err(failure),
+        Err(_) => return Ok(None),
+    };
     let version_of = |event: &Event| event.metadata.get(VERSION)?.parse().ok();
-    Some(events.iter().filter_map(version_of).max().unwrap_or(1))
+    Ok(Some(
+        events.iter().filter_map(version_of).max().unwrap_or(1),
+    ))
 }
