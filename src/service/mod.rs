@@ -459,6 +459,7 @@ impl Service {
     pub(crate) fn transfer(&self) -> Transfer<'_> {
         Transfer {
             context: &self.parts.context,
+            streams: &self.parts.streams,
             feeds: &self.parts.feeds,
         }
     }

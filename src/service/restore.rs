@@ -314,6 +314,9 @@ fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) ->
     // Backups leave out the event index, so the stream starts a new one, which is rebuilt from its records.
     next.header
         .set_event_index(saved.header.event_index().map(EventIndex::renewed));
+    if saved.header.has_events() && !next.header.has_events() {
+        next.header.note_imported_events();
+    }
     if saved.cipher.is_some() {
         next.header.set_origin(saved.header.origin());
     }

@@ -16,7 +16,7 @@ use crate::service::feed::Feeds;
 use crate::service::lifecycle::container::ContainerRecord;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::live_version;
-use crate::service::s2::{ReadSession, record_cipher};
+use crate::service::s2::{ReadSession, Streams, record_cipher};
 use crate::storage::format::{
     amount::Amount, durable_state::DurableState, identity::Identity, manifest::Manifest,
 };
@@ -25,6 +25,7 @@ use crate::types::durable::{AppendConditions, ContentType, Lifetime, StateTag};
 use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::event::Direction;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::types::name::BasinName;
 use crate::types::query::{Pattern, Query};
 use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, ReadLimits, ReadRequest, ReadStart, Record, SequencedRecord,
@@ -38,12 +39,15 @@ pub(crate) struct EmptyStream {
     pub(crate) cipher: Option<Cipher>,
     /// Content type, if it is a Durable Stream.
     pub(crate) content_type: Option<ContentType>,
+    /// Whether the import has events for the stream.
+    pub(crate) has_events: bool,
 }
 
 /// Creates the streams of an import, and finds the order of an export.
 #[derive(Clone, Copy)]
 pub(crate) struct Transfer<'a> {
     pub(super) context: &'a Context,
+    pub(super) streams: &'a Streams,
     pub(super) feeds: &'a Feeds,
 }
 
@@ -115,6 +119,9 @@ impl Transfer<'_> {
             manifest.log.next_seq_num = empty.next_seq_num;
             manifest.log.trim_point = empty.next_seq_num;
             manifest.log.durable = empty.content_type.clone().map(durable);
+            if empty.has_events {
+                manifest.header.note_imported_events();
+            }
         };
         let mut backoff = self.context.backoff();
         loop {
@@ -136,6 +143,27 @@ impl Transfer<'_> {
                 live_version(stream).await?;
             }
         }
+    }
+
+    /// Makes an existing stream a stream of events, as the first append of events does: it gets infinite retention,
+    /// unless somebody has chosen another one. Sends no request if that is done already.
+    pub(crate) async fn prepare_for_events(self, basin: &BasinName, stream: &Stream) -> Result<()> {
+        let name = &stream.identity.name;
+        let failed = |error| stream_error(name, error);
+        let known = stream.known_live().map_err(failed)?;
+        if known.doc.header.has_default_retention() {
+            self.streams.keep_events(basin, name).await?;
+        } else if known.doc.header.has_events() {
+            return Ok(());
+        }
+        let note = |now: &Manifest| {
+            (!now.header.has_events()).then(|| {
+                let mut next = now.next();
+                next.header.note_imported_events();
+                next
+            })
+        };
+        stream.update_known(note).await.map(drop).map_err(failed)
     }
 }
 

@@ -648,9 +648,11 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
             lines([record(0), undated, record(1)]),
             raised,
         ),
-        ("s", events_on_days(&[0, FAR_DAY, 1]), raised),
-        ("s", lines([0, FAR_DAY, 1].map(record)), raised),
-        ("--bucket", lines([0, FAR_DAY, 1].map(record)), raised),
+        ("s", events_on_days(&[0, 9, 1]), raised),
+        ("s", events_on_days(&[0, FAR_DAY]), in_future),
+        ("s", lines([0, FAR_DAY, 1].map(record)), in_future),
+        ("--bucket", lines([0, 9, 1].map(record)), raised),
+        ("--bucket", lines([0, FAR_DAY].map(record)), in_future),
     ] {
         let summary = folder.fails(&format!("import demo-basin {scope}"), &input, why);
         assert!(summary.contains("Imported 0 records"), "{summary}");
@@ -667,9 +669,17 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
         &events_on_days(&[0, 9, FAR_DAY]),
         "use --adjust-times",
     );
-    // As in earlier releases, older lines can continue a single stream.
-    let continued = folder.ok("import demo-basin --start-at 2", &events_on_days(&[1]));
-    assert!(continued.contains("Raised 1 timestamp"), "{continued}");
+    folder.fails(
+        "import demo-basin --start-at 2",
+        &events_on_days(&[1]),
+        "raised to that of the last stored record",
+    );
+    let summary = folder.fails(
+        "import demo-basin new",
+        &events_on_days(&[0, FAR_DAY, 1]),
+        "raised to that of line 2 (2249-",
+    );
+    assert!(summary.contains("created 0 streams"), "{summary}");
 
     let server = folder.serve();
     let client = Client::on(&server, "demo-basin");
@@ -681,6 +691,13 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
     assert_eq!(
         folder.column("export demo-basin planned", "timestamp"),
         json!([on_day(FAR_DAY)])
+    );
+    let arrival = json!({"timestamping": {"mode": "arrival"}});
+    client.stream_with("live", arrival).await;
+    folder.fails(
+        "import demo-basin live",
+        &events_on_days(&[0]),
+        "the stream uses the arrival time",
     );
 }
 
@@ -714,15 +731,14 @@ fn adjusted_timestamps_stay_in_a_header_and_the_others_are_kept() {
 }
 
 #[test]
-fn a_date_in_the_future_is_remembered_for_the_next_part_of_the_input() {
+fn a_timestamp_may_change_by_an_hour_and_no_more() {
     let folder = Folder::new();
-    folder.ok("import demo-basin", &events_on_days(&[0]));
-    // These lines fill the first part.
-    let filling = lines(vec![
-        json!({"stream": "other", "body": "x".repeat(900_000)});
-        19
-    ]);
-    let late = json!({"stream": "s", "type": "t", "timestamp": on_day(1)});
-    let input = events_on_days(&[0, FAR_DAY]) + &filling + &lines([late]);
-    folder.fails("import demo-basin", &input, "to that of line 2 (2249-");
+    let earlier_by = |ms: u64| {
+        lines([START_MS, START_MS - ms].map(|time| json!({"type": "t", "timestamp": time})))
+    };
+    let hour_ms = DAY_MS / 24;
+    let import = "import demo-basin s";
+    folder.fails(import, &earlier_by(hour_ms + 1), "use --adjust-times");
+    let summary = folder.ok(import, &earlier_by(hour_ms));
+    assert!(summary.contains("Raised 1 timestamp"), "{summary}");
 }

@@ -2,6 +2,8 @@
 
 mod events;
 mod placeholders;
+mod repeats;
+mod retention;
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::{fs, process::Output, time::Duration};
@@ -130,11 +132,11 @@ async fn binary_records_commands_and_large_timestamps_survive_the_round_trip() {
         json!(["text", "f", "AP/+", ""])
     );
     let added = folder.ok(
-        "import demo-basin b --start-at 1",
+        "import demo-basin b --start-at 1 --adjust-times",
         r#"{"body":"x","timestamp":99999999999999}"#,
     );
     assert!(
-        added.contains("Lowered 1 timestamp") && added.contains("delete 1 record in 7 days"),
+        added.contains("Adjusted 1 timestamp") && added.contains("delete 1 record in 7 days"),
         "{added}"
     );
 
@@ -395,11 +397,11 @@ fn no_line_is_dropped_or_doubled_silently() {
         r#"{"stream":"s","body":"y"}"#,
         "only the rest of this stream",
     );
-    let other_day = folder.ok(
+    folder.fails(
         "import demo-basin s",
         r#"{"seq_num":10,"body":"x","timestamp":1}"#,
+        "a record with another timestamp",
     );
-    assert!(other_day.contains("another timestamp"), "{other_day}");
     folder.fails(
         "import demo-basin t",
         r#"{"body":"x","content_type":"text/plain"}"#,

@@ -127,7 +127,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "UNIT", hide_possible_values = true)]
     time_unit: Option<TimeUnit>,
 
-    /// Change timestamps that are out of order or in the future, and keep the originals in the original-timestamp header
+    /// Let timestamps change by more than an hour, and keep the originals in the original-timestamp header
     #[arg(long)]
     adjust_times: bool,
 

@@ -86,5 +86,5 @@ impl Defaults {
 }
 
 fn has_events(stream: &Manifest) -> bool {
-    stream.header.event_index().is_some()
+    stream.header.has_events()
 }

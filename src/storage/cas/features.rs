@@ -40,6 +40,8 @@ pub(super) struct Features {
     pub(super) event_index: Option<EventIndex>,
     /// Whether a stream has the built-in retention, because neither a request nor its basin has named one.
     pub(super) has_default_retention: bool,
+    /// Whether an import has stored events in this stream, which need not have an index.
+    pub(super) has_imported_events: bool,
     /// Times that a sweep has raised the collection epoch of a stream with an index, only to remove orphans.
     pub(super) orphan_epochs: u64,
     /// Where events of a stream with an index were erased.
@@ -61,6 +63,7 @@ impl Features {
             feed_role: None,
             event_index: None,
             has_default_retention: false,
+            has_imported_events: false,
             orphan_epochs: 0,
             erasure_list: None,
         }

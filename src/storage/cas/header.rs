@@ -139,6 +139,9 @@ pub struct DocumentHeaderProto {
     /// Earlier releases drop this field, which only makes earlier marks unknown.
     #[prost(message, optional, tag = "16")]
     erasure_list: Option<ErasureList>,
+    /// Earlier releases drop this field. The stream keeps its retention, but counts as a plain one until it has an index.
+    #[prost(bool, tag = "17")]
+    has_imported_events: bool,
 }
 
 impl DocumentHeader {
@@ -318,6 +321,16 @@ impl DocumentHeader {
         self.features.has_default_retention = has_default_retention;
     }
 
+    /// Whether this is a stream of events, whose built-in retention is infinite.
+    pub(crate) fn has_events(&self) -> bool {
+        self.features.event_index.is_some() || self.features.has_imported_events
+    }
+
+    /// Makes this a stream of events without an index, which would cost an import two more requests for each stream.
+    pub(crate) fn note_imported_events(&mut self) {
+        self.features.has_imported_events = true;
+    }
+
     pub(crate) fn is_followed(&self) -> bool {
         self.features.is_followed
     }
@@ -488,6 +501,7 @@ impl DocumentHeader {
             event_index: self.features.event_index.map(EventIndex::to_proto),
             shortenings: self.features.shortenings,
             has_default_retention: self.features.has_default_retention,
+            has_imported_events: self.features.has_imported_events,
             orphan_epochs: self.features.orphan_epochs,
             erasure_list: self.erasure_list().cloned(),
             lineage: self
@@ -518,6 +532,7 @@ impl DocumentHeader {
             event_index,
             shortenings,
             has_default_retention,
+            has_imported_events,
             orphan_epochs,
             erasure_list,
         } = proto.ok_or_else(|| damaged("missing"))?;
@@ -557,6 +572,7 @@ impl DocumentHeader {
             feed_role: feed_role.map(Arc::new),
             event_index,
             has_default_retention: *has_default_retention,
+            has_imported_events: *has_imported_events,
             orphan_epochs: *orphan_epochs,
             erasure_list: erasure_list.clone().map(Arc::new),
         };
@@ -627,6 +643,7 @@ mod tests {
             })),
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,
+            has_imported_events: true,
             orphan_epochs: 3,
             erasure_list: Some(Arc::default()),
             ..of_incarnation

@@ -125,6 +125,7 @@ impl Destination<'_> {
             config,
             cipher: None,
             content_type: None,
+            has_events: entries.iter().any(Entry::has_event),
         };
         let mut future = None;
         let created = match self.container {
@@ -176,23 +177,22 @@ impl Destination<'_> {
     }
 
     /// Checks the timestamps before a stream is created as `uncapped`, so that one wrong date does not leave such a
-    /// stream behind. The lines must pass under both settings, because each setting reveals other mistakes.
+    /// stream behind. A stream that joins many others must not need that setting, because one date in the future would
+    /// date the later events of all of them.
     fn check_before_uncapping(
         &self,
         config: &StreamConfigLayer,
         entries: &[Entry],
     ) -> Result<(), Failure> {
-        let mode = config.timestamping_mode.unwrap_or_default();
-        for uncapped in [false, true] {
-            let timeline = Timeline {
-                timestamping: Timestamping { mode, uncapped },
-                now_ms: self.now_ms(),
-                last_ms: 0,
-                joins_streams: self.config.stream_tag.is_some(),
-            };
-            timeline.check(entries, None)?;
-        }
-        Ok(())
+        let timeline = Timeline {
+            timestamping: Timestamping {
+                mode: config.timestamping_mode.unwrap_or_default(),
+                uncapped: self.config.stream_tag.is_none(),
+            },
+            now_ms: self.now_ms(),
+            last_ms: 0,
+        };
+        timeline.check(entries)
     }
 
     /// Checks records for a stream with this cipher and content type.

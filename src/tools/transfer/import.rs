@@ -12,7 +12,7 @@
 //! unless the import is `--unordered`. Overlapping commits would be faster, but an interruption could then leave a
 //! later line without an earlier one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::BufRead;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
@@ -27,13 +27,12 @@ use crate::service::walk::Container;
 use crate::service::{DurableError, Service, s2::StreamRef};
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
-use crate::tools::transfer::repeat::{
-    has_erased_mark, has_other_time, is_erased, is_placeholder, is_same,
-};
+use crate::tools::transfer::repeat::{Dating, has_erased_mark, is_erased, is_placeholder, is_same};
+use crate::tools::transfer::stored::{Found, StoredRecords};
 use crate::tools::transfer::subscribers::{Subscriber, is_unawaited_timer};
 use crate::tools::transfer::summary::{Note, Summary};
-use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline, TimestampSource};
-use crate::tools::transfer::versions::lines_without_version;
+use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
+use crate::tools::transfer::versions::check_versions;
 use crate::tools::transfer::{BoxError, Failure, at_line, explain};
 use crate::types::config::TimestampingMode;
 use crate::types::display::{count, printable};
@@ -44,8 +43,8 @@ use crate::types::limits::{
     DURABLE_APPEND_RECORDS_MAX,
 };
 use crate::types::name::{BasinName, StreamName};
-use crate::types::query::{TAG, TYPE};
 use crate::types::record::{AppendInput, Command, Record, StreamPosition};
+use crate::types::time::rfc3339;
 
 /// Streams that are opened or written at the same time.
 const STREAMS_AT_ONCE: usize = 32;
@@ -84,7 +83,6 @@ pub(crate) async fn run(
             progress,
             notice: Once::new(),
             to_index: Mutex::default(),
-            ahead: Mutex::default(),
         };
         while !part.is_empty() {
             Box::pin(import.part(part)).await?;
@@ -106,8 +104,6 @@ struct Import<'a> {
     /// Says that keeping the order takes time.
     notice: Once,
     to_index: Mutex<BTreeSet<StreamName>>,
-    /// Streams whose last timestamp comes from a date in the future, in an earlier part.
-    ahead: Mutex<BTreeMap<StreamName, TimestampSource>>,
 }
 
 /// A stream that is being imported.
@@ -138,13 +134,10 @@ impl Import<'_> {
         for stream in prepared {
             let entries = part.entry(stream.name).or_default();
             entries.drain(..stream.stored);
-            let (note, lines) = if self.config.adjusts_times {
-                (Note::Adjusted, stream.timeline.adjust(entries))
-            } else {
-                (Note::Redated, stream.timeline.keep_replaced(entries))
-            };
-            for line in lines {
-                self.summary.lock().note(note, line);
+            if self.config.adjusts_times {
+                for line in stream.timeline.adjust(entries) {
+                    self.summary.lock().note(Note::Adjusted, line);
+                }
             }
         }
         let rest = by_stream(&part);
@@ -180,45 +173,23 @@ impl Import<'_> {
             tail: version.doc.tail_position(),
             version,
         };
-        let config = target.version.doc.config;
-        // Starting an event index can make the retention infinite. So plain records start one only if it is infinite
-        // already.
-        let is_kept = config.retention_policy.age_secs().is_none();
-        let needs_index = |entry: &Entry| {
-            let is_event = entry.kind == Kind::Event || is_kept && has_type_or_tag(&entry.record);
-            is_event && entry.seq_num + 1 >= INDEXED_RECORDS_MIN
-        };
-        if target.version.doc.cipher.is_none() && entries.iter().any(needs_index) {
-            self.to_index.lock().insert(name.clone());
-        }
         while let Some(first) = entries
             .first()
             .filter(|first| first.seq_num != target.tail.seq_num)
         {
             let span = self.take_span(&target, first, &mut entries)?;
-            self.compare(&target, span).await?;
+            self.compare(&target, span, all).await?;
         }
         let timeline = Timeline {
-            timestamping: config.timestamping,
+            timestamping: target.version.doc.config.timestamping,
             now_ms: self.service.engine().clock().now_ms(),
             last_ms: target.tail.timestamp,
-            joins_streams: self.config.stream_tag.is_some(),
         };
         if !self.config.adjusts_times {
-            let earlier = self.ahead.lock().remove(name);
-            let latest = timeline.check(entries, earlier)?;
-            if latest.is_ahead() {
-                self.ahead.lock().insert(name.clone(), latest);
-            }
+            timeline.check(entries)?;
         }
-        // A stream to which a client has appended events has an index.
-        if let Container::Basin(basin) = &self.container
-            && target.version.doc.header.event_index().is_some()
-        {
-            let stream = StreamRef::new(basin.name.clone(), name.clone());
-            for line in lines_without_version(self.service, &stream, entries).await {
-                self.summary.lock().note(Note::Unversioned, line);
-            }
+        if let Container::Basin(basin) = &self.container {
+            Box::pin(self.prepare_events(&basin.name, &target, all, entries)).await?;
         }
         Ok(PreparedStream {
             name: name.clone(),
@@ -227,8 +198,52 @@ impl Import<'_> {
         })
     }
 
+    /// Checks the versions of the `new` lines, and makes their stream a stream of events if `all` its lines have any.
+    /// That comes before the first append, so that the events of an interrupted import do not expire either.
+    async fn prepare_events(
+        &self,
+        basin: &BasinName,
+        target: &Target,
+        all: &[Entry],
+        new: &[Entry],
+    ) -> Result<(), Failure> {
+        let stream = &target.version.doc;
+        let name = &target.stream.identity.name;
+        let has_default_retention = stream.header.has_default_retention();
+        // Plain records can have a type, too. A stream of those keeps its retention, as with the S2 API.
+        let has_plain_records = has_default_retention && target.tail.seq_num > 0;
+        let is_event =
+            |entry: &&Entry| entry.kind == Kind::Event || entry.has_event() && !has_plain_records;
+        let mut events = all.iter().filter(is_event);
+        let Some(first) = events.next() else {
+            return Ok(());
+        };
+        let can_be_queried = stream.cipher.is_none();
+        // A stream that the import has just created has no timestamp, and no events to compare with.
+        let has_earlier_events = stream.header.has_events() && target.tail.timestamp > 0;
+        if let Some(start_at @ 1..) = self.config.start_at
+            && can_be_queried
+            && has_earlier_events
+        {
+            let stream = StreamRef::new(basin.clone(), name.clone());
+            check_versions(self.service, &stream, start_at, new).await?;
+        }
+        let transfer = self.service.transfer();
+        let prepared = transfer.prepare_for_events(basin, &target.stream).await;
+        prepared.map_err(|error| Failure(first.line, explain(&error)))?;
+        if has_default_retention {
+            self.summary.lock().note(Note::Kept, first.line);
+        }
+        let last = events.next_back().unwrap_or(first);
+        if can_be_queried && last.seq_num + 1 >= INDEXED_RECORDS_MIN {
+            self.to_index.lock().insert(name.clone());
+        }
+        Ok(())
+    }
+
     /// Appends lines to a stream that was prepared. Those that the input repeats are compared.
-    async fn write(&self, (name, mut entries): Run<'_>) -> Result<(), Failure> {
+    async fn write(&self, (name, all): Run<'_>) -> Result<(), Failure> {
+        let mut entries = all;
         let Some(first) = entries.first() else {
             return Ok(());
         };
@@ -245,7 +260,7 @@ impl Import<'_> {
         while let Some(first) = entries.first() {
             let span = self.take_span(&target, first, &mut entries)?;
             if first.seq_num < target.tail.seq_num {
-                self.compare(&target, span).await?;
+                self.compare(&target, span, all).await?;
                 continue;
             }
             let appended = match &self.container {
@@ -335,8 +350,13 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Checks that the stream has these records. Timestamps may differ, because the stream has adjusted them.
-    async fn compare(&self, target: &Target, batch: &[Entry]) -> Result<(), Failure> {
+    /// Checks that the stream has the records of `batch`, which is a part of `all` its lines.
+    async fn compare(
+        &self,
+        target: &Target,
+        batch: &[Entry],
+        all: &[Entry],
+    ) -> Result<(), Failure> {
         let version = target
             .stream
             .known()
@@ -345,65 +365,77 @@ impl Import<'_> {
         let Some(first) = batch.first() else {
             return Ok(());
         };
-        let session = crate::service::read_version(
-            target.stream.clone(),
-            version,
-            first.seq_num,
-            self.config.scope.key.as_ref(),
-        );
-        let mut session = session.map_err(|error| Failure(first.line, explain(&error)))?;
-        let mut stored = Vec::new().into_iter().peekable();
+        let key = self.config.scope.key.as_ref();
+        let stored = StoredRecords::open(self.service, target.stream.clone(), version, batch, key);
+        let mut stored = stored.map_err(|error| Failure(first.line, explain(&error)))?;
+        let dating = Dating {
+            stream: &target.version.doc,
+            lines: all,
+            adjusts_times: self.config.adjusts_times,
+            now_ms: self.service.engine().clock().now_ms(),
+        };
         for entry in batch {
-            let Entry { line, seq_num, .. } = entry;
-            if stored.peek().is_none() {
-                let read = session
-                    .read_first_batch()
-                    .await
-                    .map_err(|error| Failure(*line, explain(&error)))?;
-                stored = read.records.into_iter().peekable();
-            }
-            match stored.next_if(|stored| stored.seq_num == *seq_num) {
-                None if entry.is_place_given => self.summary.lock().note(Note::Gone, *line),
-                Some(same) if is_same(entry, &same) => {
-                    let mut summary = self.summary.lock();
-                    summary.present += 1;
-                    if has_other_time(entry, &same) {
-                        summary.note(Note::OtherTime, *line);
-                    }
-                }
-                Some(stored) if is_erased(&target.version.doc, &stored) => {
-                    self.summary.lock().note(Note::Erased, *line);
-                }
-                Some(_) if is_placeholder(&target.version.doc, entry) => {
-                    let note = match target.version.doc.cipher {
-                        Some(_) => Note::LostOrErased,
-                        None => Note::Lost,
-                    };
-                    self.summary.lock().note(note, *line);
-                }
-                // This mismatch has its own message. Following the usual advice would duplicate the lines, and keep the
-                // erased content.
-                Some(_) if has_erased_mark(&entry.record.headers, &entry.record.body) => {
-                    let why = format!(
-                        "the line is erased, but the record at `seq_num` {seq_num} is not: erase that position, and repeat the import"
-                    );
-                    return Err(Failure(*line, why));
-                }
-                other => {
-                    let has = if other.is_some() {
-                        "another record"
-                    } else {
-                        "no record any more"
-                    };
-                    let why = format!(
-                        "it has {has} at `seq_num` {seq_num}{}",
-                        self.advice(target.tail.seq_num)
-                    );
-                    return Err(Failure(*line, why));
-                }
-            }
+            let found = stored.take(entry.seq_num).await;
+            let found = found.map_err(|error| Failure(entry.line, explain(&error)))?;
+            self.skip(target, &dating, entry, &found)
+                .map_err(|why| Failure(entry.line, why))?;
         }
         self.progress.add(batch.len() as u64);
+        Ok(())
+    }
+
+    /// Counts a line as skipped, or fails if an earlier import cannot have stored it.
+    fn skip(
+        &self,
+        target: &Target,
+        dating: &Dating<'_>,
+        entry: &Entry,
+        found: &Found,
+    ) -> Result<(), String> {
+        let Entry { line, seq_num, .. } = *entry;
+        let stream = &target.version.doc;
+        let mismatch = |has: &str| {
+            let advice = self.advice(target.tail.seq_num);
+            Err(format!("it has {has} at `seq_num` {seq_num}{advice}"))
+        };
+        let stored = match found {
+            Found::Record(stored) => stored,
+            Found::Gone { .. } if !entry.is_place_given => return mismatch("no record any more"),
+            Found::Gone { until_ms } if !dating.explains_gone(entry, *until_ms) => {
+                return mismatch("had a record with an earlier timestamp");
+            }
+            Found::Gone { .. } => {
+                self.summary.lock().note(Note::Gone, line);
+                return Ok(());
+            }
+        };
+        let record = &stored.record;
+        let is_same = is_same(entry, record);
+        let may_be_same = is_same || is_erased(stream, record);
+        if may_be_same && dating.explains(entry, stored) {
+            let mut summary = self.summary.lock();
+            if is_same {
+                summary.present += 1;
+            } else {
+                summary.note(Note::Erased, line);
+            }
+        } else if is_placeholder(stream, entry) {
+            let note = match stream.cipher {
+                Some(_) => Note::LostOrErased,
+                None => Note::Lost,
+            };
+            self.summary.lock().note(note, line);
+        } else if may_be_same {
+            let date = rfc3339(record.timestamp);
+            return mismatch(&format!("a record with another timestamp ({date})"));
+        } else if has_erased_mark(&entry.record.headers, &entry.record.body) {
+            // Following the usual advice would duplicate the lines, and keep the erased content.
+            return Err(format!(
+                "the line is erased, but the record at `seq_num` {seq_num} is not: erase that position, and repeat the import"
+            ));
+        } else {
+            return mismatch("another record");
+        }
         Ok(())
     }
 
@@ -547,11 +579,6 @@ fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
         next = next.max(seq_num + 1);
     }
     Ok(())
-}
-
-fn has_type_or_tag(record: &Record) -> bool {
-    let mut headers = record.headers.iter();
-    headers.any(|header| header.name == TYPE || header.name == TAG)
 }
 
 /// Whether a record changes its stream. A trim to 0 does not: a repair puts it in place of each lost record of an encrypted stream.

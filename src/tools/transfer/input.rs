@@ -18,7 +18,7 @@ use crate::types::erasure::ERASED;
 use crate::types::error::check_length;
 use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, RECORD_METERED_BYTES_MAX, TERM_BYTES_MAX};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::query::TAG;
+use crate::types::query::{TAG, TYPE};
 use crate::types::record::{Command, Header, Record};
 use crate::types::{display::size, durable::ContentType, error::Invalid, text::without_bom};
 
@@ -57,6 +57,16 @@ pub(super) enum Kind {
 }
 
 impl Entry {
+    /// Whether the line is an event, or the record of an event, as an export without `--events` writes it.
+    pub(super) fn has_event(&self) -> bool {
+        let is_term = |header: &Header| header.name == TYPE || header.name == TAG;
+        match self.kind {
+            Kind::Event => true,
+            Kind::Record => self.record.headers.iter().any(is_term),
+            Kind::Message | Kind::Filler => false,
+        }
+    }
+
     /// Whether the record can get one more header, and lacks the one for the timestamp of its line.
     pub(super) fn takes_original_timestamp(&self) -> bool {
         let forbids = |Header { name, .. }: &Header| {

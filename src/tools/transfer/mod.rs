@@ -18,6 +18,7 @@ mod lines;
 pub(crate) mod output;
 mod repeat;
 mod sorter;
+mod stored;
 mod subscribers;
 mod summary;
 mod timeline;

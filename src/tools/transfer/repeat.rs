@@ -1,7 +1,8 @@
 //! Decides whether a line of an import is a duplicate of the record that is stored at its sequence number.
 //!
 //! This lets an import run again and skip what it has stored. The comparison ignores only what an export or import
-//! changes itself, such as timestamps and the order of an event's headers. A looser one would silently drop lines.
+//! changes itself, such as the order of an event's headers. A looser one would silently drop lines. For example, a
+//! file of the next day may differ only in its timestamps, so a different timestamp needs an explanation.
 
 use bytes::Bytes;
 
@@ -9,18 +10,103 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::{empty_trim, placeholder};
 use crate::tools::transfer::input::{Entry, Kind, ORIGINAL_TIMESTAMP};
 use crate::tools::transfer::line;
+use crate::tools::transfer::stored::StoredRecord;
+use crate::tools::transfer::timeline::{CHANGE_MS_MAX, FUTURE_MS_MIN};
+use crate::types::config::TimestampingMode;
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{erasure::ERASED, event::StoredEvent, query::Source};
+
+/// The largest change of a timestamp that leaves no header. The present moves on between the check of a line and its
+/// append, so this is more than the check allows.
+const UNNOTED_CHANGE_MS_MAX: u64 = CHANGE_MS_MAX + CHANGE_MS_MAX / 4;
+
+/// Decides whether an earlier import can have given lines the timestamps that their stream has.
+pub(super) struct Dating<'a> {
+    pub(super) stream: &'a Manifest,
+    /// The lines of the stream, from which `--adjust-times` takes its timestamps.
+    pub(super) lines: &'a [Entry],
+    pub(super) adjusts_times: bool,
+    pub(super) now_ms: u64,
+}
+
+impl Dating<'_> {
+    /// Whether an import of the line can have stored a record with this timestamp.
+    pub(super) fn explains(&self, entry: &Entry, stored: &StoredRecord) -> bool {
+        let record = &stored.record;
+        let original = added_original(entry, record);
+        let Some(given) = entry.record.timestamp else {
+            // A line without a timestamp is dated to its import.
+            return original.is_none() && self.is_since_creation(record.timestamp);
+        };
+        if let Some(original) = original {
+            return original.value == given.to_string();
+        }
+        // A filler has the timestamp of the next event, and not that of the command.
+        if given == record.timestamp || entry.kind == Kind::Filler {
+            return true;
+        }
+        let would_have_header = entry.takes_original_timestamp() && !is_erased(self.stream, record);
+        if would_have_header && given.abs_diff(record.timestamp) > UNNOTED_CHANGE_MS_MAX {
+            return false;
+        }
+        if given < record.timestamp {
+            let uses_arrival = self.stream.config.timestamping.mode == TimestampingMode::Arrival;
+            return stored
+                .previous_ms
+                .is_none_or(|previous| previous == record.timestamp)
+                || uses_arrival && self.is_dated_to_arrival(stored);
+        }
+        self.is_dated_to_arrival(stored)
+            || self.adjusts_times && !would_have_header && self.may_be_adjusted(given, stored)
+    }
+
+    /// Whether the line can have been a record that is gone, and had no later timestamp than `until_ms`. That is 0 in
+    /// a stream that began after the line.
+    pub(super) fn explains_gone(&self, entry: &Entry, until_ms: u64) -> bool {
+        let Some(given) = entry.record.timestamp.filter(|given| *given > until_ms) else {
+            return true;
+        };
+        let may_be_lowered = given - until_ms <= CHANGE_MS_MAX && self.is_since_creation(until_ms);
+        until_ms == 0 || may_be_lowered || self.adjusts_times && given > self.now_ms
+    }
+
+    fn is_since_creation(&self, timestamp: u64) -> bool {
+        timestamp.saturating_add(FUTURE_MS_MIN) >= self.stream.created_at_ms
+    }
+
+    fn is_dated_to_arrival(&self, stored: &StoredRecord) -> bool {
+        let timestamp = stored.record.timestamp;
+        // No arrival time is before the creation, which may have gone by another clock.
+        let arrival_ms = timestamp.max(self.stream.created_at_ms);
+        stored.arrival_ms == Some(arrival_ms) && self.is_since_creation(timestamp)
+    }
+
+    /// Whether the line lay in the future, and got the timestamp of a neighbour or of the start of its import.
+    fn may_be_adjusted(&self, given: u64, stored: &StoredRecord) -> bool {
+        let timestamp = stored.record.timestamp;
+        let Some(arrival_ms) = stored.arrival_ms else {
+            return false;
+        };
+        let has_timestamp = |line: &Entry| line.record.timestamp == Some(timestamp);
+        given > arrival_ms
+            && (stored.previous_ms == Some(timestamp)
+                || arrival_ms.saturating_sub(timestamp) <= CHANGE_MS_MAX
+                    && self.is_since_creation(timestamp)
+                || self.lines.iter().any(has_timestamp))
+    }
+}
+
+/// The header in which an import has kept the timestamp of the line that it stored as this record.
+fn added_original<'a>(entry: &Entry, stored: &'a SequencedRecord) -> Option<&'a Header> {
+    let last = stored.headers.last()?;
+    (last.name == ORIGINAL_TIMESTAMP && entry.takes_original_timestamp()).then_some(last)
+}
 
 /// Whether the records are the same, apart from their timestamps.
 pub(super) fn is_same(entry: &Entry, stored: &SequencedRecord) -> bool {
     let given = &entry.record;
     let headers = match stored.headers.split_last() {
-        Some((last, others))
-            if last.name == ORIGINAL_TIMESTAMP && entry.takes_original_timestamp() =>
-        {
-            others
-        }
+        Some((_, others)) if added_original(entry, stored).is_some() => others,
         _ => &stored.headers,
     };
     if given.headers == headers && given.body == stored.body {
@@ -36,16 +122,6 @@ pub(super) fn is_same(entry: &Entry, stored: &SequencedRecord) -> bool {
                 && event_line(&given.headers, &given.body) == event_line(headers, &stored.body)
         }
     }
-}
-
-/// Whether the line has a timestamp that the stored record has kept nowhere.
-pub(super) fn has_other_time(entry: &Entry, stored: &SequencedRecord) -> bool {
-    let Some(given) = entry.record.timestamp else {
-        return false;
-    };
-    let keeps_it =
-        |header: &Header| header.name == ORIGINAL_TIMESTAMP && header.value == given.to_string();
-    entry.kind != Kind::Filler && given != stored.timestamp && !stored.headers.iter().any(keeps_it)
 }
 
 fn event_line(headers: &[Header], body: &Bytes) -> Vec<u8> {

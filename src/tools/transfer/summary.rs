@@ -6,7 +6,6 @@
 use std::{collections::BTreeMap, fmt};
 
 use crate::types::display::{count, duration};
-use crate::types::event_version::VERSION;
 use crate::types::{name::ContainerName, subscription::SubscriptionName};
 
 /// Something about a line that its author may not expect. The `Display` of [`Summary`] has the text of each.
@@ -19,7 +18,6 @@ pub(super) enum Note {
     Adjusted,
     Uncapped,
     Gone,
-    OtherTime,
     Command,
     CommandLeftOut,
     Filled,
@@ -28,8 +26,6 @@ pub(super) enum Note {
     Lost,
     /// Like [`Self::Lost`] in an encrypted stream, where an erasure leaves the same record as a repair.
     LostOrErased,
-    Redated,
-    Unversioned,
     OtherUnit,
     Exponent,
     DueExponent,
@@ -43,6 +39,8 @@ pub(super) enum Note {
     Binary(&'static str),
     Doubled,
     Joined,
+    /// The line is an event, so its stream has got infinite retention in place of the built-in one.
+    Kept,
     /// The stream's retention will delete the record after this many seconds.
     Expires(u64),
 }
@@ -124,10 +122,6 @@ impl fmt::Display for Summary {
                     f,
                     "Skipped {records} at sequence numbers that are trimmed or expired"
                 ),
-                Note::OtherTime => write!(
-                    f,
-                    "Took {records} for stored ones that have another timestamp"
-                ),
                 Note::Command => {
                     write!(f, "Executed {} to trim or fence", count(*lines, "command"))
                 }
@@ -154,18 +148,6 @@ impl fmt::Display for Summary {
                     "warning: skipped {} where the store has a record; in an encrypted stream, an erased record looks \
                      the same, so repeat any erasures that the store lacks",
                     count(*lines, "placeholder")
-                ),
-                Note::Redated => write!(
-                    f,
-                    "warning: changed {timestamps} by more than an hour, so that reads as of a time go by the new dates; \
-                     events and S2 records have the given ones in the header `original-timestamp`; \
-                     to keep the dates, import the lines into a new stream, in the order of time"
-                ),
-                Note::Unversioned => write!(
-                    f,
-                    "warning: found {} without the metadata `{VERSION}`, which the newest ones of the same type have; \
-                     readers take such data for version 1, and upcast it",
-                    count(*lines, "event")
                 ),
                 Note::OtherUnit => {
                     write!(
@@ -228,6 +210,10 @@ impl fmt::Display for Summary {
                 Note::Joined => write!(
                     f,
                     "warning: joined {records} of other streams without their names; --stream-tag keeps them"
+                ),
+                Note::Kept => write!(
+                    f,
+                    "Gave {streams} infinite retention, because events do not expire by default"
                 ),
                 Note::Expires(secs) => {
                     write!(f, "Retention will delete {records} in {}", duration(*secs))

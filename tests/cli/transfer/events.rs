@@ -330,26 +330,30 @@ fn a_line_that_was_erased_since_its_import_asks_for_the_same_erasure() {
 }
 
 #[tokio::test]
-async fn lines_after_the_events_of_an_application_keep_their_dates_and_are_checked_for_versions() {
+async fn lines_after_the_events_of_an_application_need_possible_dates_and_their_versions() {
     let folder = Folder::new();
     let (_leat, basin) = folder.open().await;
     let bills = basin.stream("bills").unwrap();
     let billed = NewEvent::new("billed", "1").with_version(2);
     bills.append_events([billed], None).await.unwrap();
-    let input = lines([
-        json!({"type": "opened", "data": 1, "timestamp": 1_700_000_000_000_u64}),
-        json!({"type": "billed", "data": 2}),
-        json!({"type": "billed", "data": 3, "metadata": {"client-event-version": 2}}),
-    ]);
+    let with_metadata = |metadata: Value| {
+        lines([
+            json!({"type": "opened", "data": 1, "timestamp": 1_700_000_000_000_u64}),
+            json!({"type": "billed", "data": 2, "metadata": metadata}),
+            json!({"type": "billed", "data": 3, "metadata": {"client-event-version": 2}}),
+        ])
+    };
+    let input = with_metadata(json!({"client-event-version": 1}));
     let import = "import demo-basin bills --start-at 1";
-    let summary = folder.ok(import, &input);
-    for part in [
-        "warning: changed 1 timestamp by more than an hour",
-        "warning: found 1 event without the metadata `client-event-version`",
-        "upcast it (first in line 2)",
-    ] {
-        assert!(summary.contains(part), "{summary}");
-    }
+    let adjusting = format!("{import} --adjust-times");
+    folder.fails(import, &input, "raised to that of the last stored record");
+    let summary = folder.fails(
+        &adjusting,
+        &with_metadata(json!({})),
+        r#"line 2: stream `bills`: the newest events of type "billed" have the version 2"#,
+    );
+    assert!(summary.contains("Imported 0 records"), "{summary}");
+    folder.ok(&adjusting, &input);
     let metadata = folder.column("export demo-basin bills --events", "metadata");
     assert_eq!(metadata[1], json!({"original-timestamp": "1700000000000"}));
     let mut read = bills.read_events(Query::all()).await.unwrap();
@@ -361,6 +365,19 @@ async fn lines_after_the_events_of_an_application_keep_their_dates_and_are_check
         repeated.ends_with("Skipped 3 records that the store already has.\n"),
         "{repeated}"
     );
+}
+
+#[test]
+fn the_versions_of_its_own_lines_do_not_stop_an_import_that_is_continued() {
+    let folder = Folder::new();
+    let new = json!({"type": "billed", "data": 1, "metadata": {"client-event-version": 2}});
+    let old = json!({"type": "billed", "data": 2});
+    folder.ok("import demo-basin s", &lines([event()]));
+    let import = "import demo-basin s --start-at 1";
+    folder.ok(import, &lines([new.clone()]));
+    folder.ok(import, &lines([new, old.clone()]));
+    let later = "import demo-basin s --start-at 3";
+    folder.fails(later, &lines([old]), "have the version 2");
 }
 
 #[tokio::test]
