@@ -361,7 +361,7 @@ impl<'a, S> Command<'a, S> {
         mut earlier: StoredCommand,
         decide: &mut impl FnMut(&S) -> Decision<E>,
     ) -> EventResult<Appended> {
-        if let Some(appended) = earlier.recognise(self.now_ms()) {
+        if let Some(appended) = earlier.recognise() {
             return Ok(appended);
         }
         let position = earlier.appended.first;
@@ -381,7 +381,7 @@ impl<'a, S> Command<'a, S> {
             return Err(earlier.id_in_use());
         };
         let decided = self.with_own_tag(decided);
-        if let Some(appended) = earlier.confirm_entities(&decided, self.now_ms()) {
+        if let Some(appended) = earlier.confirm_entities(&decided) {
             return Ok(appended);
         }
         // Equal events count with any input, because another release may declare other tags for them.

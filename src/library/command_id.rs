@@ -200,17 +200,16 @@ impl CommandId {
 
 impl StoredCommand {
     /// Returns the stored positions if the call is a retry that needs no decision.
-    pub(super) fn recognise(&self, now_ms: u64) -> Option<Appended> {
+    pub(super) fn recognise(&self) -> Option<Appended> {
         if self.input != InputMatch::Same || !self.compared_prefixes.is_empty() {
             return None;
         }
-        self.warn_of_fired_timer(now_ms);
         Some(self.appended)
     }
 
     /// Returns the stored positions if the input is the same, and the decided events have exactly the stored tags for each
     /// compared prefix.
-    pub(super) fn confirm_entities(&self, decided: &[NewEvent], now_ms: u64) -> Option<Appended> {
+    pub(super) fn confirm_entities(&self, decided: &[NewEvent]) -> Option<Appended> {
         let stored = entities_in(self.events.iter().flat_map(|event| &event.tags), &self.tag);
         let decided = entities_in(decided.iter().flat_map(|event| &event.tags), &self.tag);
         let has_other_entity = stored
@@ -219,7 +218,6 @@ impl StoredCommand {
         if self.input != InputMatch::Same || has_other_entity {
             return None;
         }
-        self.warn_of_fired_timer(now_ms);
         Some(self.appended)
     }
 
@@ -236,7 +234,6 @@ impl StoredCommand {
             });
         }
         if self.input == InputMatch::Same {
-            self.warn_of_fired_timer(now_ms);
             return Ok(self.appended);
         }
         self.confirm_due_times(decided, now_ms)
@@ -269,12 +266,8 @@ impl StoredCommand {
             if self.input == InputMatch::Other && new_due != stored_due {
                 return Err(self.id_in_use());
             }
-            due_times = due_times.max(DueComparison::of(
-                stored_due,
-                new_due,
-                stored.timestamp,
-                now_ms,
-            ));
+            let due_time = DueComparison::of(stored_due, new_due, stored.timestamp, now_ms);
+            due_times = due_times.max(due_time.ok_or_else(|| self.id_in_use())?);
         }
         match due_times {
             DueComparison::Retry => Ok(self.appended),
@@ -289,20 +282,6 @@ impl StoredCommand {
                     ..self.appended
                 })
             }
-        }
-    }
-
-    /// Warns if a duplicate's timer has already fired. A series of timers whose commands all have the same id and input
-    /// would otherwise end unnoticed.
-    fn warn_of_fired_timer(&self, now_ms: u64) {
-        let first_due = self.events.iter().filter_map(|event| event.due_at).min();
-        if let Some(due_at) = first_due.filter(|due_at| *due_at <= now_ms) {
-            tracing::warn!(
-                tag = %self.tag,
-                position = self.appended.first,
-                due_at,
-                "a command has the id and input of a stored one whose timer has fired, and sets no new timer: the next timer of a series needs an id of its own"
-            );
         }
     }
 }

@@ -31,39 +31,35 @@ const RETRY_TOLERANCE_SECS: u64 = 60;
 pub(crate) enum DueComparison {
     /// The request is a retry: the times are equal, or differ as two results of `now + 1 h` do.
     Retry,
-    /// The request counts as a retry, but its caller needs a warning that the stored time stays.
+    /// The stored timer has fired. The request counts as a retry, but its caller needs a warning that it has set no timer.
     Doubtful,
 }
 
 impl DueComparison {
     /// Compares the due time that was `sent` with the `stored` one, whose event has the timestamp `stored_at_ms`.
+    /// Returns `None` if no retry explains the difference, so that the id is in use.
     ///
-    /// The result only decides about a warning. Once the stored timer has fired, a late retry that computes its time again looks
+    /// Once the stored timer has fired, any time is accepted. A late retry that computes its time again then looks
     /// exactly like the next timer of a series, and refusing it would block its subscription for good.
     pub(crate) fn of(
         stored: Option<DueTime>,
         sent: Option<DueTime>,
         stored_at_ms: u64,
         now_ms: u64,
-    ) -> Self {
+    ) -> Option<Self> {
         if stored == sent {
-            return Self::Retry;
+            return Some(Self::Retry);
         }
-        let (Some(DueTime(stored)), Some(DueTime(sent))) = (stored, sent) else {
-            return Self::Doubtful;
-        };
+        let stored = stored?.second();
         let now = now_ms.div_ceil(1_000);
         if stored <= now {
-            return Self::Doubtful;
+            return Some(Self::Doubtful);
         }
         let age_secs = now.saturating_sub(stored_at_ms / 1_000);
         let earliest = stored.saturating_sub(RETRY_TOLERANCE_SECS);
         let latest = stored + age_secs + RETRY_TOLERANCE_SECS;
-        if (earliest..=latest).contains(&sent) {
-            Self::Retry
-        } else {
-            Self::Doubtful
-        }
+        let is_explained = (earliest..=latest).contains(&sent?.second());
+        is_explained.then_some(Self::Retry)
     }
 }
 
@@ -191,20 +187,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_due_time_is_doubtful_unless_a_retry_of_a_waiting_timer_explains_it() {
+    fn another_due_time_is_refused_unless_a_retry_explains_it_or_the_timer_has_fired() {
         // The event was stored at second 1,000, and it is second 2,000 now.
         for (stored, sent, expected) in [
-            (None, None, Retry),
-            (Some(1_500), Some(1_500), Retry),
-            (Some(4_600), Some(5_600), Retry),
-            (Some(4_600), Some(4_540), Retry),
-            (Some(4_600), Some(5_660), Retry),
-            (Some(4_600), Some(4_539), Doubtful),
-            (Some(4_600), Some(5_661), Doubtful),
-            (Some(1_000), Some(2_000), Doubtful),
-            (Some(2_000), Some(2_001), Doubtful),
-            (Some(4_600), None, Doubtful),
-            (None, Some(4_600), Doubtful),
+            (None, None, Some(Retry)),
+            (Some(1_500), Some(1_500), Some(Retry)),
+            (Some(4_600), Some(5_600), Some(Retry)),
+            (Some(4_600), Some(4_540), Some(Retry)),
+            (Some(4_600), Some(5_660), Some(Retry)),
+            (Some(4_600), Some(4_539), None),
+            (Some(4_600), Some(5_661), None),
+            (Some(1_000), Some(2_000), Some(Doubtful)),
+            (Some(2_000), Some(2_001), Some(Doubtful)),
+            (Some(2_000), None, Some(Doubtful)),
+            (Some(4_600), None, None),
+            (None, Some(4_600), None),
         ] {
             let found =
                 DueComparison::of(stored.map(DueTime), sent.map(DueTime), 1_000_000, 2_000_000);

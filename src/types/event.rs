@@ -350,8 +350,7 @@ pub struct Appended {
     pub last: u64,
     /// Whether this was an idempotent retry: an earlier append had stored the events, and this one stored nothing.
     pub is_repeat: bool,
-    /// Whether this retry has asked for another due time than the stored event has. The stored time stays. While the stored
-    /// timer still waits, a difference that a later `now` explains does not count.
+    /// Whether this retry has asked for another due time than a stored timer that has already fired. It has set no new timer.
     pub has_other_due_time: bool,
     /// History to which the positions refer; `None` if the process has learned of another history during the append.
     pub history: Option<History>,
@@ -413,15 +412,15 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but the earlier append had other ids, types, tags or data. If this request is a retry, its events are already stored: keep the id. If these are new events, give them new ids"
+        "the event at position {position} has the `id` of the first event, but the earlier append had other ids, types, tags, data or `due_at`. If this request is a retry, its events are already stored: keep the id. To store new events or to move a timer, use a new id"
     )]
     IdInUse {
         /// Position of the event with that id.
         position: u64,
     },
-    /// In an append that skips stored events, an event has the id of an earlier one, but another type, tags or data.
+    /// In an append that skips stored events, an event has the id of an earlier one, but another type, tags, data or due time.
     #[error(
-        "event {index} has the `id` of {}, but another type, other tags or other data, so nothing was stored: give it its own id, or leave it out",
+        "event {index} has the `id` of {}, but another type, other tags, other data or another `due_at`, so nothing was stored: give it a new id, or leave it out",
         position.map_or("an earlier event of this request".to_owned(), |position| format!("the event at position {position}"))
     )]
     #[non_exhaustive]
@@ -431,8 +430,8 @@ pub enum Declined {
         /// Position of the stored event with that id; `None` if the earlier event is in the same batch.
         position: Option<u64>,
     },
-    /// Only Leat 0.1.8 returns this, for equal events with another due time. Such an append is a duplicate, with
-    /// [`Appended::has_other_due_time`].
+    /// Only Leat 0.1.8 returns this, for equal events with another due time. Later releases return
+    /// [`Declined::IdInUse`].
     #[error(
         "the event at position {position} has the `id` of the first event, but another `due_at`"
     )]

@@ -5,7 +5,7 @@
 //! never stored.
 //!
 //! Metadata does not count, because a client that builds its request again may put another time or trace id there. Due times
-//! do not count either, and [`DueComparison`] says which differences get a warning.
+//! may differ as far as [`DueComparison`] allows.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) fn id_of(headers: &[Header]) -> Option<&Bytes> {
 }
 
 /// Compares an event of a request with a stored event. Returns `None` unless both have the same id, type, set of tags and data,
-/// and otherwise how their due times relate. The data of an erased event cannot be compared.
+/// and due times that a retry explains. The data of an erased event cannot be compared.
 pub(super) fn compare_events(
     sent: &Record,
     stored: SequencedRecord,
@@ -43,7 +43,7 @@ pub(super) fn compare_events(
         && BTreeSet::from_iter(&sent.tags) == BTreeSet::from_iter(&stored.tags)
         && (stored.is_erased || is_same_data(&sent.data, &stored.data));
     let due_of = |event: &StoredEvent| event.due_at.map(|ms| DueTime::from_second(ms / 1_000));
-    is_same.then(|| DueComparison::of(due_of(&stored), due_of(&sent), stored.timestamp, now_ms))
+    DueComparison::of(due_of(&stored), due_of(&sent), stored.timestamp, now_ms).filter(|_| is_same)
 }
 
 fn is_same_data(sent: &[u8], stored: &[u8]) -> bool {
