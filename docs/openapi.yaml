@@ -828,9 +828,9 @@ paths:
 
         - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON. The data of an erased event
           cannot be compared. A request with only a part of the earlier events is a repeat, too, because all of its events are stored.
-        - A repeat keeps the stored `due_at`. If its own differs, the response has a `warning`. The warning is left out if the timer still
-          waits and the new time could be the same computation from a later clock: from a minute before the stored time, to a minute plus
-          the age of the stored event after it.
+        - A repeat keeps the stored `due_at`. While the timer waits, the new time must lie from a minute before the stored time, to a
+          minute plus the age of the stored event after it, as the same computation from a later clock does. Any other difference gets
+          409 `id_in_use`. Once the timer has fired, another time only gets a `warning`.
         - With `skip_stored`, an event is compared in the same way with the oldest event that has its id. Only the events that the stream
           still keeps count, and for a token with `only_events` only those of that query. The limits of size include the skipped events.
         - For `tolerate`, an event counts once for each item that it matches, and the placeholder of a lost event for every item. The
@@ -1171,7 +1171,8 @@ paths:
 
         **Timers.** With `"when":"due"`, these rules apply:
 
-        - The stream or feed needs infinite retention. A trim also removes waiting timers, which `last_error` reports.
+        - The stream or feed needs infinite retention. While a finite one hides a waiting timer, the subscription fails.
+        - A trim removes waiting timers, which `last_error` reports.
         - In a feed, only `query` selects timers, and `prefix` and `types` are refused. The timers of a deleted stream still come, and
           the order holds only among those that the feed has collected. Releases before 0.1.13 refuse timers of a feed.
         - Batches have `"when":"due"` and the format `events`. Their positions do not rise, and `leat-next` counts in the order of the
@@ -1181,7 +1182,9 @@ paths:
         - After more than 256 waiting times, or in a long history, the status may show `next_search_at` instead of `next_due_at`. Later
           timers still come.
         - To keep the order of due times, a timer waits for a backlog of events that were appended before its time.
-        - Without `"when":"due"`, a timer is sent on arrival. If that is early, `warnings` names the event until the `query` changes.
+
+        A subscription without `when` stops at a timer whose type its `query` names, and is `failed` until that timer is due. It gets other
+        timers on arrival, with `warnings`. A `PATCH` or a repeated `PUT` with `"when":"arrival"` ends both.
 
         **Queues.** Leat hashes a message group that SQS would refuse.
       tags: [Subscriptions]
@@ -3503,7 +3506,7 @@ components:
         query: { $ref: '#/components/schemas/SubscriptionQuery' }
         position: { type: integer, format: int64, minimum: 0, description: First position; the end of the feed or stream by default }
         format: { type: string, enum: [records, events], description: '`records` by default. With `events`, the receiver gets each event as a read of events gives it' }
-        when: { type: string, enum: [arrival, due], description: '`arrival` by default. With `due`, each event is sent at its `due_at`, in the format `events`. That needs a stream or feed with infinite retention' }
+        when: { type: string, enum: [arrival, due], description: 'With `arrival`, timers are sent at once. Without `when`, an early timer of a type in `query` stops the subscription. With `due`, each event is sent at its `due_at`, in the format `events`. That needs a stream or feed with infinite retention' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         batch_events: { type: integer, minimum: 1, maximum: 1000, description: 'Most events in one batch, 1,000 by default' }
         timeout_ms: { type: integer, minimum: 1000, maximum: 30000, description: 30 seconds by default }
@@ -3563,7 +3566,7 @@ components:
         secret: { type: [string, 'null'], description: '`whsec_` and 24 to 64 bytes in base64. Calls are then signed as in Standard Webhooks' }
         delay_ms: { $ref: '#/components/schemas/Delay' }
         history: { type: [string, 'null'], description: 'The `history` in which `position`, `skip` or `park` was read. In another one, the request gets 409 `other_history`' }
-        when: { type: string, enum: [arrival, due], description: Only the present value is accepted }
+        when: { type: string, enum: [arrival, due], description: 'Only the value that the status shows is accepted. `arrival` ends `stops_at_timers`' }
         clock: { description: 'Time within the last year from which on timers are sent, also again. An integer of milliseconds since 1970, or a string in RFC 3339' }
         skip: { type: integer, format: int64, minimum: 0, description: Drops the next event if it has this position }
         park: { type: integer, format: int64, minimum: 0, description: Parks the next event if it has this position }
@@ -3681,6 +3684,7 @@ components:
         failures: { type: integer, format: int64, description: Failed attempts since the last success }
         next_attempt_at: { type: [string, 'null'], description: 'Time of the next retry, or at which the next event is due' }
         when: { type: string, enum: [arrival, due] }
+        stops_at_timers: { type: boolean, description: 'Present if `when` was never given and the `query` names types. The subscription then stops at a timer of those types until that is due' }
         clock: { type: [string, 'null'], description: The timers below `position` that were due before this time are done }
         next_due_at: { type: [string, 'null'], description: 'When the next timer or delayed event is due, unless one is due already' }
         next_search_at: { type: [string, 'null'], description: 'When Leat continues its search for the next timer, if it does not know that one' }
@@ -3690,7 +3694,7 @@ components:
           type: array
           items: { type: string }
           description: |
-            Present if a subscription without `when: "due"` has sent a timer early, or if an event had several tags for the one group
+            Present if a subscription without `when` has sent a timer early, or if an event had several tags for the one group
             of a FIFO message. Each names the newest such event. A new `query` clears them.
         failed_batch:
           type: [object, 'null']

@@ -12,6 +12,7 @@ use crate::config::{LambdaConfig, ServiceConfig, Stores, root_token};
 use crate::lambda;
 use crate::library::{Leat, Process};
 use crate::runtime::{priority::Priority, telemetry::traces::Traces};
+use crate::service::subscriptions::PlaceRole;
 use crate::types::time::Clock;
 
 pub(super) async fn run(
@@ -59,9 +60,15 @@ pub(super) async fn start_function(
     let open = Box::pin(open(stores, process.open_mode(), &clock));
     let (auth, (store, _)) = tokio::try_join!(Box::pin(auth), open)?;
     if subscriptions.is_delivery_function {
-        place::warn_if_copied(&*store, stores).await;
+        place::record(&*store, stores).await;
     }
     let leat = Leat::start(store, stores, clock, config.options, process);
+    let place = leat.service().subscriptions().place();
+    if subscriptions.is_delivery_function {
+        place.set_role(PlaceRole::Deliverer);
+    } else if subscriptions.queue.is_none() {
+        place.set_role(PlaceRole::WithoutQueue);
+    }
     leat.allow_receivers(&auth, subscriptions.receivers.clone(), Loopback::Never);
     let queue = Arc::new(lambda::Queue(subscriptions.queue.clone()));
     leat.service().subscriptions().set_delivery_queue(queue);

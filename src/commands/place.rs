@@ -1,26 +1,29 @@
-//! Warns if a store with subscriptions is used at another URL than before.
+//! Records the URL of a store when a server or delivery function starts, or warns that the store may be a copy.
 //!
-//! A copy of a production store would call the production receivers. But nothing tells a copy from a store that was
-//! moved, which must keep delivering. So the store records its URL, and a mismatch is only logged for the operator.
+//! `service/subscriptions/place.rs` decides from the recorded URL whether subscriptions are delivered.
 
 use bytes::Bytes;
 
 use crate::config::Stores;
+use crate::service::subscriptions::check_is_same_place;
 use crate::storage::format::subscription::ENTRIES;
 use crate::storage::key::PLACE;
 use crate::store::{self, ListQuery, Store};
 use crate::types::error::describe;
 
-/// Logs a warning if the store may be a copy. Call this before the process begins to deliver. A failed check does not
-/// keep the process from starting.
-pub(super) async fn warn_if_copied(store: &dyn Store, stores: &Stores) {
+/// Records the store's URL, or logs a warning if the store may be a copy. Call this before the process begins to
+/// deliver. A failure does not keep the process from starting.
+pub(super) async fn record(store: &dyn Store, stores: &Stores) {
     match former_place(store, stores.main.to_string()).await {
         Ok(None) => {}
-        Ok(Some(former)) => tracing::warn!(
-            "this store comes from {former:?}, and its subscriptions call the same receivers as there. If it is a copy, stop this \
+        Ok(Some(former)) => match check_is_same_place(&former, &stores.main) {
+            Err(error) => tracing::warn!("{error}"),
+            Ok(()) => tracing::warn!(
+                "this store comes from {former:?}, and its subscriptions call the same receivers as there. If it is a copy, stop this \
              process, and make the copy with `leat backup` and `leat restore`, which pause them. If it was moved, delete its object \
              `{PLACE}` to end this warning"
-        ),
+            ),
+        },
         Err(error) => tracing::info!(
             error = describe(&error),
             "could not check whether this store is a copy"

@@ -19,6 +19,7 @@ use crate::library::{Leat, Process};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::feed::recheck_obstacles;
+use crate::service::subscriptions::PlaceRole;
 use crate::types::access::Mode;
 use crate::types::display::count;
 use crate::types::time::{Clock, Deadline};
@@ -53,7 +54,7 @@ pub(super) async fn run(
         }
         let (store, opened) = open(stores, process.open_mode(), &clock).await?;
         if may_write {
-            place::warn_if_copied(&*store, stores).await;
+            place::record(&*store, stores).await;
         }
         let listener = serve::listen(&config.listen).await?;
         Ok::<_, BoxError>((auth, certificate, store, opened, listener))
@@ -77,6 +78,10 @@ pub(super) async fn run(
             .or_else(|| address_for_others(own_address, tls.is_some()));
     }
     let leat = Leat::start(store, stores, clock, options, process);
+    if may_write {
+        let place = leat.service().subscriptions().place();
+        place.set_role(PlaceRole::Deliverer);
+    }
     let loopback = if matches!(auth, Auth::Open) && own_address.ip().is_loopback() {
         Loopback::Allowed
     } else {

@@ -187,11 +187,16 @@ impl Leat {
             options,
             process.mode(),
         );
+        // A read-only server may serve a replica, whose original delivers the subscriptions.
+        if !matches!(process, Process::ReadOnlyServer) {
+            service.subscriptions().place().set_url(&stores.main);
+        }
         let mut tasks = JoinSet::new();
         let stop_deliveries = watch::Sender::new(false);
         if let Process::Server { sweep_interval } = process {
             if let Some(interval) = sweep_interval {
-                let sweeper = Sweeper::new(service.clone(), sweeper::Options::default());
+                let sweeper = Sweeper::new(service.clone(), sweeper::Options::default())
+                    .for_store(&stores.main);
                 tasks.spawn(async move { sweeper.run(interval).await });
             }
             let stop = stop_deliveries.subscribe();

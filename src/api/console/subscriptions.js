@@ -35,6 +35,7 @@ import { showWaitingTimers } from "./waiting.js"
  * @property {"records" | "events"} [format]
  * @property {number | null} [delay_ms]
  * @property {"arrival" | "due"} [when]
+ * @property {boolean} [stops_at_timers]
  * @property {string | null} [next_due_at]
  * @property {string | null} [next_search_at]
  * @property {number} [parked_events]
@@ -233,12 +234,23 @@ function create(path) {
       input("park_after", { type: "number", min: 1 }),
       "Failed attempts until the event is parked (dead-lettered). Without a limit, a bad event blocks the later ones.",
     ),
-    check("Timers: send each event at its due time", { name: "timers" }),
+    field(
+      "Timers",
+      select(
+        [
+          ["", "None expected"],
+          ["due", "Send each at its due time"],
+          ["arrival", "Send each at once"],
+        ],
+        { name: "when" },
+      ),
+      "If none are expected, an early timer of the types above stops the subscription.",
+    ),
     check("Begin with the oldest event", { name: "oldest" }),
   ]
   /** @param {FormData} data */
   async function submit(data) {
-    const { name, kind, receiver, stream, types, format, authorization, park_after, oldest } = Object.fromEntries(
+    const { name, kind, receiver, stream, types, format, when, authorization, park_after, oldest } = Object.fromEntries(
       [...data].map(([key, value]) => [key, String(value)]),
     )
     const wanted = types
@@ -252,7 +264,7 @@ function create(path) {
       query: wanted.length > 0 ? [{ types: wanted }] : undefined,
       format: format || undefined,
       delay_ms: delay ? delay * 1_000 : undefined,
-      when: data.has("timers") ? "due" : undefined,
+      when: when || undefined,
       headers: authorization ? { authorization } : undefined,
       park_after: park_after ? Number(park_after) : undefined,
       position: oldest ? 0 : undefined,
@@ -309,7 +321,8 @@ class Card {
     ]
     this.skip = button("Skip…", () => this.pass("skip"))
     this.parked = button("Parked events", () => this.showParked().catch(report))
-    this.remedies = h("footer", { class: "bar" }, this.retry, this.ofEvent, this.skip, this.parked)
+    this.arrival = button("Send timers at once", () => this.change({ when: "arrival" }).catch(report))
+    this.remedies = h("footer", { class: "bar" }, this.retry, this.arrival, this.ofEvent, this.skip, this.parked)
     const remove = () =>
       confirmName("Delete the subscription", "Its receiver gets no more events, and its position is lost.", name, () =>
         call("DELETE", path).then(reload),
@@ -351,7 +364,9 @@ class Card {
     } = shown
     // An event that is not yet due has a next attempt, too.
     const canRetry = Boolean(next) && shown.failures > 0
-    this.retry.hidden = !canRetry
+    const isAtTimer = canRetry && Boolean(shown.stops_at_timers && shown.next_due_at)
+    this.retry.hidden = !canRetry || isAtTimer
+    this.arrival.hidden = !isAtTimer
     for (const action of this.ofEvent) action.hidden = batch?.events !== 1
     // Otherwise the receiver may just be down.
     this.skip.hidden = failing === null
@@ -386,7 +401,7 @@ class Card {
       batch && failing === null && ["Failed batch", positionsOf(batch)],
       shown.parked_events > 0 && ["Parked", count(shown.parked_events)],
       shown.failures > 0 && ["Failed attempts", count(shown.failures)],
-      next && status === "failed" && ["Next attempt", time(next).split(" ")[1]],
+      next && status === "failed" && !isAtTimer && ["Next attempt", time(next).split(" ")[1]],
       shown.expired_events > 0 && ["Expired undelivered", count(shown.expired_events)],
     ].filter(Boolean)
     // A damaged subscription has no receiver, and its figures mean nothing.

@@ -200,6 +200,8 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
     if let ContainerName::Basin(basin) = &container
         && let Some(stream) = Box::pin(manage.stream_to_index(&container, &settings)).await?
     {
+        // A request that will be refused must not change the stream.
+        Box::pin(manage.check_will_be_delivered(&container, &name, &settings)).await?;
         Box::pin(index(&access, basin, &stream)).await?;
     }
     let create = Box::pin(manage.subscribe(&container, &name, settings, position, history));

@@ -134,6 +134,7 @@ impl Create {
             prefix,
             types: types.into_iter().collect(),
             has_timers,
+            has_chosen_arrival: self.when.is_none().then_some(false),
             has_event_format: has_timers || self.format == Some(Format::Events),
             batch_events: BATCH_RECORDS_MAX as u64,
             timeout_ms: TIMEOUT_MS_MAX,
@@ -141,6 +142,7 @@ impl Create {
         };
         settings.set_query(&query);
         let update = Update {
+            when: self.when,
             queue: self.queue.map_or(Patch::Keep, Patch::Set),
             batch_events: self.batch_events.map_or(Patch::Keep, Patch::Set),
             batch_bytes: self.batch_bytes.map_or(Patch::Keep, Patch::Set),
@@ -298,6 +300,7 @@ impl Update {
             delay_ms,
             park_after,
             pause_on_gone,
+            chooses_arrival: self.when == Some(When::Arrival),
             headers,
             secret,
         };

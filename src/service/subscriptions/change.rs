@@ -35,6 +35,8 @@ pub(crate) struct Tuning {
     pub(crate) delay_ms: Patch<u64>,
     pub(crate) park_after: Patch<u64>,
     pub(crate) pause_on_gone: Option<bool>,
+    /// Whether the client names `when: "arrival"`, and so wants timers before their due times.
+    pub(crate) chooses_arrival: bool,
     /// Replaces all headers.
     pub(crate) headers: Option<BTreeMap<String, String>>,
     pub(crate) secret: Patch<Vec<u8>>,
@@ -56,6 +58,9 @@ impl Tuning {
         settings.delay_ms = self.delay_ms.apply(settings.delay_ms);
         settings.park_after = self.park_after.apply(settings.park_after);
         settings.pause_on_gone = self.pause_on_gone.unwrap_or(settings.pause_on_gone);
+        if self.chooses_arrival {
+            settings.has_chosen_arrival = Some(true);
+        }
         if let Some(headers) = &self.headers {
             let secrets = subscriptions.secrets().await?;
             settings.headers = headers
@@ -150,6 +155,18 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    /// The change that only names `when: "arrival"`.
+    pub(super) fn choosing_arrival() -> Self {
+        let tuning = Tuning {
+            chooses_arrival: true,
+            ..Tuning::default()
+        };
+        Self {
+            tuning,
+            ..Self::default()
+        }
+    }
+
     pub(super) async fn apply(
         &self,
         source: &Source,
@@ -214,6 +231,9 @@ impl Change {
             }
             Box::pin(self.apply_to_events(source, &mut doc)).await?;
             self.apply_query(&mut doc);
+            if self.tuning.chooses_arrival {
+                doc.progress.forget_early_timer();
+            }
         } else if self.tuning != Tuning::default()
             || self.query.is_some()
             || self.skip.or(self.park).is_some()

@@ -42,6 +42,13 @@ impl Lag {
         scanned: &Subscription,
         mut work: Work,
     ) -> Result<Self> {
+        if let Work::Stopped { .. } = work {
+            let now_ms = source.subscriptions.context.now_ms();
+            return Ok(Self {
+                ms: lag_ms(source, scanned, Some(now_ms)).await,
+                lost_events: 0,
+            });
+        }
         if work.since_ms().is_none() {
             return Ok(Self::default());
         }

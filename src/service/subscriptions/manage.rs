@@ -67,6 +67,7 @@ impl Management<'_> {
         history: Option<History>,
     ) -> Result<(Status, Provision)> {
         check_named(container.as_str(), &settings, &settings.streams, 0)?;
+        Box::pin(self.check_will_be_delivered(container, name, &settings)).await?;
         self.subscriptions
             .check_url(settings.url.as_deref(), &settings)
             .await?;
@@ -137,6 +138,11 @@ impl Management<'_> {
         let _ = Box::pin(overlooked_answers::remove(self.subscriptions, &mut new)).await;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored, &settings)?;
+        if stored.settings.has_chosen_arrival == Some(false) && settings.has_chosen_arrival() {
+            let change = Change::choosing_arrival();
+            let status = Box::pin(self.change_subscription(&stored, &change)).await?;
+            return Ok((status, Provision::Noop));
+        }
         let provision = if stored == new {
             Provision::Created
         } else {
@@ -144,6 +150,26 @@ impl Management<'_> {
         };
         Documents(self.subscriptions).announce(&source.topic).await;
         Ok((Status::committed(&source, stored, tail).await, provision))
+    }
+
+    /// Refuses a new subscription that no process would deliver. A retry for an existing one passes.
+    pub(crate) async fn check_will_be_delivered(
+        self,
+        container: &ContainerName,
+        name: &SubscriptionName,
+        settings: &Settings,
+    ) -> Result<()> {
+        if settings.is_for_handler() || !self.subscriptions.place().lacks_deliverer().await? {
+            return Ok(());
+        }
+        match self.subscription(container, name).await {
+            Ok(found) if !self.has_ended(&found).await? => Ok(()),
+            Ok(_) | Err(Error::NotFound(_)) => Err(Error::invalid(
+                "nothing would deliver this subscription, because this function has no delivery queue: \
+                 deploy the stack with `Subscriptions=enabled`, which sets LEAT_DELIVERY_QUEUE, or start a server on this store",
+            )),
+            Err(error) => Err(error),
+        }
     }
 
     /// The stream that must get an event index before a subscription with these settings is created, if any.

@@ -22,6 +22,7 @@
 //! | `scan`, `work`, `timers` | finds the next work of a subscription, and when it is due |
 //! | `lag` | how long the oldest event has waited |
 //! | `history` | keeps the positions of a subscription in one history |
+//! | `place` | keeps the copy of a store from delivering |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
 //! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
@@ -39,6 +40,7 @@ mod lag;
 mod manage;
 mod overlooked_answers;
 mod parking;
+mod place;
 mod reading;
 mod receivers;
 mod scan;
@@ -63,6 +65,7 @@ use tokio::sync::{Semaphore, SetOnce};
 
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
+pub(crate) use place::{PlaceRole, check_is_same_place};
 pub(crate) use receivers::local_handler::{LocalHandler, Reactions};
 pub(crate) use receivers::payload::{listed_streams, woken_streams};
 pub(crate) use receivers::signing::{Keys, PublishedKey, Ticket};
@@ -86,6 +89,7 @@ use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
 use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
+use crate::service::subscriptions::place::{PlaceState, StorePlace};
 use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::secrets::Secrets;
 use crate::service::subscriptions::receivers::signing::{FormerKeys, SigningSeed};
@@ -143,6 +147,7 @@ struct ProcessState {
     queue: OnceLock<Arc<dyn DeliveryQueue>>,
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
+    place: PlaceState,
     signing_seed: SigningSeed,
     former_keys: FormerKeys,
     /// URLs of the queues to which subscriptions may send.
@@ -175,6 +180,7 @@ impl ProcessState {
             url_check: OnceLock::new(),
             queue: OnceLock::new(),
             calls_end: SetOnce::new(),
+            place: PlaceState::default(),
             signing_seed: SigningSeed::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),
@@ -285,6 +291,13 @@ impl Subscriptions {
     pub(crate) fn end_calls_within(&self, time: Duration) {
         let for_calls = time.saturating_sub(Duration::from_millis(COMMITS_MS / 2));
         let _ = self.shared.calls_end.set(Deadline::after(for_calls));
+    }
+
+    pub(crate) fn place(&self) -> StorePlace<'_> {
+        StorePlace {
+            store: self.context.store(),
+            state: &self.shared.place,
+        }
     }
 
     pub(crate) fn parking(&self) -> Parking<'_> {

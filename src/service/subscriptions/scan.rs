@@ -64,6 +64,9 @@ async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
         let mut page = SourceReader(source)
             .read(&doc.settings, doc.progress.position, bytes_max)
             .await?;
+        let now_ms = source.subscriptions.context.now_ms();
+        let first = page.events.first();
+        let stop = first.and_then(|(_, record)| doc.settings.stops_until_ms(record, now_ms));
         // Free the headers before the next `await`: they are not needed, and the memory budget does not count them.
         for (_, record) in &mut page.events {
             record.headers = Vec::new();
@@ -77,7 +80,12 @@ async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
             return Ok(Work::Due { since_ms });
         } else if let Some((_, record)) = page.events.first() {
             doc.progress.position = record.seq_num;
-            return work_for(source, &doc.settings, record).await;
+            return Ok(
+                match (work_for(source, &doc.settings, record).await?, stop) {
+                    (Work::Due { .. }, Some(due_ms)) => Work::Stopped { due_ms },
+                    (work, _) => work,
+                },
+            );
         } else {
             doc.progress.position = page.next;
         }

@@ -92,9 +92,19 @@ impl Status {
                 (Work::None, Some(format!("feed: {error}")))
             }
             Err(error) => return Err(error),
+            Ok(work @ Work::Stopped { .. }) => {
+                let stop = timers::check_is_not_stopped(&scanned, work).err();
+                (work, stop.map(|error| error.to_string()))
+            }
             // If the receiver is failing, too, its error takes precedence.
             Ok(work) if scanned.progress.failures > 0 => (work, None),
             Ok(work) => (work, blocked),
+        };
+        // A copy calls no receiver, so its other errors are those of the original.
+        let problem = match source.subscriptions.place().check(&doc.settings).await {
+            Ok(()) => problem,
+            Err(error) if error.is_invalid() => Some(error.to_string()),
+            Err(error) => return Err(error),
         };
         if let Some(message) = problem.or_else(|| handler_problem(&scanned, work, now_ms)) {
             scanned.progress.failures = scanned.progress.failures.saturating_add(1);
@@ -104,7 +114,9 @@ impl Status {
             });
         }
         let (due_ms, search_ms) = match work {
-            Work::Delayed { due_ms } | Work::Scheduled { due_ms } => (Some(due_ms), None),
+            Work::Delayed { due_ms } | Work::Stopped { due_ms } | Work::Scheduled { due_ms } => {
+                (Some(due_ms), None)
+            }
             Work::Search { at_ms } => (None, Some(at_ms)),
             Work::None | Work::Due { .. } => (None, None),
         };

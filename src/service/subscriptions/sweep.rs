@@ -336,7 +336,7 @@ async fn visit(
     let is_unfinished = match work {
         Work::Search { .. } => true,
         // A scan stops at a delayed event, which no later event can overtake.
-        Work::Delayed { .. } => false,
+        Work::Delayed { .. } | Work::Stopped { .. } => false,
         _ => scanned.progress.position < source.tail()?,
     };
     let next_work_ms = match next.progress.phase() {
@@ -344,8 +344,11 @@ async fn visit(
         None if !is_unfinished && next.progress.batches.to_resend().is_none() => work.start_ms(),
         _ => Some(0),
     };
-    // A wrong clock or a finite retention delays or loses timers without causing lag, so it is reported as a failure.
-    if let Err(error) = timers::check_health(source, &scanned) {
+    // These problems need an operator, and some cause no lag. So they are reported as failures.
+    let health = (subscriptions.place().check(&scanned.settings).await)
+        .and(timers::check_health(source, &scanned))
+        .and(timers::check_is_not_stopped(&scanned, work));
+    if let Err(error) = health {
         failures += SweepSummary::failure_in(Some(source), &error, &what)
             .await
             .failures;

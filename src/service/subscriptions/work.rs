@@ -15,6 +15,11 @@ pub(super) enum Work {
     Delayed {
         due_ms: u64,
     },
+    /// The next event is a timer that is due at this time, and the subscription has not chosen `when`. It counts as
+    /// failed until then.
+    Stopped {
+        due_ms: u64,
+    },
     /// The next timer is due at this time. A new event may be due earlier.
     Scheduled {
         due_ms: u64,
@@ -29,9 +34,11 @@ impl Work {
     pub(super) fn since_ms(self) -> Option<u64> {
         match self {
             Self::Due { since_ms } => Some(since_ms),
-            Self::None | Self::Delayed { .. } | Self::Scheduled { .. } | Self::Search { .. } => {
-                None
-            }
+            Self::None
+            | Self::Delayed { .. }
+            | Self::Stopped { .. }
+            | Self::Scheduled { .. }
+            | Self::Search { .. } => None,
         }
     }
 
@@ -40,7 +47,9 @@ impl Work {
         match self {
             Self::None => None,
             Self::Due { .. } => Some(0),
-            Self::Delayed { due_ms } | Self::Scheduled { due_ms } => Some(due_ms),
+            Self::Delayed { due_ms } | Self::Stopped { due_ms } | Self::Scheduled { due_ms } => {
+                Some(due_ms)
+            }
             Self::Search { at_ms } => Some(at_ms),
         }
     }

@@ -154,7 +154,12 @@ pub(crate) fn describe(
         Value::Null,
         |warnings| json!({"warnings": warnings.messages()}),
     );
-    [common, own, query, warnings]
+    let stops = if settings.stopping_types().next().is_some() {
+        json!({"stops_at_timers": true})
+    } else {
+        Value::Null
+    };
+    [common, own, query, warnings, stops]
         .iter_mut()
         .filter_map(Value::as_object_mut)
         .flat_map(std::mem::take)

@@ -32,7 +32,7 @@ use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::receivers::signing::sign_standard;
 use crate::service::subscriptions::receivers::webhooks::{Answer, Call, CallError};
 use crate::service::subscriptions::sending::lease::{AttemptLease, PROBE_TIMEOUT_MS, is_alone};
-use crate::service::subscriptions::timers::{DueTimers, Steps};
+use crate::service::subscriptions::timers::{DueTimers, Steps, check_retention};
 use crate::service::subscriptions::{ProcessState, wake_stream, wake_streams};
 use crate::storage::format::subscription::{Cause, Delivery, Phase, Subscription, Warnings};
 use crate::types::{event::History, limits::BATCH_METERED_BYTES_MAX, time::Deadline};
@@ -235,9 +235,10 @@ impl<'a> Attempt<'a> {
     fn warnings_about(&self, batch: &Batch, count: usize) -> Warnings {
         let now_ms = self.source.subscriptions.context.now_ms();
         let newest_first = || batch.events.iter().take(count).rev();
+        let settings = &self.doc.settings;
+        let has_chosen_when = settings.has_timers || settings.has_chosen_arrival();
         let is_early = |event: &&Event| {
-            !self.doc.settings.has_timers
-                && event.timer().is_some_and(|timer| timer.due_ms() > now_ms)
+            !has_chosen_when && event.timer().is_some_and(|timer| timer.due_ms() > now_ms)
         };
         let has_several_groups = |event: &&Event| queues::has_several_groups(self.doc, event);
         Warnings {
@@ -489,9 +490,17 @@ impl<'a> Attempt<'a> {
         let Subscription {
             settings, progress, ..
         } = self.doc;
+        // The retention can change between the scan and this read, and during the read.
+        let earlier_retention = progress
+            .timers
+            .as_ref()
+            .map(|_| check_retention(self.source));
         let mut page = SourceReader(self.source)
             .read_range(settings, progress.position..end, bytes_max)
             .await?;
+        if let Some(earlier) = earlier_retention.filter(|_| page.expired > 0) {
+            earlier.and(check_retention(self.source))?;
+        }
         if let Some(timers) = &progress.timers {
             page.events
                 .retain(|(_, record)| timers.is_sent_on_arrival(record));
@@ -508,7 +517,12 @@ impl<'a> Attempt<'a> {
         };
         let count = usize::try_from(progress.batches.events_max(settings.batch_events))
             .unwrap_or(usize::MAX);
-        batch.truncate(count);
+        let now_ms = self.source.subscriptions.context.now_ms();
+        let stop = batch.events.iter().position(|event| match event {
+            Event::Change(_, record) => settings.stops_until_ms(record, now_ms).is_some(),
+            Event::Expired { .. } => false,
+        });
+        batch.truncate(stop.map_or(count, |stop| stop.min(count)));
         Ok(batch)
     }
 

@@ -101,7 +101,7 @@ impl EmptyScan<'_> {
             Work::Scheduled { due_ms: at_ms } | Work::Search { at_ms } => {
                 IdleAction::Keep(Next::After(time_between(self.now_ms, at_ms)))
             }
-            Work::Delayed { due_ms } => {
+            Work::Delayed { due_ms } | Work::Stopped { due_ms } => {
                 let pause = time_between(self.now_ms, due_ms).max(BATCH_PAUSE);
                 IdleAction::Keep(Next::Retry(pause))
             }

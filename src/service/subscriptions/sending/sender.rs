@@ -194,6 +194,14 @@ impl Sender {
             return self.rest(&base, doc, work).await;
         }
 
+        match Box::pin(subscriptions.place().check(&doc.settings)).await {
+            // A function would pay for each retry, and the next sweep asks for a delivery anyway.
+            Err(error) if error.is_invalid() && self.process_end.is_some() => {
+                self.log(&describe(&error));
+                return Ok(Next::OnEvent);
+            }
+            checked => checked?,
+        }
         if self.allowed_receiver.as_ref() != receiver(&doc.settings) {
             // Free the permit: the check's DNS lookup can take seconds, which must not delay other subscriptions.
             drop(permit);

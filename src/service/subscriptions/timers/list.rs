@@ -91,7 +91,6 @@ pub(in crate::service::subscriptions) async fn list(
 /// The work on one page.
 struct Listing<'a> {
     search: Search<'a>,
-    /// A copy of the subscription, which is never committed.
     doc: Subscription,
     timers: Timers,
     tail: u64,
@@ -137,10 +136,10 @@ impl Listing<'_> {
             ),
             None => (Pattern::Query(query), BATCH_RECORDS_MAX),
         };
-        let progress = &mut self.doc.progress;
+        let version = self.search.source.version()?;
         let search = self
             .search
-            .page(progress, pattern, positions.clone(), count);
+            .read(&version, pattern, positions.clone(), count);
         let page = search.await?;
         if page.rest == positions {
             return Err(Error::invalid("the search for timers makes no progress"));

@@ -21,7 +21,7 @@ pub(super) use list::{TimerPage, list};
 pub(super) use search::DueTimers;
 pub(super) use steps::Steps;
 
-use crate::engine::StreamIndex;
+use crate::engine::{ManifestVersion, StreamIndex};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::timers::search::Search;
@@ -69,7 +69,12 @@ pub(super) async fn start(source: &Source, new: &mut Subscription, oldest: u64) 
 
 /// Refuses a stream whose events expire, because a timer could be deleted before it is due.
 pub(super) fn check_retention(source: &Source) -> Result<()> {
-    let Some(secs) = source.retention_secs()? else {
+    check_retention_in(source, &*source.version()?)
+}
+
+/// Like [`check_retention`], for the version that a search has read. The retention may have been corrected since.
+fn check_retention_in(source: &Source, version: &ManifestVersion) -> Result<()> {
+    let Some(secs) = version.doc.config.retention_policy.age_secs() else {
         return Ok(());
     };
     let kind = if source.feed.is_some() {
@@ -97,6 +102,20 @@ pub(super) fn check_health(source: &Source, doc: &Subscription) -> Result<()> {
         )));
     }
     check_retention(source)
+}
+
+/// Fails if a scan has stopped a subscription without `when` at a timer that is not yet due.
+pub(super) fn check_is_not_stopped(scanned: &Subscription, work: Work) -> Result<()> {
+    let Work::Stopped { due_ms } = work else {
+        return Ok(());
+    };
+    let position = scanned.progress.position;
+    Err(Error::invalid(format!(
+        "event {position} is a timer that is not due until {}, and the subscription has not chosen `when`, so it has stopped there: \
+         to get timers at once, PATCH it with `when` \"arrival\"; \
+         to get them at their due times, replace it by a new subscription with `when` \"due\" and `position` {position}",
+        rfc3339(due_ms)
+    )))
 }
 
 /// The time since which the next event is late: its due time or its arrival, whichever is later. A scan reports a
@@ -164,6 +183,8 @@ impl TimerChange {
             doc.progress.set_clock(resolve_clock(time, now_ms)?);
         }
         if self.needs_new_agenda(&doc.settings) {
+            // The new agenda would lack the timers that a finite retention hides.
+            check_retention(source)?;
             Box::pin(Steps::new(source, doc)?.renew_agenda()).await;
         }
         Ok(())

@@ -3,19 +3,24 @@
 //! The index returns matches by position, but timers are sent by due time. So a search keeps the earliest ones that it
 //! has met, and stops asking for seconds that can no longer displace any. It holds only positions and sizes, and the
 //! attempt loads the events later. Events that were trimmed or lost may have been timers, so the search reports them.
+//!
+//! Expired events return if an operator corrects the retention before a sweep removes them. So while the retention is
+//! finite, a search fails instead of reporting a loss, and the clock cannot pass the hidden timers.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 
-use crate::engine::{Limit, MatchPage, StreamEvents};
+use crate::engine::{Limit, ManifestVersion, MatchPage, StreamEvents};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::reading::losses;
 use crate::service::subscriptions::reading::reader::SourceReader;
 use crate::service::subscriptions::reading::source::Source;
 use crate::service::subscriptions::receivers::payload::Event;
+use crate::service::subscriptions::timers::check_retention_in;
 use crate::storage::format::subscription::{Agenda, Cursor, Failure, Progress, Settings, Timers};
 use crate::storage::header_fields::feed_role::is_parked;
 use crate::types::feed::{FeedEvent, is_shown_again};
@@ -54,22 +59,34 @@ impl Search<'_> {
     }
 
     /// The first `count` matches of a pattern among some positions, as far as a bounded search finds them.
-    pub(super) async fn page(
+    pub(super) async fn read(
         &self,
-        progress: &mut Progress,
+        version: &Arc<ManifestVersion>,
         pattern: Pattern<'_>,
         positions: Range<u64>,
         count: usize,
     ) -> Result<MatchPage> {
         let subscriptions = &self.source.subscriptions;
         let _permit = subscriptions.shared.scans.acquire().await;
-        let version = self.source.version()?;
         let bytes = BATCH_METERED_BYTES_MAX;
         let limit = Limit { count, bytes };
         let events = StreamEvents(&self.source.stream);
-        let read = Box::pin(events.read(&version, pattern, Direction::Forwards, positions, limit));
+        let read = Box::pin(events.read(version, pattern, Direction::Forwards, positions, limit));
         let mut page = read.await.map_err(|error| self.source.failed(error))?;
         page.records.retain(|record| !self.is_duplicate(record));
+        Ok(page)
+    }
+
+    /// Like [`Self::read`], but also records the events that have gone since the last search.
+    async fn page(
+        &self,
+        progress: &mut Progress,
+        pattern: Pattern<'_>,
+        positions: Range<u64>,
+        count: usize,
+    ) -> Result<MatchPage> {
+        let version = self.source.version()?;
+        let page = self.read(&version, pattern, positions, count).await?;
         let position = progress.position;
         // The test below can fail, and the removed events must then be tested again.
         let mut timers = progress.timers_mut().clone();
@@ -77,6 +94,7 @@ impl Search<'_> {
         let end = page.oldest.min(position);
         let gone = end - removed..end;
         if removed > 0 && Box::pin(self.may_have_waited(&timers, gone)).await? {
+            check_retention_in(self.source, &version)?;
             self.report_loss(progress, removed);
         }
         *progress.timers_mut() = timers;
@@ -85,6 +103,7 @@ impl Search<'_> {
 
     /// Whether a range of trimmed or expired events below the position may have had a waiting timer.
     async fn may_have_waited(&self, timers: &Timers, gone: Range<u64>) -> Result<bool> {
+        let _permit = self.source.subscriptions.shared.scans.acquire().await;
         let query = &self.query;
         let tags = &tags_of(timers.agenda.seconds());
         // A complete agenda has the second of each waiting timer, so the test need not read the timers that were sent.

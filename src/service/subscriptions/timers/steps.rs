@@ -16,6 +16,7 @@ use crate::engine::MatchPage;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::reading::losses;
 use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::timers::check_retention;
 use crate::service::subscriptions::timers::search::{DueTimers, Search, is_placeholder};
 use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Agenda, Cursor, Progress, Step, Subscription};
@@ -122,6 +123,8 @@ impl<'a> Steps<'a> {
             ))
             .await?
             {
+                // The events may return when the retention is corrected, so the position must not pass them.
+                check_retention(source)?;
                 return Ok(Work::Due { since_ms: 0 });
             }
             let timers = self.progress.timers_mut();

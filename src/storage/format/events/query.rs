@@ -10,7 +10,7 @@ use crate::types::query::{Query, QueryItem};
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct QueryItemProto {
     #[prost(string, repeated, tag = "1")]
-    types: Vec<String>,
+    pub(crate) types: Vec<String>,
     #[prost(string, repeated, tag = "2")]
     tags: Vec<String>,
     #[prost(string, optional, tag = "3")]

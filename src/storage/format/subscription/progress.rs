@@ -242,6 +242,14 @@ impl Progress {
         }
     }
 
+    /// Removes the warning about a timer that was sent before its due time.
+    pub(crate) fn forget_early_timer(&mut self) {
+        if let Some(mut others) = self.warnings.take() {
+            others.early_timer = None;
+            self.warn(others);
+        }
+    }
+
     /// The state of the timers. Panics unless the subscription has `when: "due"`.
     pub(crate) fn timers_mut(&mut self) -> &mut Timers {
         self.timers.as_mut().expect("the subscription has timers")

@@ -2,13 +2,14 @@
 //!
 //! One stored message serves the subscriptions of basins, which send events, and those of buckets, which wake workers.
 //! Each kind leaves the fields of the other empty. A release that does not know a field would deliver without it, so a
-//! new field must raise the writer version of the document.
+//! new field must raise the writer version of the document, unless it only guards against a client's mistake.
 
 use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message};
 
 use crate::storage::format::events::query::{self, QueryItemProto};
+use crate::types::due::DueTime;
 use crate::types::query::{Query, Source};
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{feed::FeedEvent, feed::is_shown_again, subscription::matches_pattern};
@@ -108,6 +109,10 @@ pub(crate) struct Settings {
     /// Whether each event is sent at its due time.
     #[prost(bool, tag = "25")]
     pub(crate) has_timers: bool,
+    /// Whether the client has asked for `when: "arrival"`, or has left `when` out. It is `None` with timers, and after a
+    /// commit by a release up to 0.1.15, which sends timers on arrival in both cases.
+    #[prost(bool, optional, tag = "26")]
+    pub(crate) has_chosen_arrival: Option<bool>,
 }
 
 impl Settings {
@@ -128,11 +133,12 @@ impl Settings {
     }
 
     /// Whether a creation with the `other` settings is an idempotent retry. The callback URL may differ, because the
-    /// retry may reach another server.
+    /// retry may reach another server. It does not count whether `when: "arrival"` is named or left out.
     pub(crate) fn is_repeated_by(&self, other: &Self) -> bool {
         *self
             == Self {
                 callback_url: self.callback_url.clone(),
+                has_chosen_arrival: self.has_chosen_arrival,
                 ..other.clone()
             }
     }
@@ -160,6 +166,24 @@ impl Settings {
         } else {
             self.delay_ms
         }
+    }
+
+    /// The types at whose timers the subscription stops until they are due: those that its query names, if its client
+    /// has left `when` out. Such a client probably expects them at their due times.
+    pub(crate) fn stopping_types(&self) -> impl Iterator<Item = &String> {
+        let is_undecided = self.has_chosen_arrival == Some(false);
+        let items = self.query.iter().filter(move |_| is_undecided);
+        items.flat_map(|item| &item.types)
+    }
+
+    /// The due time of a record, if it is a timer at which the subscription must stop at this time.
+    pub(crate) fn stops_until_ms(&self, record: &SequencedRecord, now_ms: u64) -> Option<u64> {
+        let mut types = self.stopping_types().peekable();
+        types.peek()?;
+        let terms = Header::terms(&record.headers, Source::Feed)?;
+        let due_ms = DueTime::in_tags(&terms.tags)?.ms();
+        let is_named = |name: &String| terms.event_type == Some(name.as_bytes());
+        (due_ms > now_ms && types.any(is_named)).then_some(due_ms)
     }
 
     pub(crate) fn set_query(&mut self, query: &Query) {

@@ -1,6 +1,6 @@
 //! Deliveries that have succeeded, but probably not as the application expects (*pure*).
 //!
-//! Such deliveries point to a mistake in the settings, but refusing them would break programs that work. So the
+//! Such deliveries can point to a mistake in the settings, but are right for other applications. So the
 //! document keeps a warning for the status, and the sender logs the first one of each kind.
 
 use prost::Message;
@@ -8,7 +8,7 @@ use prost::Message;
 /// For each kind of doubtful delivery, the position of the newest event that it has happened to. The status shows them.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Warnings {
-    /// A timer that a subscription without `when: "due"` has sent before its due time.
+    /// A timer that a subscription without `when` has sent before its due time.
     #[prost(uint64, optional, tag = "1")]
     pub(crate) early_timer: Option<u64>,
     /// An event with several tags that begin with `group_by_tag`. A FIFO queue keeps its order only for the first of them.

@@ -1,0 +1,126 @@
+//! Keeps the copy of a store from calling the receivers of the original.
+//!
+//! A copy that was made with other tools has the subscriptions of the original, with their URLs and credentials. Nothing
+//! tells it from a store that was moved. So servers and delivery functions record the store's URL in the object
+//! `meta/place`, and no process delivers while that names another bucket or prefix. An operator confirms a move by
+//! deleting the object.
+//!
+//! Endpoints and the paths of folders do not count, because one store can have several of them, as in containers. A
+//! process that has passed the check never repeats it.
+//!
+//! The object also shows a function without a delivery queue that some other process delivers.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+
+use crate::service::subscriptions::error::{Error, Result};
+use crate::storage::format::subscription::Settings;
+use crate::storage::key::PLACE;
+use crate::store::{self, Store, StoreUrl};
+
+/// What a process has to do with the recorded place, apart from checking it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlaceRole {
+    /// A server or delivery function, which records the place if it is missing.
+    Deliverer,
+    /// A function without a delivery queue, which accepts new subscriptions only if a place is recorded.
+    WithoutQueue,
+}
+
+/// What a process knows about the place of its store.
+#[derive(Debug, Default)]
+pub(super) struct PlaceState {
+    /// The URL at which this process uses the store. Without it, nothing is checked.
+    url: OnceLock<StoreUrl>,
+    role: OnceLock<PlaceRole>,
+    has_passed: AtomicBool,
+}
+
+/// Compares the URL at which a process uses its store with the recorded one.
+#[derive(Clone, Copy)]
+pub(crate) struct StorePlace<'a> {
+    pub(super) store: &'a dyn Store,
+    pub(super) state: &'a PlaceState,
+}
+
+impl StorePlace<'_> {
+    /// Sets the URL at which this process uses the store. Only the first call counts.
+    pub(crate) fn set_url(self, url: &StoreUrl) {
+        self.state.url.get_or_init(|| url.clone());
+    }
+
+    /// Sets the role of this process. Only the first call counts.
+    pub(crate) fn set_role(self, role: PlaceRole) {
+        self.state.role.get_or_init(|| role);
+    }
+
+    /// Fails if a subscription with these settings must not be delivered, because the store may be a copy. A handler in
+    /// the process belongs to whoever has opened the copy, so it always passes.
+    pub(super) async fn check(self, settings: &Settings) -> Result<()> {
+        let PlaceState {
+            url,
+            role,
+            has_passed,
+        } = self.state;
+        let is_needed = !settings.is_for_handler() && !has_passed.load(Ordering::Relaxed);
+        let Some(url) = url.get().filter(|_| is_needed) else {
+            return Ok(());
+        };
+        match load(self.store).await? {
+            Some(recorded) => check_is_same_place(&recorded, url)?,
+            None if role.get() == Some(&PlaceRole::Deliverer) => {
+                self.store.put(PLACE, Bytes::from(url.to_string())).await?;
+            }
+            None => {}
+        }
+        has_passed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether this is a function without a delivery queue, and no server or delivery function has used the store.
+    pub(super) async fn lacks_deliverer(self) -> Result<bool> {
+        let is_without_queue = self.state.role.get() == Some(&PlaceRole::WithoutQueue);
+        Ok(is_without_queue && load(self.store).await?.is_none())
+    }
+}
+
+async fn load(store: &dyn Store) -> store::Result<Option<String>> {
+    let found = store.get(PLACE).await?;
+    Ok(found.map(|found| String::from_utf8_lossy(&found.bytes).into_owned()))
+}
+
+/// Fails unless both URLs have the same bucket and prefix, or neither has a bucket.
+pub(crate) fn check_is_same_place(recorded: &str, url: &StoreUrl) -> Result<()> {
+    let parsed = recorded.parse::<StoreUrl>();
+    if parsed.is_ok_and(|recorded| recorded.bucket() == url.bucket()) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "this store comes from {recorded:?}, so it may be a copy, and delivers no subscriptions. \
+         If it was moved, delete its object `{PLACE}`. If it is a copy, first pause its subscriptions or give them other receivers"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_bucket_and_the_prefix_count() {
+        for (recorded, url, is_same) in [
+            ("s3://main/a", "s3://main/a/?sse=AES256", true),
+            ("http://minio:9000/main/a", "s3://main/a", true),
+            ("file:///data", "file:///mnt/data", true),
+            ("s3://main/a", "s3://staging/a", false),
+            ("s3://main/a", "s3://main/a/b", false),
+            ("s3://main", "file:///data", false),
+            ("file:///data", "s3://main", false),
+            ("damaged", "s3://main", false),
+        ] {
+            let checked = check_is_same_place(recorded, &url.parse().unwrap());
+            assert_eq!(checked.is_ok(), is_same, "{recorded} and {url}");
+        }
+    }
+}
