@@ -178,7 +178,7 @@ await step("later events go to the newest model, and a change that the sample ca
 await step("a model that captures the time of each render fails, and shows no state", async () => {
   await addTasks("clock", "ann")
   await showTasks({ team: "clock", user: "ann", hasClock: true }, "failed")
-  assert.deepEqual(problems, [])
+  assert.match(problems.splice(0).join(), /gets another state from the same events/)
 })
 
 await step("refresh shows a write before the next poll, also if the model makes up ids", async () => {
