@@ -277,6 +277,19 @@ impl BasinConfig {
             ..Self::default()
         }
     }
+
+    /// The result of replacing the `current` configuration by this one. An omitted cipher is kept, and an omitted retention is
+    /// never shortened, because a program that only ensures its basin must not undo what an operator has set to protect data.
+    pub(crate) fn replacing(mut self, current: Self) -> Self {
+        let longer_retention = current
+            .default_stream_config
+            .retention_policy
+            .filter(|retention| RetentionPolicy::default().is_shorter_than(*retention));
+        let retention = &mut self.default_stream_config.retention_policy;
+        *retention = retention.or(longer_retention);
+        self.stream_cipher = self.stream_cipher.or(current.stream_cipher);
+        self
+    }
 }
 
 /// Whether a basin or bucket refuses requests that remove records.

@@ -153,13 +153,13 @@ impl Basins {
         self.provision_basin(name, config, digest, existing).await
     }
 
-    /// Creates a basin, or gives an existing one exactly this configuration.
+    /// Creates a basin, or gives an existing one this configuration, as [`BasinConfig::replacing`] describes.
     pub(crate) async fn ensure_basin(
         &self,
         name: &BasinName,
         config: BasinConfig,
     ) -> Result<(BasinInfo, Provision)> {
-        let existing = |basin: &BasinRecord| reconfigured(basin, config);
+        let existing = |basin: &BasinRecord| reconfigured(basin, config.replacing(basin.config));
         self.provision_basin(name, config, None, existing).await
     }
 

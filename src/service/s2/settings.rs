@@ -65,10 +65,13 @@ impl Defaults {
         }
     }
 
-    /// The settings after a request that replaces them all. A stream of events keeps its retention unless the request names one.
+    /// The settings after a request that replaces them all. Unless the request names a retention, it never shortens the
+    /// stream's retention, and leaves that of a stream of events as it is.
     pub(super) fn replace(self, stream: &Manifest, request: StreamConfigLayer) -> Settings {
         let settings = self.create(request);
-        if request.retention_policy.is_none() && has_events(stream) {
+        let default = settings.config.retention_policy;
+        let would_shorten = default.is_shorter_than(stream.config.retention_policy);
+        if request.retention_policy.is_none() && (would_shorten || has_events(stream)) {
             return settings.with_retention_of(stream);
         }
         settings

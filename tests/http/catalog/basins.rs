@@ -397,3 +397,27 @@ async fn the_largest_u64_is_kept_in_a_configuration() {
     assert_eq!(config["retention_policy"]["age"], max);
     client.delete("/streams/s").send().await.is(202);
 }
+
+#[tokio::test]
+async fn a_put_keeps_the_cipher_and_a_longer_retention_unless_it_names_them() {
+    let settings = |cipher: &str, retention: Value| json!({"stream_cipher": cipher, "default_stream_config": {"retention_policy": retention}});
+    let client = Client::with(settings("aegis-256", json!({"infinite": {}}))).await;
+    let put = async |config: Value| {
+        let put = client.put(&format!("/basins/{}", client.basin));
+        put.json(&json!({"config": config})).send().await.is(200);
+    };
+    let kept = async || {
+        let found = config(&client).await;
+        json!([
+            found["stream_cipher"],
+            found["default_stream_config"]["retention_policy"]
+        ])
+    };
+
+    put(json!({"create_stream_on_append": true})).await;
+    assert_eq!(kept().await, json!(["aegis-256", {"infinite": {}}]));
+    assert_eq!(config(&client).await["create_stream_on_append"], true);
+
+    put(settings("aes-256-gcm", json!({"age": 60}))).await;
+    assert_eq!(kept().await, json!(["aes-256-gcm", {"age": 60}]));
+}

@@ -534,3 +534,33 @@ async fn the_storage_classes_depend_on_the_express_store() {
         assert_eq!(client.read_all("s").await, ["a", "b"]);
     }
 }
+
+#[tokio::test]
+async fn a_put_without_a_retention_never_shortens_it() {
+    let age = |secs: u64| json!({"age": secs});
+    let infinite = json!({"infinite": {}});
+    // The default of the basin, the retention of the stream, and its retention after the PUT.
+    for (default, before, after) in [
+        (Value::Null, infinite.clone(), infinite.clone()),
+        (Value::Null, age(9_000_000), age(9_000_000)),
+        (age(60), age(3_600), age(3_600)),
+        (infinite.clone(), age(3_600), infinite.clone()),
+    ] {
+        let defaults = json!({"default_stream_config": {"retention_policy": default}});
+        let client = Client::with(defaults).await;
+        client
+            .stream_with("s", json!({"retention_policy": before}))
+            .await;
+        let put = client.put("/streams/s");
+        let other_setting = json!({"timestamping": {"mode": "arrival"}});
+        put.json(&other_setting).send().await.is(200);
+        let found = config(&client, "s").await;
+        assert_eq!(found["retention_policy"], after);
+        assert_eq!(found["timestamping"]["mode"], "arrival");
+
+        let put = client.put("/streams/s");
+        let shorter = json!({"retention_policy": age(30)});
+        put.json(&shorter).send().await.is(200);
+        assert_eq!(config(&client, "s").await["retention_policy"], age(30));
+    }
+}
