@@ -90,7 +90,7 @@ impl Stream {
         })
     }
 
-    /// Sets the key of an encrypted stream: 32 bytes in base64. It has no effect on a stream without a cipher.
+    /// Sets the key of an encrypted stream: 32 bytes in base64. A stream without a cipher refuses appends that have a key.
     pub fn with_key(mut self, key: &str) -> Result<Self> {
         self.target.key = Some(EncryptionKey::new(key).map_err(invalid)?);
         Ok(self)

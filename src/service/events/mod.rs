@@ -162,8 +162,13 @@ impl Events {
             basin,
             name,
             config,
-            ..
+            key,
         } = target;
+        if key.is_some() {
+            let why = "events cannot be encrypted, because queries must see their types and tags: \
+                       leave out the encryption key, or append records to a stream with a cipher";
+            return Err(Error::Invalid(why.to_owned()));
+        }
         let declined = request.condition.and_then(decline_without_events);
         let mut note: Option<PendingNote> = None;
         for _ in 0..ATTEMPTS_MAX {

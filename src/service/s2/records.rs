@@ -68,7 +68,7 @@ pub struct StreamRef {
     pub name: StreamName,
     /// Configuration of a stream that is created automatically.
     pub config: StreamConfigLayer,
-    /// Key for the records. Used only if the stream is encrypted.
+    /// Key for the records. A stream without a cipher refuses an append that has a key, and ignores the key of a read.
     pub key: Option<EncryptionKey>,
 }
 
@@ -280,6 +280,10 @@ impl Records {
         is_basin_current: impl Future<Output = Result<bool>> + Send,
     ) -> Result<Option<AppendAck>> {
         self.context.check_class(target.config.storage_class)?;
+        // `basin` may be outdated, so the caller's next attempt reports the error.
+        if check_key_has_cipher(target.key.as_ref(), basin.config.stream_cipher).is_err() {
+            return Ok(None);
+        }
         let stream = self
             .containers
             .stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
@@ -320,7 +324,7 @@ impl Records {
             if version.doc.is_feed() {
                 return Ok(Err(Error::read_only(&target.name)));
             }
-            Ok(record_cipher(&version, target.key.as_ref()).map(|cipher| {
+            Ok(append_cipher(&version, target.key.as_ref()).map(|cipher| {
                 let session = Session::begin(version.doc.header.incarnation);
                 AppendSession {
                     stream,
@@ -432,6 +436,9 @@ impl Records {
                         );
                         return Err(Error::RateLimited(why));
                     }
+                    if used_for == Use::Append {
+                        check_key_has_cipher(target.key.as_ref(), record.config.stream_cipher)?;
+                    }
                     self.streams.provision(basin, name, *config, None).await?;
                 }
                 StreamCallOutcome::NoStream(_) => {
@@ -443,8 +450,8 @@ impl Records {
     }
 }
 
-/// Appends a batch, encrypted if the stream is. A plain batch is tried first if this process does not know the stream. The
-/// engine does not store it if the stream turns out to be encrypted.
+/// Appends a batch, encrypted if the stream is. Without a key, a plain batch is tried first if this process does not know the
+/// stream. The engine does not store it if the stream turns out to be encrypted.
 async fn append(
     stream: Arc<Stream>,
     key: Option<EncryptionKey>,
@@ -452,13 +459,14 @@ async fn append(
     deadline: Deadline,
 ) -> engine::Result<Result<AppendAck>> {
     for _ in 0..ATTEMPTS_MAX {
-        let known = stream
-            .known_live()
-            .ok()
-            .filter(|version| version.doc.cipher.is_some());
+        let known = match stream.known_live() {
+            Ok(version) if key.is_some() || version.doc.cipher.is_some() => Some(version),
+            Err(_) if key.is_some() => Some(Box::pin(stream.refresh_live()).await?),
+            _ => None,
+        };
         let appended = match known {
             None => stream.append_until(deadline, input.clone(), None).await,
-            Some(version) => match record_cipher(&version, key.as_ref()) {
+            Some(version) => match append_cipher(&version, key.as_ref()) {
                 Ok(cipher) => {
                     let batch = encrypt(cipher.as_ref(), &input).await;
                     stream
@@ -466,7 +474,7 @@ async fn append(
                         .await
                 }
                 // The key was checked against a cached version. Retry if the stream was recreated since, perhaps
-                // without a cipher.
+                // with another cipher or none.
                 Err(error) => match stream.refresh_live().await?.doc.header.incarnation {
                     current if current == version.doc.header.incarnation => return Ok(Err(error)),
                     _ => continue,
@@ -491,6 +499,25 @@ pub(crate) fn record_cipher(
     key: Option<&EncryptionKey>,
 ) -> Result<Option<Arc<RecordCipher>>> {
     cipher_of(version.doc.cipher, version.doc.header.origin(), key)
+}
+
+/// The cipher with which an append encrypts its records; `None` if the stream is not encrypted.
+fn append_cipher(
+    version: &ManifestVersion,
+    key: Option<&EncryptionKey>,
+) -> Result<Option<Arc<RecordCipher>>> {
+    check_key_has_cipher(key, version.doc.cipher)?;
+    record_cipher(version, key)
+}
+
+/// Refuses an append with a key if its records would be stored as plain text.
+fn check_key_has_cipher(key: Option<&EncryptionKey>, cipher: Option<Cipher>) -> Result<()> {
+    if key.is_none() || cipher.is_some() {
+        return Ok(());
+    }
+    let why = "the append has an encryption key, but the stream has no cipher, so its records would be stored as plain text: \
+               set `stream_cipher` on the basin and append to a new stream, or leave out the key";
+    Err(Error::Invalid(why.to_owned()))
 }
 
 fn cipher_of(

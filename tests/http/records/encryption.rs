@@ -462,3 +462,46 @@ async fn neither_the_log_nor_the_store_has_the_key_or_the_plain_records() {
         assert!(!contains(secret), "{}", String::from_utf8_lossy(secret));
     }
 }
+
+#[tokio::test]
+async fn an_append_with_a_key_is_refused_unless_its_stream_has_a_cipher() {
+    let client = Client::with(json!({"create_stream_on_append": true}))
+        .await
+        .over_2();
+    client.stream("s").await;
+    let record = json!({"records": [{"body": "private"}]});
+    let first_record = json!({"records": [{"body": "private"}], "match_seq_num": 0});
+    let event = json!({"events": [{"type": "noted", "id": "1", "data": "private"}]});
+    for stream in ["s", "missing"] {
+        let post = || client.post(&records(stream));
+        for call in [
+            post().json(&record),
+            post().json(&first_record),
+            post().header(CONTENT_TYPE.as_str(), "s2s/proto"),
+        ] {
+            let answer = with_key(call).send().await;
+            answer.refused(422, "invalid", "`stream_cipher`");
+        }
+        let call = client.post(&format!("/streams/{stream}/events"));
+        let answer = with_key(call.json(&event)).send().await;
+        answer.refused(422, "invalid", "cannot be encrypted");
+    }
+    assert_eq!(client.tail("s").await, 0);
+    // A stream that the refused append had created would never get a cipher.
+    client.get("/streams/missing").send().await.is(404);
+
+    client.append_bodies("s", &["plain"]).await;
+    assert_eq!(read(&client, "seq_num=0").await.is(200).bodies(), ["plain"]);
+}
+
+#[tokio::test]
+async fn a_write_with_a_key_to_a_durable_stream_is_refused() {
+    let client = Client::bare();
+    let path = format!("/stream/{}/s", unique("chats"));
+    let private = json!(["private"]);
+    let created = with_key(client.put(&path)).json(&private).send().await;
+    created.refused(400, "bad_request", "cannot be encrypted");
+    client.put(&path).json(&json!([])).send().await.is(201);
+    let appended = with_key(client.post(&path)).json(&private).send().await;
+    appended.refused(400, "bad_request", "cannot be encrypted");
+}

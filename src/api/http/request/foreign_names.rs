@@ -81,6 +81,18 @@ impl Write {
             Self::DurableCreation | Self::Durable => Some("put it into the message"),
         }
     }
+
+    /// Advice on how this kind of write is retried without a duplicate. A Durable Stream has none, because any sender of
+    /// webhooks may post to it with an idempotency key.
+    fn safe_retry(self) -> Option<&'static str> {
+        match self {
+            Self::Records => Some(
+                "to retry without a duplicate, use `match_seq_num`, or append events with an `id` at `/v1/streams/{stream}/events`",
+            ),
+            Self::Events => Some("to retry without a duplicate, give the first event an `id`"),
+            Self::Deletion | Self::Other | Self::DurableCreation | Self::Durable => None,
+        }
+    }
 }
 
 /// What to use instead of a name of another event store.
@@ -179,6 +191,12 @@ pub(crate) fn check_headers(headers: &HeaderMap, write: Write) -> Result<(), Inv
             }
             "es-eventtype" | "kurrent-eventtype" | "es-eventid" | "kurrent-eventid" => {
                 write.attributes().map(Advice::Content)
+            }
+            "idempotency-key" | "x-idempotency-key" => write.safe_retry().map(Advice::Content),
+            "s2-encryption-key" if matches!(write, Write::DurableCreation | Write::Durable) => {
+                Some(Advice::Content(
+                    "a Durable Stream cannot be encrypted with a key, so encrypt its messages yourself",
+                ))
             }
             // A deletion fails anyway if there is no stream.
             "if-match" if write == Write::Deletion && value == "*" => None,
