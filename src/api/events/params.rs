@@ -206,8 +206,8 @@ impl Params {
 
 fn selection(query: &Query) -> Result<query::Query> {
     let item = QueryItem {
-        types: query.texts("type")?,
-        tags: query.texts("tag")?,
+        types: names(query, "type")?,
+        tags: names(query, "tag")?,
         stream: query.text("stream")?,
         tolerate: 0,
     };
@@ -220,6 +220,20 @@ fn selection(query: &Query) -> Result<query::Query> {
             "`query` cannot be combined with `tag`, `type` or `stream`: put them into its items",
         )),
     }
+}
+
+/// The values of the parameter `type` or `tag`. A comma is refused, because it may separate two names or belong to one.
+fn names(query: &Query, parameter: &'static str) -> Result<Vec<String>> {
+    let names = query.texts(parameter)?;
+    let Some(ambiguous) = names.iter().find(|name| name.contains(',')) else {
+        return Ok(names);
+    };
+    let message = format!(
+        "query parameter `{parameter}` must not have a comma, got `{}`: repeat the parameter for each {parameter}, \
+         or use `query` for a {parameter} with a comma",
+        echo(ambiguous)
+    );
+    Err(Error::new(Code::BadQuery, message))
 }
 
 /// The text of a parameter. An empty value or `null` means none, because a client may pass on the `head` and the

@@ -198,3 +198,16 @@ async fn a_read_with_a_maximum_age_sends_no_request() {
         [0, 1, 2]
     );
 }
+
+#[apply(simulated_test!)]
+async fn a_comma_in_a_type_or_tag_needs_a_query() {
+    let client = server().await;
+    add(&client, "a,b", &["c,d"]).await;
+    for query in ["type=a,b", "type=a%2Cb", "tag=c,d", "type=a&tag=c&tag=c,d"] {
+        let answer = get(&client, query).await;
+        answer.refused(400, "bad_query", "repeat the parameter");
+    }
+    let query = encode(r#"[{"types":["a,b"],"tags":["c,d"]}]"#);
+    let found = page(&client, &format!("query={query}")).await;
+    assert_eq!(positions(&found), [0]);
+}
