@@ -32,6 +32,8 @@ pub struct Erase {
     /// Whether the query may match every event.
     pub(crate) confirms_all: bool,
     pub(crate) is_dry_run: bool,
+    /// Whether the caller accepts that the originals stay, as they do after an erasure in a feed.
+    pub(crate) is_copies_only: bool,
     /// History in which the positions were read.
     pub(crate) history: Option<History>,
 }
@@ -53,6 +55,7 @@ impl Erase {
             history: None,
             confirms_all: false,
             is_dry_run: false,
+            is_copies_only: false,
         }
     }
 
@@ -64,6 +67,7 @@ impl Erase {
             history: None,
             confirms_all: false,
             is_dry_run: false,
+            is_copies_only: false,
         }
     }
 
@@ -90,6 +94,16 @@ impl Erase {
     pub fn dry_run(self) -> Self {
         Self {
             is_dry_run: true,
+            ..self
+        }
+    }
+
+    /// Erases only copies, and leaves the originals in their streams. An erasure in a basin's feed or parked events needs this,
+    /// and any other stream refuses it.
+    #[must_use]
+    pub fn copies_only(self) -> Self {
+        Self {
+            is_copies_only: true,
             ..self
         }
     }

@@ -72,6 +72,7 @@ pub(crate) struct GivenErase {
     query: Option<GivenQuery>,
     dry_run: Option<bool>,
     confirm_all: Option<bool>,
+    copies_only: Option<bool>,
     history: Option<String>,
 }
 
@@ -283,6 +284,7 @@ impl TryFrom<GivenErase> for Erase {
             query,
             dry_run,
             confirm_all,
+            copies_only,
             history,
         }: GivenErase,
     ) -> Result<Self> {
@@ -299,6 +301,7 @@ impl TryFrom<GivenErase> for Erase {
             history: to_history(history.as_deref())?,
             is_dry_run: dry_run == Some(true),
             confirms_all: confirm_all == Some(true),
+            is_copies_only: copies_only == Some(true),
             ..erase
         })
     }

@@ -141,6 +141,7 @@ impl<'a> Erasures<'a> {
             return Err(Error::OtherHistory);
         }
         check_selector(&request.selector, name, &version.doc)?;
+        check_reach(request, name, &version.doc)?;
         Ok(plan(
             self.context,
             container,
@@ -497,6 +498,22 @@ fn check_selector(selector: &Selector, name: &StreamName, version: &Manifest) ->
         }
         Selector::Query(query) => check_query(query, name, form),
     }
+}
+
+/// Fails unless a request says whether it erases originals or only copies. The feed of a bucket is exempt, because the
+/// originals in a bucket cannot be erased.
+fn check_reach(request: &Erase, name: &StreamName, version: &Manifest) -> Result<()> {
+    let why = match (Form::of(version), request.is_copies_only) {
+        (Form::Copies, false) => format!(
+            "`{name}` holds only copies, so the streams would keep the data: erase in the streams, which reaches their copies, too, \
+             or set `copies_only` to leave the originals"
+        ),
+        (Form::Plain | Form::Encrypted, true) => format!(
+            "stream `{name}` holds the originals: leave out `copies_only` to erase them, or erase only their copies in the feed"
+        ),
+        _ => return Ok(()),
+    };
+    Err(Error::Invalid(why))
 }
 
 /// Fails unless a query can select records of this form.
