@@ -119,6 +119,9 @@ pub struct Producer {
     pub epoch: u64,
     /// Number of the append in its epoch, from 0 without gaps.
     pub seq: u64,
+    /// Hash of the content of the epoch's append 0, if it is known. It tells the retry of that append from the first append of
+    /// an instance that has started again in the same epoch.
+    pub(crate) first_hash: Option<u32>,
 }
 
 impl Producer {
@@ -129,7 +132,23 @@ impl Producer {
             id: id.to_owned(),
             epoch,
             seq,
+            first_hash: None,
         })
+    }
+
+    /// Adds the hash of the request's content if this is append 0.
+    pub(crate) fn with_content(mut self, body: &[u8], closing: Closing) -> Self {
+        if self.seq == 0 {
+            let closes = [u8::from(closing == Closing::Close)];
+            self.first_hash = Some(crc32c::crc32c_append(crc32c::crc32c(body), &closes));
+        }
+        self
+    }
+
+    /// Whether this append has number 0, and other content than the append with which the epoch of `last` began.
+    pub(crate) fn restarts_epoch_of(&self, last: &Self) -> bool {
+        let hashes = self.first_hash.zip(last.first_hash);
+        self.epoch == last.epoch && hashes.is_some_and(|(sent, stored)| sent != stored)
     }
 
     /// Producer id.
@@ -245,8 +264,10 @@ pub enum Refusal {
     /// The stream is closed.
     #[error("the stream is closed")]
     Closed,
-    /// The producer has started a higher epoch.
-    #[error("the producer has a newer epoch, {epoch}")]
+    /// The producer has begun a higher epoch, or has begun this epoch with other content.
+    #[error(
+        "another instance of this producer has begun epoch {epoch}: to replace that instance, begin a higher `producer-epoch`"
+    )]
     StaleEpoch {
         /// Current epoch of the producer.
         epoch: u64,

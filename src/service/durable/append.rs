@@ -96,7 +96,7 @@ pub(crate) async fn append_durable(
     let conditions = AppendConditions {
         content_type,
         malformed,
-        producer,
+        producer: producer.map(|producer| producer.with_content(&body, closing)),
         writer_seq,
         closing,
         expected,

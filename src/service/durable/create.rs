@@ -218,8 +218,9 @@ impl Creator<'_> {
                 received,
             }));
         }
+        let producer = creation.producer.clone();
         content.conditions = AppendConditions {
-            producer: creation.producer.clone(),
+            producer: producer.map(|it| it.with_content(&creation.body, creation.closing)),
             writer_seq: creation.writer_seq.clone(),
             closing: creation.closing,
             ..AppendConditions::default()

@@ -60,10 +60,12 @@ impl Producers {
     /// Records the last append of a producer. Returns whether there was room for it.
     #[must_use]
     pub fn remember(&mut self, producer: &Producer, at_ms: u64) -> bool {
-        let new = ProducerState {
-            last: producer.clone(),
-            at_ms,
-        };
+        let mut last = producer.clone();
+        if producer.seq > 0 {
+            let earlier = self.get(producer.id());
+            last.first_hash = earlier.and_then(|known| known.last.first_hash);
+        }
+        let new = ProducerState { last, at_ms };
         let count = self.newest.len();
         self.newest.retain(|known| known.last.id() != producer.id());
         let is_known = self.newest.len() < count;
@@ -152,6 +154,9 @@ pub(crate) struct ProducerProto {
     seq: u64,
     #[prost(uint64, tag = "4")]
     at_ms: u64,
+    /// Absent if a release up to 0.1.15 has written the producer in this epoch.
+    #[prost(fixed32, optional, tag = "5")]
+    first_hash: Option<u32>,
 }
 
 impl ProducerProto {
@@ -161,12 +166,14 @@ impl ProducerProto {
             epoch: producer.epoch,
             seq: producer.seq,
             at_ms,
+            first_hash: producer.first_hash,
         }
     }
 
     pub(crate) fn known(&self) -> Result<ProducerState, Damaged> {
         let last = Producer::new(&self.id, self.epoch, self.seq);
-        let last = last.map_err(|error| Damaged::new("producer", error.to_string()))?;
+        let mut last = last.map_err(|error| Damaged::new("producer", error.to_string()))?;
+        last.first_hash = self.first_hash;
         Ok(ProducerState {
             last,
             at_ms: self.at_ms,

@@ -19,6 +19,7 @@ use crate::storage::ranges::check_at_most;
 use crate::types::durable::{
     AppendConditions, Closing, ContentType, CreationPart, Producer, StateTag, WriterSeq,
 };
+use crate::types::error::Invalid;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::query::{Guard, Query};
@@ -118,6 +119,8 @@ struct ConditionsProto {
     creation: Option<Bytes>,
     #[prost(bool, tag = "11")]
     is_final_part: bool,
+    #[prost(fixed32, optional, tag = "12")]
+    producer_first_hash: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -317,6 +320,7 @@ impl From<&AppendConditions> for ConditionsProto {
             producer_id: producer.map(|producer| producer.id().to_owned()),
             producer_epoch: producer.map_or(0, |producer| producer.epoch),
             producer_seq: producer.map_or(0, |producer| producer.seq),
+            producer_first_hash: producer.and_then(|producer| producer.first_hash),
             writer_seq: conditions
                 .writer_seq
                 .as_ref()
@@ -334,7 +338,11 @@ impl TryFrom<ConditionsProto> for AppendConditions {
     type Error = Damaged;
 
     fn try_from(proto: ConditionsProto) -> Result<Self, Damaged> {
-        let producer = |id: String| Producer::new(&id, proto.producer_epoch, proto.producer_seq);
+        let producer = |id: String| {
+            let mut producer = Producer::new(&id, proto.producer_epoch, proto.producer_seq)?;
+            producer.first_hash = proto.producer_first_hash;
+            Ok::<_, Invalid>(producer)
+        };
         let state = |state: &StateProto| {
             let incarnation = to_incarnation(&state.incarnation)?;
             Ok(StateTag {

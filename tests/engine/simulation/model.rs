@@ -23,6 +23,17 @@ pub(super) enum State {
     Live(Stream),
 }
 
+/// What tells the retry of a producer's append 0 from another append: its first record, and whether it closes the stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Content(Option<Mark>, bool);
+
+impl Content {
+    fn of(batch: &Batch) -> Self {
+        let closes = batch.clauses.contains(&Clause::Close);
+        Self(batch.records.first().copied(), closes)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Stream {
     /// `None` if no response names it.
@@ -36,6 +47,8 @@ pub(super) struct Stream {
     writer_seq: Option<u32>,
     /// Epoch, number and time of the last append of each producer.
     producers: [Option<(u64, u64, u64)>; PRODUCERS],
+    /// The content of the append with which each producer began its epoch.
+    first_appends: [Content; PRODUCERS],
     /// It was used at this time or later.
     used_ms: u64,
     /// It has a fork at least until this time.
@@ -76,6 +89,13 @@ impl Stream {
                 seq: sent,
             } => match self.producers[id]? {
                 (epoch, ..) if sent_epoch < epoch => Some(Refusal::StaleEpoch(epoch)),
+                (epoch, ..)
+                    if (sent_epoch, sent) == (epoch, 0)
+                        && Content::of(batch) != self.first_appends[id]
+                        && !self.is_closed =>
+                {
+                    Some(Refusal::StaleEpoch(epoch))
+                }
                 (epoch, seq, _) => (sent_epoch == epoch && sent <= seq)
                     .then_some(Refusal::Duplicate { epoch, seq }),
             },
@@ -110,6 +130,9 @@ impl Stream {
                 Clause::Fence(token) => self.token = token,
                 Clause::Producer { id, epoch, seq } => {
                     self.producers[id] = Some((epoch, seq, at_ms));
+                    if seq == 0 {
+                        self.first_appends[id] = Content::of(batch);
+                    }
                 }
                 Clause::WriterSeq(seq) => self.writer_seq = Some(seq),
                 Clause::Close => self.is_closed = true,

@@ -84,6 +84,10 @@ impl Sightings {
 
     /// Makes a batch that nobody has seen equal to others of its length and conditions.
     fn anonymize(&self, batch: &mut Batch) {
+        // The answer to a producer's append 0 depends on its content.
+        if let [Clause::Producer { seq: 0, .. }, ..] = batch.clauses[..] {
+            return;
+        }
         for mark in &mut batch.records {
             if *mark != COMMAND && !self.followed.contains(mark) {
                 *mark = UNSEEN;

@@ -991,3 +991,35 @@ async fn producers_write_every_message_once_when_one_of_two_servers_is_killed() 
             .all(|pair| pair[0][1] == pair[1][1] && pair[0][0] == pair[1][0])
     );
 }
+
+#[tokio::test]
+async fn a_producer_that_starts_again_with_other_content_must_raise_its_epoch() {
+    let (client, bucket) = bucket().await;
+    for (name, first_method) in [("appended", "POST"), ("created", "PUT")] {
+        let path = format!("{bucket}/{name}");
+        if first_method == "POST" {
+            client.make(&path).await;
+        }
+        let first = client.root(first_method, &path);
+        let first = first.header("content-type", "text/plain").body("a");
+        assert!(by(first, 0, 0).send().await.status < 300);
+        let send = async |body, epoch, seq| by(client.add(&path, body), epoch, seq).send().await;
+        send("b", 0, 1).await.is(200);
+
+        send("a", 0, 0).await.is(204);
+        let restarted = send("c", 0, 0).await;
+        let restarted = restarted.refused(403, "stale_epoch", "higher `producer-epoch`");
+        assert_eq!(restarted.header("producer-epoch"), "0");
+        let closing = client.add(&path, "a").header("stream-closed", "true");
+        by(closing, 0, 0).send().await.is(403);
+
+        send("c", 1, 0).await.is(200);
+        send("c", 1, 0).await.is(204);
+        send("a", 1, 0).await.is(403);
+        assert_eq!(client.root("GET", &path).send().await.text(), "abc");
+
+        let close = client.root("POST", &path).header("stream-closed", "true");
+        close.send().await.is(204);
+        send("d", 1, 0).await.is(204);
+    }
+}

@@ -84,10 +84,16 @@ pub(crate) fn check(
     next_state(state, conditions, now_ms)
 }
 
-/// Recognises the retry of a stored append, and refuses a producer whose epoch was superseded.
+/// Recognises the retry of a stored append, and refuses a producer whose epoch belongs to another instance.
+///
+/// An instance that starts again in the same epoch numbers new appends from 0, and they must not pass for retries. On a closed
+/// stream they do, because the protocol answers a repeated number there whatever its content is.
 fn check_repeat(state: &DurableState, producer: &Producer) -> Result<(), Refusal> {
     match state.producers.get(producer.id()).map(|known| &known.last) {
         Some(last) if producer.epoch < last.epoch => Err(Refusal::StaleEpoch { epoch: last.epoch }),
+        Some(last) if producer.restarts_epoch_of(last) && !state.is_closed => {
+            Err(Refusal::StaleEpoch { epoch: last.epoch })
+        }
         Some(last) if producer.epoch == last.epoch && producer.seq <= last.seq => {
             Err(Refusal::Duplicate {
                 epoch: last.epoch,
