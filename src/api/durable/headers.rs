@@ -147,7 +147,7 @@ pub(crate) fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Tags> {
 
 /// `last-event-id`: where to continue, and whether the stream ends there. An unknown id is rejected, because starting from
 /// the beginning would repeat messages.
-pub(crate) fn last_event(headers: &HeaderMap) -> Result<Option<(u64, bool)>> {
+pub(crate) fn last_event(headers: &HeaderMap) -> Result<Option<position::LastEvent>> {
     let Some(text) = text(headers, &LAST_EVENT_ID)?.filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
@@ -237,7 +237,8 @@ mod tests {
         twice.append(WRITER_SEQ, HeaderValue::from_static("b"));
         assert!(writer_seq(&twice).is_err());
         let seen = |id| last_event(&of(&[(&LAST_EVENT_ID, id)]));
-        assert_eq!(seen("000000000000002a:c"), Ok(Some((42, true))));
+        let end = seen("000000000000002a:c").expect("valid").expect("present");
+        assert_eq!((end.next, end.is_end), (42, true));
         assert_eq!(seen(""), Ok(None));
         for bad in [
             "abc",

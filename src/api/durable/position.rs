@@ -1,7 +1,7 @@
 //! Offsets, ids of server-sent events, ETags and cursors of Durable Streams (*pure*).
 //!
 //! An offset is the number of the next message as 16 hexadecimal digits, so offsets sort like numbers. The id of an event
-//! is the offset after it, followed by `:c` if the stream ends there.
+//! is the offset after it, followed by `:c` if the stream ends there. A request may add `:` and the stream's incarnation to an id.
 //!
 //! Clients store these texts, so their formats must stay readable. An ETag must change whenever its response would, or
 //! caches keep serving stale or erased messages. A cursor is no position: it only makes the URL of the next live read
@@ -46,12 +46,31 @@ pub(crate) fn event_id(next: u64, is_end: bool) -> String {
     format!("{}{}", offset(next), if is_end { END } else { "" })
 }
 
-/// Parses the id of an event: the offset after it, and whether the stream ends there.
-pub(crate) fn parse_event_id(text: &str) -> Option<(u64, bool)> {
+/// The last event that a client has received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LastEvent {
+    /// The offset after the event.
+    pub(crate) next: u64,
+    /// Whether the stream ends there.
+    pub(crate) is_end: bool,
+    /// The incarnation to which the offset belongs, if the id names it.
+    pub(crate) incarnation: Option<Incarnation>,
+}
+
+/// Parses the id of an event, which is `offset[:c][:incarnation]`.
+pub(crate) fn parse_event_id(text: &str) -> Option<LastEvent> {
+    let (text, incarnation) = text
+        .rsplit_once(':')
+        .and_then(|(rest, last)| Some((rest, Some(Incarnation::parse(last)?))))
+        .unwrap_or((text, None));
     let (offset, is_end) = text
         .strip_suffix(END)
         .map_or((text, false), |offset| (offset, true));
-    Some((parse(offset)?, is_end))
+    Some(LastEvent {
+        next: parse(offset)?,
+        is_end,
+        incarnation,
+    })
 }
 
 /// ETag of the state of a stream.
@@ -190,8 +209,17 @@ mod tests {
     #[test]
     fn an_event_id_marks_the_end_of_the_stream() {
         assert_eq!(event_id(42, true), "000000000000002a:c");
-        for known in [(42, false), (0, true)] {
-            assert_eq!(parse_event_id(&event_id(known.0, known.1)), Some(known));
+        for (next, is_end) in [(42, false), (0, true)] {
+            let id = event_id(next, is_end);
+            let own = Incarnation::fresh();
+            for (text, incarnation) in [(format!("{id}:{own}"), Some(own)), (id, None)] {
+                let known = LastEvent {
+                    next,
+                    is_end,
+                    incarnation,
+                };
+                assert_eq!(parse_event_id(&text), Some(known));
+            }
         }
         for bad in [
             "",

@@ -46,8 +46,8 @@ struct Params {
     cursor: Option<String>,
     bytes_max: u64,
     json_messages_max: usize,
-    /// Whether the client knows that the stream ends at its offset.
-    has_seen_end: bool,
+    /// The event after which a client of server-sent events reconnects.
+    last_event: Option<position::LastEvent>,
 }
 
 impl Params {
@@ -72,7 +72,7 @@ impl Params {
             None
         };
         let from = match (last_event, offset.as_deref()) {
-            (Some((next, _)), _) => ReadFrom::At(next),
+            (Some(last), _) => ReadFrom::At(last.next),
             (None, None) if live == Live::No => ReadFrom::Start,
             (None, None) => {
                 return Err(Error::bad_request(
@@ -101,14 +101,13 @@ impl Params {
             Live::LongPoll | Live::Events => DURABLE_PAGE_BYTES_MAX,
         };
         let bytes_max = bytes_max.unwrap_or(limit).clamp(1, limit);
-        let has_seen_end = last_event.is_some_and(|(_, is_end)| is_end);
         Ok(Self {
             from,
             live,
             cursor,
             bytes_max,
             json_messages_max,
-            has_seen_end,
+            last_event,
         })
     }
 }
@@ -131,6 +130,10 @@ pub(crate) async fn read(
     foreign_names::check_durable_read(uri.query().unwrap_or_default())?;
     let params = Params::parse(&Query::new(uri.query().unwrap_or_default()), &headers)?;
     let cursor = position::cursor(api.options.clock.local_ms(), params.cursor.as_deref());
+    let has_seen_end = params.last_event.is_some_and(|last| last.is_end);
+    let mut condition = precondition::of_read(&uri)?;
+    let resumed_in = params.last_event.and_then(|last| last.incarnation);
+    condition.incarnation = resumed_in.or(condition.incarnation);
     let events = EventsRequest {
         api: api.clone(),
         service: service.into_owned(),
@@ -138,8 +141,8 @@ pub(crate) async fn read(
         throttle: Throttle::of(&extensions),
         memory: extensions.get().cloned(),
         from: params.from,
-        condition: precondition::of_read(&uri)?,
-        has_seen_end: params.has_seen_end,
+        condition,
+        has_seen_end,
         bytes_max: fitting_bytes(gateway, params.bytes_max),
         cursor,
     };
@@ -165,7 +168,7 @@ pub(crate) async fn read(
             catch_up.respond(reader).await
         }
         Live::LongPoll => long_poll(&api, gateway, reader, &params).await,
-        Live::Events if params.has_seen_end && is_at_end(&reader)? => Ok(end_of_stream(&reader)),
+        Live::Events if has_seen_end && is_at_end(&reader)? => Ok(end_of_stream(&reader)),
         Live::Events => Box::pin(events.respond(reader)).await,
     };
     Ok(ResponseBuilder::from(response?)

@@ -79,6 +79,7 @@ impl ReadParams {
             next_seq_num,
             count,
             bytes,
+            ..
         }) = resumed
         {
             start = ReadStart::SeqNum(next_seq_num);
@@ -193,6 +194,7 @@ mod tests {
                 next_seq_num: last + 1,
                 count,
                 bytes,
+                history: None,
             })
         };
         let request = params("timestamp=1&count=10&bytes=100&until=9&clamp=true&wait=3")

@@ -55,12 +55,7 @@ pub(crate) struct EventsRequest {
 impl EventsRequest {
     /// Reads a stream and responds with its events.
     pub(crate) async fn respond(self, stream: &StreamRef, read: ReadRequest) -> Result<Response> {
-        match self
-            .service
-            .records()
-            .read_session_within(stream, read, self.max_age)
-            .await
-        {
+        match self.open(stream, read, self.max_age).await {
             Ok(session) => Ok(self
                 .body(session, Ending::of(&read))
                 .respond_behind(self.gateway, "text/event-stream")),
@@ -69,6 +64,25 @@ impl EventsRequest {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Opens the read. Fails if it resumes at a sequence number of another history, where it would skip records.
+    async fn open(
+        &self,
+        stream: &StreamRef,
+        read: ReadRequest,
+        max_age: Duration,
+    ) -> ServiceResult<ReadSession> {
+        let records = self.service.records();
+        let Some(history) = self.resumed.and_then(|id| id.history) else {
+            return records.read_session_within(stream, read, max_age).await;
+        };
+        // A cached version could be older than the history that the client has seen.
+        let session = records.read_session(stream, read).await?;
+        if session.history() != history {
+            return Err(ServiceError::OtherHistory);
+        }
+        Ok(session)
     }
 
     /// Responds while the object store does not answer, and begins with the events when it does.
@@ -85,7 +99,7 @@ impl EventsRequest {
             let request = self.clone();
             let stream = stream.clone();
             async move {
-                match request.service.records().read_session(&stream, read).await {
+                match request.open(&stream, read, Duration::ZERO).await {
                     Ok(session) => OpenOutcome::Body(request.body(session, ending)),
                     Err(error) if error.is_outage() => OpenOutcome::Outage,
                     Err(error) => OpenOutcome::End(ending.event(&error.into())),

@@ -15,6 +15,7 @@ use crate::runtime::memory::{Held, Share};
 use crate::service::error::{Error, Result, stream_error};
 use crate::service::feed::{FeedReading, FilteredBatch, WaitKind};
 use crate::service::s2::encryption::{BatchPlace, RecordCipher, work_bytes};
+use crate::types::event::History;
 use crate::types::id::{Incarnation, random_below};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, RECORD_METERED_BYTES_MAX};
 use crate::types::record::{ReadBatch, ReadLimits, ReadRequest, StreamPosition};
@@ -199,6 +200,11 @@ impl ReadSession {
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.reader.manifest().header.incarnation
+    }
+
+    /// The history to which the sequence numbers of the read belong.
+    pub(crate) fn history(&self) -> History {
+        self.reader.manifest().header.history()
     }
 
     /// The stream's collection epoch, which an erasure changes. The last batch is from this epoch or a later one.

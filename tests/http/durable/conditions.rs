@@ -235,3 +235,21 @@ async fn an_erasure_changes_the_etag_of_the_events_in_a_feed() {
         .await
         .is(304);
 }
+
+#[tokio::test]
+async fn an_event_id_with_the_incarnation_of_a_deleted_stream_is_refused() {
+    let client = Client::bare();
+    let (path, created) = create(&client).await;
+    let id = format!("0000000000000001:{}", created.header(INCARNATION));
+    let resume = || {
+        let call = client.root("GET", &format!("{path}?offset=-1&live=sse"));
+        call.header("last-event-id", &id)
+    };
+    let first = resume().events().await.next().await.unwrap();
+    assert_eq!(first.json(), json!(["b"]));
+
+    client.root("DELETE", &path).send().await.is(204);
+    let again = client.root("PUT", &path).json(&json!(["c", "d"]));
+    again.send().await.is(201);
+    resume().send().await.is(412);
+}

@@ -487,3 +487,20 @@ async fn an_idle_sse_read_gets_a_ping_every_5_to_15_seconds() {
         "{silence:?}"
     );
 }
+
+#[tokio::test]
+async fn a_last_event_id_with_the_history_of_a_deleted_stream_is_refused() {
+    let client = filled(3).await;
+    let page = client.get("/streams/s/events").send().await.is(200).json();
+    let id = format!("0,1,10:{}", page["history"].as_str().unwrap());
+    let events = resume(&client, "seq_num=0&count=3", &id).await.rest().await;
+    assert_eq!(all_seq_nums(&events), [1, 2]);
+
+    client.delete("/streams/s").send().await.is(202);
+    client.stream("s").await;
+    client.append_bodies("s", &["a", "b", "c"]).await;
+    let call = client.get(&format!("{}?seq_num=0", records("s")));
+    let call = call.header("accept", "text/event-stream");
+    let answer = call.header("last-event-id", &id).send().await;
+    answer.refused(409, "other_history", "");
+}

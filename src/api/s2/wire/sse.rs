@@ -10,6 +10,7 @@
 //! continue.
 //!
 //! The id includes what was delivered so far, because the limits of a read must hold across reconnects, on any server.
+//! A request may add `:` and the stream's history to an id, and is then refused if the stream was recreated or restored.
 //!
 //! Without an id, a browser repeats its URL. If the start is derived from the tail, that would skip records. So the first
 //! event of such a read has an id even if it is no batch. It names the record before the start, which is -1 for a start at 0.
@@ -25,7 +26,7 @@ use crate::api::http::respond::{to_json, write_json};
 use crate::api::s2::wire::{Format, records::ReadBatch};
 use crate::api::v1::error::Result;
 use crate::api::v1::headers::{LAST_EVENT_ID, bad, text};
-use crate::types::record;
+use crate::types::{event::History, record};
 
 /// Id of an event: where the read continues, and what the client has received over all connections so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub(crate) struct EventId {
     pub(crate) count: u64,
     /// Metered bytes received.
     pub(crate) bytes: u64,
+    /// The history to which the sequence number belongs, if the id names it.
+    pub(crate) history: Option<History>,
 }
 
 impl EventId {
@@ -54,7 +57,11 @@ impl EventId {
     /// Parses an id. 2^64 − 1 is rejected, because the read continues at the next sequence number.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let number = |text: &str| decimal(text).filter(|number| *number < u64::MAX);
-        let mut parts = text.trim().split(',');
+        let (numbers, history) = match text.trim().split_once(':') {
+            Some((numbers, history)) => (numbers, Some(history.parse().ok()?)),
+            None => (text.trim(), None),
+        };
+        let mut parts = numbers.split(',');
         let next_seq_num = match parts.next()? {
             "-1" => 0,
             last => number(last)? + 1,
@@ -65,6 +72,7 @@ impl EventId {
             next_seq_num,
             count,
             bytes,
+            history,
         })
     }
 }
@@ -126,6 +134,7 @@ impl EventWriter {
             next_seq_num,
             count: self.count,
             bytes: self.bytes,
+            history: None,
         }
     }
 
@@ -212,6 +221,7 @@ mod tests {
             next_seq_num: 6,
             count: 2,
             bytes: 30,
+            history: None,
         };
         assert_eq!(EventId::parse("5,2,30"), Some(id));
         assert_eq!(EventId::parse(&id.to_string()), Some(id));
@@ -237,6 +247,7 @@ mod tests {
                 next_seq_num: 7,
                 count: 4,
                 bytes: 100,
+                history: None,
             }),
         );
         let batch = record::ReadBatch {
@@ -262,6 +273,7 @@ mod tests {
                 next_seq_num: 1,
                 count: u64::MAX,
                 bytes: u64::MAX,
+                history: None,
             }),
         );
         assert!(
