@@ -98,7 +98,7 @@ pub const BUCKET_STREAM_NAME_BYTES_MAX: usize = 122;
 /// Request body after decompression. Does not apply to append sessions.
 pub const REQUEST_BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Advice for JSON that is too long. Some encoders, such as Python's, escape all text that is not ASCII, which can triple its size.
-pub(crate) const ESCAPES_ADVICE: &str = "escapes such as `\\u00e9` count with all their bytes, so send text as UTF-8, or append smaller batches";
+pub(crate) const ESCAPES_ADVICE: &str = "escapes such as `\\u00e9` count with all their bytes, so send text as UTF-8, or less data in one request";
 /// Elements of a list or an object in a request, unless it has a limit of its own.
 pub(crate) const REQUEST_ELEMENTS_MAX: usize = 10_000;
 /// Names in one page of a listing; also the default page size.

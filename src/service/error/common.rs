@@ -228,7 +228,7 @@ pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
         },
         engine::Error::Indefinite { why, .. } => {
             let message = format!(
-                "{why}: the batch may or may not be in the stream; read back before trying again"
+                "{why}: the change may or may not be stored; read back before trying again"
             );
             Error::Indefinite {
                 message,

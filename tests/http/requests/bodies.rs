@@ -141,7 +141,7 @@ async fn the_error_for_long_json_says_that_escapes_count() {
         let escaped = batch.to_string().replace('я', "\\u044f");
         let post = client.post(path).header("content-type", "application/json");
         let mut answer = post.body(escaped).send().await;
-        for part in ["escapes", "UTF-8", "smaller batches"] {
+        for part in ["escapes", "UTF-8", "less data"] {
             answer = answer.refused(422, "invalid", part);
         }
         client.post(path).json(&batch).send().await.is(200);
@@ -582,5 +582,16 @@ async fn bodies_with_too_many_tiny_parts_are_refused_with_little_memory() {
             "from {before} MiB to {peak} MiB"
         );
         assert_eq!(client.tail("s").await, 0);
+    }
+}
+
+#[tokio::test]
+async fn the_error_for_a_large_body_speaks_of_no_batch_if_there_is_none() {
+    let client = Client::with_stream("s").await;
+    let large = json!({"data": "x".repeat(2 << 20)});
+    for call in [client.put("/streams/s/state"), client.post("/basins")] {
+        let answer = call.json(&large).send().await;
+        let text = answer.refused(422, "invalid", "escapes").text();
+        assert!(!text.contains("batches"), "{text}");
     }
 }
