@@ -23,7 +23,8 @@ impl Basin {
         Self { leat, name }
     }
 
-    /// Creates the basin, or gives an existing one exactly this configuration.
+    /// Creates the basin, or gives an existing one this configuration. If `config` has no cipher, the basin keeps its own.
+    /// If `config` has no retention, the basin keeps one that is longer than seven days.
     ///
     /// With the default configuration, records expire after seven days. [`BasinConfig::event_store`] keeps them.
     pub async fn ensure(&self, config: BasinConfig) -> Result<()> {
@@ -43,7 +44,7 @@ impl Basin {
         Ok(Stream::new(self.leat.clone(), target))
     }
 
-    /// Enables the feed of the basin, or changes its retention.
+    /// Enables the feed of the basin, or changes its retention. A new feed needs a `retention_policy`, unless the basin has one.
     ///
     /// With many streams, it can fail with [`Error::Unavailable`](crate::Error::Unavailable) before it is done. The next call continues.
     pub async fn enable_feed(&self, config: &FeedConfig) -> Result<Feed> {

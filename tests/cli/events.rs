@@ -253,7 +253,10 @@ async fn an_append_refuses_the_timestamp_of_a_new_event() {
 async fn what_a_read_prints_can_be_appended_with_the_same_numbers() {
     let (_server, client, user) = start().await;
     let feed = client.put("/basins/demo-basin/feed");
-    feed.json(&json!({})).send().await.is(200);
+    feed.json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     let data = r#"{"z":1.10,"a":123456789012345678901234567890}"#;
     let first = format!("append --type a --tag x --data {data}");
     assert_eq!(user.ok(&first, ""), "{\"first\":0,\"last\":0}\n");

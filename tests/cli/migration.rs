@@ -47,7 +47,7 @@ async fn a_feed_has_the_order_of_the_file_also_if_it_comes_later_or_the_import_i
         let enable = || {
             client
                 .put(&format!("/basins/{basin}/feed"))
-                .json(&json!({"history": true}))
+                .json(&json!({"history": true, "retention_policy": {"age": 604_800}}))
                 .send()
         };
         if is_active {

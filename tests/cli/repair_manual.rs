@@ -63,7 +63,7 @@ async fn expired_site() -> Site {
         let (server, client) = site.serve();
         client
             .put(FEED)
-            .json(&json!({"history": true}))
+            .json(&json!({"history": true, "retention_policy": {"age": 604_800}}))
             .send()
             .await
             .is(200);
@@ -213,7 +213,12 @@ async fn a_plan_says_that_a_feed_may_collect_lost_events_again() {
     let site = Site::with(&[]).await;
     {
         let (_server, client) = site.serve();
-        client.put(FEED).json(&json!({})).send().await.is(200);
+        client
+            .put(FEED)
+            .json(&json!({"retention_policy": {"age": 604_800}}))
+            .send()
+            .await
+            .is(200);
         client.append_bodies("ledger", &[&large("paid")]).await;
         client.read_all("$all").await;
     }

@@ -16,7 +16,8 @@ use crate::support::s3::{self, S3};
 const SHORT: Duration = Duration::from_secs(3);
 
 fn enable() -> Call {
-    call("PUT", &format!("/basins/{BASIN}/feed"))
+    let week = json!({"retention_policy": {"age": 604_800}});
+    call("PUT", &format!("/basins/{BASIN}/feed")).json(&week)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -118,12 +118,13 @@ async fn an_interrupted_change_of_several_steps_is_in_the_audit_log() {
     let function = start("log-audit", &[]).await;
     send(&function, ROOT, append("s", "x")).await.is(200);
     let feed = format!("/basins/{BASIN}/feed");
+    let week = json!({"retention_policy": {"age": 604_800}});
     function
         .proxy
         .inject("PUT", "/manifest/", usize::MAX, DENIED);
     for (change, action) in [
         (call("PUT", "/streams/s/index"), "reconfigure-stream"),
-        (call("PUT", &feed).json(&json!({})), "configure-feed"),
+        (call("PUT", &feed).json(&week), "configure-feed"),
     ] {
         let reply = send(&function, ROOT, change).await.is(503);
         let line = line_with(&function, &reply, "action").await;
@@ -133,7 +134,7 @@ async fn an_interrupted_change_of_several_steps_is_in_the_audit_log() {
         );
     }
     function.proxy.heal();
-    send(&function, ROOT, call("PUT", &feed).json(&json!({})))
+    send(&function, ROOT, call("PUT", &feed).json(&week))
         .await
         .is(200);
     function

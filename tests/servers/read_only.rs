@@ -63,7 +63,14 @@ async fn sell(client: &Client, stream: &str, count: usize) {
 
 async fn enable_feed(client: &Client) {
     let path = format!("/v1/basins/{BASIN}/feed");
-    send(client, "PUT", &path, json!({})).await.is(200);
+    send(
+        client,
+        "PUT",
+        &path,
+        json!({"retention_policy": {"age": 604_800}}),
+    )
+    .await
+    .is(200);
 }
 
 /// Creates something for each route to find. Returns a wake that a worker has claimed.

@@ -212,10 +212,8 @@ function watchProblems(feed) {
 
 /** @param {Stream} feed */
 async function enable(feed) {
-  const inherited =
-    feed.kind === "basins"
-      ? await defaultRetention(feed.container).then(keptFor, () => "as set for the basin")
-      : "for ever"
+  const forever = { infinite: {} }
+  const inherited = feed.kind === "basins" ? await defaultRetention(feed.container).catch(() => undefined) : forever
   const content = [
     field(
       "Name",
@@ -227,7 +225,7 @@ async function enable(feed) {
       name: "bodies",
       checked: true,
     }),
-    retentionFields(undefined, inherited, "for ever"),
+    retentionFields(inherited ?? forever, undefined, "for ever"),
     h("p", { class: "soft" }, "A feed causes more requests to the store. Only its retention can change later."),
   ]
   /** @param {FormData} data */

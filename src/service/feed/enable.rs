@@ -110,9 +110,9 @@ impl FeedSetup<'_> {
                     self.check_feed_name(container, &header, config).await?;
                     return Err(ServiceError::TransactionConflict(config.name.to_string()).into());
                 }
-                let retention_policy = config.retention_policy.or(Some(default_retention));
+                let retention = config.retention_policy.or(default_retention);
                 let config = FeedConfig {
-                    retention_policy,
+                    retention_policy: Some(retention.ok_or_else(needs_retention)?),
                     ..config.clone()
                 };
                 let enabling = self
@@ -217,21 +217,20 @@ impl FeedSetup<'_> {
         Ok(members.clear_ended_feed(feed, deadline).boxed().await?)
     }
 
-    /// The header of an open basin or bucket, and the retention of a new feed in it: that of its new streams.
+    /// The header of an open basin or bucket, and the default retention of a new feed in it. A basin may name none.
     pub(super) async fn open_header(
         self,
         container: &ContainerName,
-    ) -> Result<(DocumentHeader, RetentionPolicy)> {
+    ) -> Result<(DocumentHeader, Option<RetentionPolicy>)> {
         match container {
             ContainerName::Basin(name) => {
                 let basin = self.containers.open_container::<BasinRecord>(name).await?;
-                let defaults = basin.config.default_stream_config;
-                let retention = defaults.resolve(StorageClass::Standard).retention_policy;
+                let retention = basin.config.default_stream_config.retention_policy;
                 Ok((basin.header, retention))
             }
             ContainerName::Bucket(name) => {
                 let bucket = self.containers.open_container::<BucketRecord>(name).await?;
-                Ok((bucket.header, RetentionPolicy::Infinite))
+                Ok((bucket.header, Some(RetentionPolicy::Infinite)))
             }
         }
     }
@@ -622,4 +621,12 @@ fn in_state(link: &FeedLink, state: FeedState) -> FeedLink {
         done_to: None,
         ..link.clone()
     }
+}
+
+/// The built-in seven days are no default for a feed, which would silently forget events that their streams keep.
+fn needs_retention() -> ServiceError {
+    ServiceError::Invalid(
+        r#"a new feed needs a `retention_policy`, because its basin has none: `{"infinite":{}}` keeps all changes, and `{"age":604800}` those of a week"#
+            .to_owned(),
+    )
 }

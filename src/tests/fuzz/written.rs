@@ -26,7 +26,7 @@ PUT /v1/basins/test-basin | {"config":{"create_stream_on_append":true,"default_s
 PUT /ds/chats
 "#;
 const EVENTS: &str = r#"
-PUT /v1/basins/test-basin/feed | {}
+PUT /v1/basins/test-basin/feed | {"retention_policy":{"age":604800}}
 POST /v1/streams/a/events | {"events":[{"type":"a","tags":["all"],"data":"LARGE"}]}
 PUT /v1/basins/test-basin/subscriptions/feed | {"url":"http://localhost/","batch_events":2}
 PUT /v1/basins/test-basin/subscriptions/timers | {"url":"http://localhost/","stream":"a","when":"due","park_after":1}

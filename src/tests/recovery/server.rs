@@ -106,10 +106,11 @@ impl Server {
     /// Gives the basin a feed with a subscription.
     pub(super) async fn subscribe_to_feed(&self) {
         let basin = self.leat.basin(BASIN).unwrap();
-        basin
-            .enable_feed(&crate::FeedConfig::default())
-            .await
-            .unwrap();
+        let config = crate::FeedConfig {
+            retention_policy: Some(crate::RetentionPolicy::default()),
+            ..crate::FeedConfig::default()
+        };
+        basin.enable_feed(&config).await.unwrap();
         let path = format!("basins/{BASIN}/subscriptions/archive");
         self.set_up(
             "PUT",

@@ -387,7 +387,12 @@ async fn the_summary_names_the_subscriptions_that_will_get_the_imported_events()
     let server = options.flag("--webhook-hosts", "127.0.0.1").start();
     let client = Client::with_basin_on(&server, "demo-basin").await;
     client.stream_with("shop", json!({})).await;
-    client.put("/basins/demo-basin/feed").send().await.is(200);
+    client
+        .put("/basins/demo-basin/feed")
+        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     for (name, mut settings) in [
         ("all", json!({})),
         ("elsewhere", json!({"prefix": "bank"})),

@@ -127,7 +127,7 @@ await step("the placeholders of a repair are shown", async () => {
 
 await step("a blocked feed shows its stored events, and names the stream that it waits for", async () => {
   await ask("POST", "/v1/basins", { ...BASIN, basin: "blocked-basin" })
-  await ask("PUT", "/v1/basins/blocked-basin/feed", {})
+  await ask("PUT", "/v1/basins/blocked-basin/feed", { retention_policy: { infinite: {} } })
   const inBasin = { "s2-basin": "blocked-basin" }
   await ask("POST", "/v1/streams/order/records", { records: [{ body: "stored" }] }, inBasin)
   await ask("GET", "/v1/streams/$all/records/tail", undefined, inBasin)
@@ -153,7 +153,7 @@ await step("a blocked feed shows its stored events, and names the stream that it
 await step("a token for a prefix shows the events of that prefix", async () => {
   const send = client(closed, root)
   await send("POST", "/v1/basins", BASIN)
-  await send("PUT", FEED, {})
+  await send("PUT", FEED, { retention_policy: { infinite: {} } })
   for (const stream of ["order-1", "user-1"]) await append(stream, [{ body: "first" }], send)
   const scope = { basins: { exact: "shop-orders" }, streams: { prefix: "order-" }, ops: ["read"] }
   const { access_token: token } = await send("POST", "/v1/access-tokens", { id: "orders", scope })

@@ -426,7 +426,11 @@ await step("encrypted records need their key", async () => {
 
 await step("a feed is read and followed like a stream", async () => {
   const headers = { authorization: `Bearer ${process.env.S2_ACCESS_TOKEN}` };
-  const enabled = await fetch(`${process.env.LEAT_URL}/v1/basins/${basinName}/feed`, { method: "PUT", headers });
+  const enabled = await fetch(`${process.env.LEAT_URL}/v1/basins/${basinName}/feed`, {
+    method: "PUT",
+    headers: { ...headers, "content-type": "application/json" },
+    body: JSON.stringify({ retention_policy: { infinite: {} } }),
+  });
   assert.equal(enabled.status, 200, await enabled.text());
   const feed = basin.stream("$all", { forceTransport: transport });
   await append(["read"]);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use leat::FeedConfig;
 use leat::service::durable::Append;
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::store::Operation;
@@ -21,7 +20,7 @@ use crate::helpers::fake_store::latencies::OF_COSTS;
 use crate::helpers::fast_sessions::{
     FAST, INPUT_BYTES, cluster, grown, input, session, start, try_session, try_session_of,
 };
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, weekly_feed};
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::sweeps;
 
@@ -182,7 +181,7 @@ async fn a_full_window_loses_nothing_beside_the_work_of_another_process() {
         if let OtherWork::Feed = work {
             let enabled = process
                 .service
-                .enable_feed(&container(), &FeedConfig::default())
+                .enable_feed(&container(), &weekly_feed())
                 .await;
             enabled.expect("enabled");
         }

@@ -9,7 +9,7 @@ use leat::{EventRead, FeedConfig, FeedFilter, Query, Record};
 
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::{events, with_feed};
+use crate::helpers::feeds::{events, weekly_feed, with_feed};
 
 /// Size of a body of which a batch has room for one.
 const LARGE: usize = 600_000;
@@ -66,7 +66,7 @@ async fn a_wide_batch_does_not_wait_for_the_chunks_of_later_batches() {
 #[apply(simulated_test!)]
 async fn a_feed_collects_wide_records_one_by_one_and_in_order() {
     let cluster = Cluster::timed();
-    let writer = with_feed(&cluster, &FeedConfig::default()).await;
+    let writer = with_feed(&cluster, &weekly_feed()).await;
     for (stream, headers) in [("a", 140_000), ("b", 70_000), ("a", 70_000), ("b", 70_000)] {
         append(&writer, stream, wide(headers, 0)).await;
     }
@@ -89,7 +89,7 @@ async fn a_feed_without_bodies_collects_wide_records_together() {
         let cluster = Cluster::timed();
         let config = FeedConfig {
             bodies: false,
-            ..FeedConfig::default()
+            ..weekly_feed()
         };
         let writer = with_feed(&cluster, &config).await;
         for _ in 0..4 {
@@ -108,7 +108,7 @@ async fn a_feed_without_bodies_collects_wide_records_together() {
 #[apply(simulated_test!)]
 async fn a_filter_that_has_found_a_wide_record_leaves_later_batches_to_the_next_read() {
     let cluster = Cluster::timed();
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     append(&process, "a", wide(140_000, 0)).await;
     append(&process, "b", wide(0, LARGE)).await;
     append(&process, "b", wide(0, LARGE)).await;
@@ -135,7 +135,7 @@ async fn a_filter_that_has_found_a_wide_record_leaves_later_batches_to_the_next_
 #[apply(simulated_test!)]
 async fn a_filtered_page_of_events_ends_after_a_wide_one_in_both_directions() {
     let cluster = Cluster::timed();
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     for stream in ["a", "b", "a", "a"] {
         append(&process, stream, wide(40_000, 0)).await;
     }

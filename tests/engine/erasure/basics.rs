@@ -658,7 +658,7 @@ async fn an_erasure_in_a_feed_follows_it_when_a_repair_takes_its_old_chunks() {
     let erased = process
         .service
         .erasures()
-        .erase(&(&basin()).into(), &name("$all"), &odd())
+        .erase(&(&basin()).into(), &name("$all"), &odd().copies_only())
         .boxed()
         .await;
     assert!(erased.expect("erased").is_complete);

@@ -8,7 +8,7 @@ use leat::repair::Repairer;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::store::Operation;
 use leat::types::id::ObjectId;
-use leat::{Erase, FeedConfig, Record};
+use leat::{Erase, Record};
 
 use crate::helpers::backups::{keeping, small};
 use crate::helpers::cluster::{Process, basin, name};
@@ -17,6 +17,7 @@ use crate::helpers::erasure::{
     with_interrupted_erasure,
 };
 use crate::helpers::fake_store::Fault;
+use crate::helpers::feeds::weekly_feed;
 use crate::helpers::journals;
 use crate::helpers::objects::manifest_key;
 use crate::helpers::repair::repair;
@@ -154,7 +155,7 @@ async fn erasing_a_placeholder_destroys_nothing_that_is_left_of_its_record() {
     let process = keeping(&cluster).await;
     process
         .service
-        .enable_feed(&(&basin()).into(), &FeedConfig::default())
+        .enable_feed(&(&basin()).into(), &weekly_feed())
         .await
         .expect("enabled");
     // Without terms, the record has the fingerprint of its placeholder.
@@ -210,7 +211,7 @@ async fn the_copies_of_a_lost_feed_are_erased_even_if_a_new_feed_has_its_name() 
         .expect("removed");
     process
         .service
-        .enable_feed(&(&basin()).into(), &FeedConfig::default())
+        .enable_feed(&(&basin()).into(), &weekly_feed())
         .boxed()
         .await
         .expect("enabled");

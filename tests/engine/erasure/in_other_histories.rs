@@ -20,6 +20,7 @@ use crate::helpers::erasure::{
     secret, secrets,
 };
 use crate::helpers::fake_store::Fault;
+use crate::helpers::feeds::weekly_feed;
 use crate::helpers::objects::{lose, manifest_key};
 use crate::helpers::repair::repair;
 use crate::helpers::requests::read;
@@ -33,7 +34,7 @@ async fn with_shortened_feed() -> (Cluster, Process) {
     let process = keeping(&cluster).await;
     let config = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(5 * 86_400)),
-        ..FeedConfig::default()
+        ..weekly_feed()
     };
     let container = (&basin()).into();
     let enabled = process.service.enable_feed(&container, &config).await;
@@ -75,7 +76,8 @@ async fn erase_in_feed(process: &Process, request: &Erase) -> Result<Erased, Err
     let erasures = process.service.erasures();
     let container = (&basin()).into();
     let feed = name("$all");
-    erasures.erase(&container, &feed, request).boxed().await
+    let request = request.clone().copies_only();
+    erasures.erase(&container, &feed, &request).boxed().await
 }
 
 #[apply(simulated_test!)]
@@ -236,7 +238,7 @@ async fn an_event_lost_matches_every_query_until_it_is_erased_by_its_position() 
     let cluster = small();
     let process = keeping(&cluster).await;
     let container = (&basin()).into();
-    let config = FeedConfig::default();
+    let config = weekly_feed();
     let enabled = process.service.enable_feed(&container, &config).await;
     enabled.expect("enabled");
     fill(&process, &[1_100]).await;

@@ -11,6 +11,7 @@ use leat::{Condition, Declined, EventRead, FeedConfig, NewEvent, Query, QueryIte
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, name, target};
 use crate::helpers::fake_store::Fault;
+use crate::helpers::feeds::weekly_feed;
 use crate::helpers::fixtures::frozen_store;
 use crate::helpers::objects::manifests;
 use crate::helpers::requests::read;
@@ -545,7 +546,7 @@ async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
         let process = small().process_with_basin().await;
         let config = FeedConfig {
             bodies,
-            ..FeedConfig::default()
+            ..weekly_feed()
         };
         process
             .service

@@ -168,7 +168,12 @@ async fn a_page_of_a_feed_that_began_before_an_erasure_has_the_edition_before_it
         serde_json::from_str::<Value>(&text).expect("JSON")
     };
     let read_feed = || call("GET", "/v1/streams/$all/events", "");
-    call("PUT", &format!("/v1/basins/{}/feed", basin()), "{}").await;
+    call(
+        "PUT",
+        &format!("/v1/basins/{}/feed", basin()),
+        r#"{"retention_policy":{"age":604800}}"#,
+    )
+    .await;
     append(&process, &json!(secret(1)).to_string()).await;
     call("PUT", "/v1/streams/$all/index", "{}").await;
     let before = read_feed().await;

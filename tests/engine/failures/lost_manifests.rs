@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leat::FeedConfig;
 use leat::service::durable;
 use leat::storage::key;
 use leat::store::Operation;
@@ -13,7 +12,7 @@ use crate::helpers::cluster::{Cluster, basin, name};
 use crate::helpers::durable_streams::{at, new};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::MARKERS;
-use crate::helpers::feeds::{container, events, with_feed};
+use crate::helpers::feeds::{container, events, weekly_feed, with_feed};
 use crate::helpers::objects::{assert_tidy, problems};
 use crate::helpers::repair::repair;
 
@@ -184,7 +183,7 @@ async fn the_streams_of_a_lost_basin_record_are_kept_and_reported() {
 async fn a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost() {
     for (is_name_taken, is_repaired) in [(false, false), (true, false), (false, true)] {
         let cluster = Cluster::timed();
-        let writer = with_feed(&cluster, &FeedConfig::default()).await;
+        let writer = with_feed(&cluster, &weekly_feed()).await;
         writer.append("s", &["collected"]).await.expect("appended");
         events(&writer).await;
         writer.append("s", &["waiting"]).await.expect("appended");
@@ -210,7 +209,7 @@ async fn a_feed_misses_nothing_by_sweeps_while_the_record_of_its_basin_is_lost()
 #[apply(simulated_test!)]
 async fn a_marker_that_names_no_stream_stays_while_the_record_of_its_basin_is_lost() {
     let cluster = Cluster::timed();
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     process
         .service
         .remove_feed(&container())

@@ -15,21 +15,23 @@ use leat::types::name::{BasinName, ContainerName};
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, impatient, name};
 use crate::helpers::durable_streams::{at, fork_of, new, post};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::{DAY_MS, command, container, events, line, sweep_after, with_feed};
+use crate::helpers::feeds::{
+    DAY_MS, command, container, events, line, sweep_after, weekly_feed, with_feed,
+};
 use crate::helpers::fixtures::frozen;
 
 fn with_history() -> FeedConfig {
     FeedConfig {
         history: true,
         retention_policy: Some(RetentionPolicy::Infinite),
-        ..FeedConfig::default()
+        ..weekly_feed()
     }
 }
 
 #[apply(simulated_test!)]
 async fn changes_of_several_processes_appear_once_in_the_order_of_their_calls() {
     let cluster = Cluster::new();
-    let one = with_feed(&cluster, &FeedConfig::default()).await;
+    let one = with_feed(&cluster, &weekly_feed()).await;
     let other = cluster.process();
     one.append("b", &["0", "1"]).await.unwrap();
     other.append("a", &["0"]).await.unwrap();
@@ -79,7 +81,7 @@ async fn a_bucket_has_json_events_with_forks_closes_and_deletions() {
         .unwrap();
     process
         .service
-        .enable_feed(&bucket, &FeedConfig::default())
+        .enable_feed(&bucket, &leat::FeedConfig::default())
         .await
         .unwrap();
     let json = Creation {
@@ -130,7 +132,7 @@ async fn a_bucket_has_json_events_with_forks_closes_and_deletions() {
 #[apply(simulated_test!)]
 async fn history_begins_with_the_first_readable_record() {
     for (config, expected) in [
-        (FeedConfig::default(), &["record a 3"][..]),
+        (weekly_feed(), &["record a 3"][..]),
         (with_history(), &["created a 2", "record a 2", "record a 3"]),
     ] {
         let cluster = Cluster::timed();
@@ -148,7 +150,7 @@ async fn history_begins_with_the_first_readable_record() {
 async fn a_backlog_of_interleaved_streams_is_collected_in_order() {
     let mut cluster = Cluster::new();
     cluster.options.manifest_limits = SMALL;
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     let mut expected = Vec::new();
     for seq_num in 0..12 {
         for stream in ["e", "a", "d", "g", "b", "f", "c"] {
@@ -169,7 +171,7 @@ async fn a_backlog_of_interleaved_streams_is_collected_in_order() {
 #[apply(simulated_test!)]
 async fn a_backlog_of_interleaved_batches_is_collected_in_order() {
     let cluster = Cluster::new();
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     let mut expected = Vec::new();
     for first in [0, 900, 1_800] {
         for stream in ["c", "a", "b"] {
@@ -184,7 +186,7 @@ async fn a_backlog_of_interleaved_batches_is_collected_in_order() {
 
 #[apply(simulated_test!)]
 async fn records_that_are_too_large_or_gone_are_named() {
-    let process = with_feed(&Cluster::new(), &FeedConfig::default()).await;
+    let process = with_feed(&Cluster::new(), &weekly_feed()).await;
     process
         .append("gone", &[&"x".repeat(100_000), "y"])
         .await
@@ -240,7 +242,7 @@ async fn history_leaves_out_a_stream_that_has_expired() {
     cluster.clock.advance_ms(10_000);
     let config = FeedConfig {
         history: true,
-        ..FeedConfig::default()
+        ..weekly_feed()
     };
     let feed = process
         .service
@@ -275,7 +277,7 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
             .unwrap();
         let config = FeedConfig {
             retention_policy: Some(RetentionPolicy::Age(100)),
-            ..FeedConfig::default()
+            ..weekly_feed()
         };
         process
             .service
@@ -320,7 +322,7 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
 #[apply(simulated_test!)]
 async fn a_damaged_stream_delays_only_itself() {
     let cluster = Cluster::timed();
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     process.append("a", &["0"]).await.unwrap();
     let (_, key) = process
         .faults
@@ -348,7 +350,7 @@ async fn events_outlive_their_records_until_the_retention_of_the_feed_ends() {
     let cluster = Cluster::timed();
     let config = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(60 * 86_400)),
-        ..FeedConfig::default()
+        ..weekly_feed()
     };
     let process = with_feed(&cluster, &config).await;
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
@@ -381,7 +383,7 @@ async fn a_feed_keeps_its_events_for_years_if_its_basin_keeps_records_that_long(
         .unwrap();
     let feed = process
         .service
-        .enable_feed(&container(), &FeedConfig::default())
+        .enable_feed(&container(), &weekly_feed())
         .await
         .unwrap();
     assert_eq!(
@@ -451,7 +453,7 @@ async fn the_sweeper_finishes_enabling_and_removing_after_a_crash_at_any_request
 #[apply(simulated_test!)]
 async fn a_sweep_continues_if_it_cannot_list_the_feeds() {
     let cluster = Cluster::timed();
-    with_feed(&cluster, &FeedConfig::default())
+    with_feed(&cluster, &weekly_feed())
         .await
         .append("a", &["0"])
         .await
@@ -491,7 +493,7 @@ async fn assert_nothing_of_a_feed(process: &Process) {
 #[apply(simulated_test!)]
 async fn a_feed_ends_with_its_basin() {
     let cluster = Cluster::timed();
-    let process = with_feed(&cluster, &FeedConfig::default()).await;
+    let process = with_feed(&cluster, &weekly_feed()).await;
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
     sweep_after(&cluster, 1).await;
     process.service.delete_basin(&basin()).await.unwrap();
@@ -503,7 +505,7 @@ async fn a_feed_ends_with_its_basin() {
 
 #[apply(simulated_test!)]
 async fn only_the_first_of_several_appends_writes_a_marker_and_an_idle_read_lists_once() {
-    let process = with_feed(&Cluster::new(), &FeedConfig::default()).await;
+    let process = with_feed(&Cluster::new(), &weekly_feed()).await;
     let before = process.faults.count(Operation::Put, "feed-markers/");
     for _ in 0..3 {
         process.append("a", &["x"]).await.unwrap();
@@ -542,7 +544,7 @@ async fn a_basin_without_a_feed_keeps_its_requests_and_formats_beside_one_with_a
         if other_has_feed {
             first
                 .service
-                .enable_feed(&ContainerName::Basin(other), &FeedConfig::default())
+                .enable_feed(&ContainerName::Basin(other), &weekly_feed())
                 .await
                 .unwrap();
         }
@@ -611,7 +613,7 @@ async fn a_stream_that_joins_after_the_removal_leaves_again() {
         slow.faults.release();
     };
     let container = container();
-    let config = FeedConfig::default();
+    let config = weekly_feed();
     let enabled = tokio::join!(slow.service.enable_feed(&container, &config), remove).0;
     assert!(
         matches!(

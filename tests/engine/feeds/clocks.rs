@@ -22,7 +22,7 @@ use crate::helpers::cluster::{Cluster, Process};
 use crate::helpers::durable_streams::{new, post};
 use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::feed_races::{SECOND, collect, ticking};
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, weekly_feed};
 
 const START_MS: u64 = 1_790_000_000_000;
 /// Errors of a clock that are ignored, corrected in part and corrected in full.
@@ -102,7 +102,7 @@ impl Host {
 async fn enable(process: &Process) {
     let config = FeedConfig {
         history: true,
-        ..FeedConfig::default()
+        ..weekly_feed()
     };
     process
         .service

@@ -2,7 +2,7 @@
 
 use leat::service::durable::ReadFrom;
 use leat::store::Operation;
-use leat::types::feed::{FeedConfig, FeedEvent};
+use leat::types::feed::FeedEvent;
 use leat::types::name::ContainerName;
 use leat::types::record::Record;
 use tokio::time::sleep;
@@ -13,7 +13,7 @@ use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
     MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, servers, ticking, writer,
 };
-use crate::helpers::feeds::{events, sweep_after, with_feed};
+use crate::helpers::feeds::{events, sweep_after, weekly_feed, with_feed};
 use crate::helpers::journals::{streams, with_journal};
 use crate::helpers::objects::manifest_key;
 
@@ -70,7 +70,7 @@ async fn a_change_in_the_millisecond_of_the_cutoff_does_not_overtake_an_unlisted
 async fn a_journal_with_more_streams_than_a_step_takes_is_collected_in_the_order_of_its_changes() {
     let mut cluster = ticking();
     let names = streams(4);
-    with_feed(&cluster, &FeedConfig::default()).await;
+    with_feed(&cluster, &weekly_feed()).await;
     let server = with_journal(&servers(&cluster), &names).await;
     sleep(QUIET).await;
     sweep_after(&cluster, 0).await;
@@ -131,7 +131,7 @@ async fn a_read_sees_the_changes_whose_markers_another_process_removes_before_th
     // With these limits, the first step lists three markers and appends the changes of two.
     for earlier_pages in [0, 1] {
         let mut cluster = ticking();
-        let process = with_feed(&cluster, &FeedConfig::default()).await;
+        let process = with_feed(&cluster, &weekly_feed()).await;
         for name in streams(6) {
             append(&process, &name).await;
             sleep(MOMENT).await;
@@ -243,7 +243,7 @@ async fn a_stream_with_large_first_content_arrives_when_its_creation_completes()
     process.service.create_bucket(&bucket).await.unwrap();
     process
         .service
-        .enable_feed(&ContainerName::Bucket(bucket), &FeedConfig::default())
+        .enable_feed(&ContainerName::Bucket(bucket), &leat::FeedConfig::default())
         .await
         .unwrap();
     slow.faults.hold(Operation::Create, "manifest/");

@@ -13,7 +13,7 @@ use leat::types::time::monotonic;
 
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
 use crate::helpers::fake_store::latencies::STANDARD;
-use crate::helpers::feeds::{container, with_feed};
+use crate::helpers::feeds::{container, weekly_feed, with_feed};
 use crate::helpers::journals::{append_to_all, streams};
 use crate::helpers::simulated_loads::{busy_server, duration_ms, median, simulate};
 
@@ -55,7 +55,7 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
             .process_with_basin()
             .await
             .service
-            .enable_feed(&container(), &FeedConfig::default())
+            .enable_feed(&container(), &weekly_feed())
             .await
             .unwrap();
         let server = busy_server(&cluster, &streams).await;
@@ -96,7 +96,7 @@ fn the_first_read_of_a_long_backlog_collects_only_a_part() {
         let writer = &cluster.process_with_basin().await;
         writer
             .service
-            .enable_feed(&container(), &FeedConfig::default())
+            .enable_feed(&container(), &weekly_feed())
             .await
             .unwrap();
         let create = |number| async move {
@@ -144,7 +144,7 @@ async fn collect_all(reader: &Process) -> u64 {
 fn journal_backlog(count: usize) -> (Duration, u64) {
     simulate(STANDARD, async |cluster| {
         let streams = streams(count);
-        with_feed(&cluster, &FeedConfig::default()).await;
+        with_feed(&cluster, &weekly_feed()).await;
         // A stream that leaves the memory of its server gets a marker with its next change.
         let options = engine::Options {
             streams_bytes_max: 1 << 30,
@@ -225,7 +225,7 @@ fn a_feed_keeps_up_with_25_megabytes_a_second_of_one_stream() {
                     &cluster,
                     &FeedConfig {
                         bodies,
-                        ..FeedConfig::default()
+                        ..weekly_feed()
                     },
                 )
                 .await,
@@ -289,7 +289,7 @@ fn the_history_of_interleaved_streams_is_not_read_again_in_each_step() {
         }
         let config = FeedConfig {
             history: true,
-            ..FeedConfig::default()
+            ..weekly_feed()
         };
         writer
             .service

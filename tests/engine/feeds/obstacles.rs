@@ -5,7 +5,6 @@ use std::time::Duration;
 use leat::service::Error;
 use leat::store::Operation;
 use leat::types::config::{StorageClass, StreamConfigLayer};
-use leat::types::feed::FeedConfig;
 use leat::types::record::{ReadLimits, ReadRequest, ReadStart};
 use leat::types::time::monotonic;
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -16,7 +15,7 @@ use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
     MARKERS, QUIET, SECOND, append, collect, delete, servers, ticking, writer,
 };
-use crate::helpers::feeds::{events, with_feed};
+use crate::helpers::feeds::{events, weekly_feed, with_feed};
 use crate::helpers::journals::{append_to_all, streams, with_journal};
 use crate::helpers::objects::manifest_key;
 
@@ -55,7 +54,7 @@ async fn stored_events_are_read_while_the_express_store_is_down() {
     for fault in [Fault::Unavailable, Fault::Hang] {
         let recorder = PrometheusBuilder::new().build_recorder();
         let _recording = metrics::set_default_local_recorder(&recorder);
-        let process = with_feed(&ticking().with_express(), &FeedConfig::default()).await;
+        let process = with_feed(&ticking().with_express(), &weekly_feed()).await;
         let standard = StreamConfigLayer {
             storage_class: Some(StorageClass::Standard),
             ..StreamConfigLayer::default()
@@ -212,7 +211,7 @@ async fn a_read_that_stored_events_fill_does_not_collect() {
 #[apply(simulated_test!)]
 async fn only_the_damaged_stream_of_a_journal_is_tried_again_and_ever_less_often() {
     let cluster = ticking();
-    with_feed(&cluster, &FeedConfig::default()).await;
+    with_feed(&cluster, &weekly_feed()).await;
     let names = streams(100);
     let reader = cluster.process();
     let server = with_journal(&servers(&cluster), &names).await;
@@ -277,7 +276,7 @@ enum Lead {
 async fn the_feed_waits_for_a_lost_manifest_and_writes_nothing_in_its_place() {
     for lead in [Lead::MarkerOfCreation, Lead::LaterMarker, Lead::Journal] {
         let cluster = ticking();
-        let mut process = with_feed(&cluster, &FeedConfig::default()).await;
+        let mut process = with_feed(&cluster, &weekly_feed()).await;
         // Only its chunk tells a new stream from an interrupted creation.
         let bytes = if lead == Lead::MarkerOfCreation {
             100_000

@@ -15,7 +15,7 @@ use crate::helpers::backups::{
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::durable_streams::{at, fork_of, new};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, weekly_feed};
 use crate::helpers::journals;
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::requests::{call, call_path, send};
@@ -195,7 +195,7 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_shows_a_delete
     let bucket = ContainerName::Bucket(at("source").bucket);
     source
         .service
-        .enable_feed(&bucket, &FeedConfig::default())
+        .enable_feed(&bucket, &leat::FeedConfig::default())
         .await
         .expect("enabled");
     source

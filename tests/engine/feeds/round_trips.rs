@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use leat::service::subscriptions::Webhooks;
 use leat::store::Operation::{Create, Delete, Get, GetRange, List, Put, Replace};
-use leat::types::feed::FeedConfig;
 use leat::types::secret::SigningKey;
 use leat::types::time::{Deadline, monotonic};
 use parking_lot::Mutex;
@@ -18,7 +17,7 @@ use crate::helpers::cluster::{Cluster, Process, ROUND_TRIP, distant};
 use crate::helpers::deployments::DOCUMENTS;
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{QUIET, SECOND, collect, ticking};
-use crate::helpers::feeds::{container, with_feed};
+use crate::helpers::feeds::{container, weekly_feed, with_feed};
 use crate::helpers::requests::{NoCalls, call, call_path};
 
 /// Long enough for all work that follows a request.
@@ -71,7 +70,7 @@ async fn pay(process: &Process, stream: &str) {
 async fn subscribed(cluster: &Cluster, stream: Option<&str>) -> (Process, Process, Arc<Receiver>) {
     let writer = match stream {
         Some(_) => cluster.process_with_basin().await,
-        None => with_feed(cluster, &FeedConfig::default()).await,
+        None => with_feed(cluster, &weekly_feed()).await,
     };
     writer.service.set_webhooks(Arc::new(NoCalls));
     pay(&writer, "a").await;
@@ -90,7 +89,7 @@ async fn subscribed(cluster: &Cluster, stream: Option<&str>) -> (Process, Proces
 #[apply(simulated_test!)]
 async fn a_read_of_a_feed_takes_four_round_trips_after_an_append_and_else_three() {
     let cluster = ticking();
-    let writer = with_feed(&cluster, &FeedConfig::default()).await;
+    let writer = with_feed(&cluster, &weekly_feed()).await;
     let reader = distant(&cluster);
     let read = async |events| {
         let began = monotonic();
@@ -109,7 +108,7 @@ async fn a_read_of_a_feed_takes_four_round_trips_after_an_append_and_else_three(
 #[apply(simulated_test!)]
 async fn a_first_command_in_a_feed_takes_nine_round_trips() {
     let cluster = ticking();
-    with_feed(&cluster, &FeedConfig::default()).await;
+    with_feed(&cluster, &weekly_feed()).await;
     let process = distant(&cluster);
     pay(&process, "earlier").await;
     let began = monotonic();

@@ -14,7 +14,9 @@ use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
     MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, servers, ticking, writer,
 };
-use crate::helpers::feeds::{DAY_MS, command, container, events, sweep_after, with_feed};
+use crate::helpers::feeds::{
+    DAY_MS, command, container, events, sweep_after, weekly_feed, with_feed,
+};
 use crate::helpers::journals::{eager, with_journal};
 use crate::helpers::objects::manifest_key;
 
@@ -22,7 +24,7 @@ const ALWAYS: usize = usize::MAX;
 
 /// A server with `a` in its journal. The feed has its four changes, and `a` has no marker.
 async fn owner(cluster: &Cluster) -> Process {
-    with_feed(cluster, &FeedConfig::default()).await;
+    with_feed(cluster, &weekly_feed()).await;
     let process = with_journal(&servers(cluster), &["a".to_owned()]).await;
     sleep(QUIET).await;
     sweep_after(cluster, 0).await;
@@ -32,7 +34,7 @@ async fn owner(cluster: &Cluster) -> Process {
 fn for_a_day() -> FeedConfig {
     FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(86_400)),
-        ..FeedConfig::default()
+        ..weekly_feed()
     }
 }
 
@@ -47,7 +49,7 @@ async fn nothing_is_committed_without_its_marker() {
         let process = with_journal(&cluster, &["a".to_owned()]).await;
         process
             .service
-            .enable_feed(&container(), &FeedConfig::default())
+            .enable_feed(&container(), &weekly_feed())
             .await
             .unwrap();
         append(&process, "a").await;
@@ -131,7 +133,7 @@ async fn the_owner_of_a_stream_finds_the_position_that_another_process_has_saved
 #[apply(simulated_test!)]
 async fn an_owner_saves_a_position_without_loading_its_own_records() {
     let cluster = ticking();
-    with_feed(&cluster, &FeedConfig::default()).await;
+    with_feed(&cluster, &weekly_feed()).await;
     let process = with_journal(&servers(&cluster), &["a".to_owned()]).await;
     sleep(QUIET).await;
     let before = process.faults.log().len();
@@ -185,7 +187,7 @@ async fn two_feeds_share_a_journal_and_no_event() {
     process.service.ensure_basin(&other, config).await.unwrap();
     process
         .service
-        .enable_feed(&ContainerName::Basin(other.clone()), &FeedConfig::default())
+        .enable_feed(&ContainerName::Basin(other.clone()), &weekly_feed())
         .await
         .unwrap();
     let reader = cluster.process();
@@ -265,7 +267,7 @@ async fn a_journal_that_has_ended_keeps_a_change_after_the_cutoff() {
 async fn changes_are_collected_after_the_sweeper_has_removed_their_journal() {
     for is_warm in [false, true] {
         let mut cluster = Cluster::timed();
-        let reader = with_feed(&cluster, &FeedConfig::default()).await;
+        let reader = with_feed(&cluster, &weekly_feed()).await;
         cluster.options.journal = Some(eager());
         let dead = with_journal(&cluster, &["a".to_owned()]).await;
         cluster.options.journal = None;
@@ -430,7 +432,7 @@ async fn a_history_of_more_streams_than_one_step_takes_is_in_the_order_of_arriva
         &cluster,
         &FeedConfig {
             history: true,
-            ..FeedConfig::default()
+            ..weekly_feed()
         },
     )
     .await;
@@ -515,7 +517,7 @@ async fn enabling_reaches_a_stream_in_a_journal_and_a_creation_that_is_under_way
     during(
         &slow,
         append(&slow, "b"),
-        with_feed(&cluster, &FeedConfig::default()),
+        with_feed(&cluster, &weekly_feed()),
     )
     .await;
     append(&server, "a").await;
@@ -538,7 +540,7 @@ async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected
     };
     let config = FeedConfig {
         history: true,
-        ..FeedConfig::default()
+        ..weekly_feed()
     };
     during(
         &slow,
@@ -556,7 +558,7 @@ async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected
 #[apply(simulated_test!)]
 async fn a_slow_enabling_does_not_take_a_stream_from_a_later_feed() {
     let cluster = ticking();
-    let config = FeedConfig::default();
+    let config = weekly_feed();
     let process = cluster.process_with_basin().await;
     let slow = cluster.process();
     append(&process, "a").await;

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use leat::types::feed::FeedConfig;
 use leat::types::time::Clock;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::fake_store::timed;
-use crate::helpers::feeds::with_feed;
+use crate::helpers::feeds::{weekly_feed, with_feed};
 use crate::helpers::journals::eager;
 
 pub(crate) const MARKERS: &str = "feed-markers/";
@@ -27,7 +26,7 @@ pub(crate) fn ticking() -> Cluster {
 
 /// A process that has made two changes: it has created the stream `a` with one record.
 pub(crate) async fn writer(cluster: &Cluster) -> Process {
-    let process = with_feed(cluster, &FeedConfig::default()).await;
+    let process = with_feed(cluster, &weekly_feed()).await;
     append(&process, "a").await;
     process
 }

@@ -1,5 +1,6 @@
 //! Creates a basin with a feed, and reads its events as text.
 
+use leat::types::config::RetentionPolicy;
 use leat::types::feed::{FeedConfig, FeedEvent};
 use leat::types::name::ContainerName;
 use leat::types::record::{Header, Record, SequencedRecord};
@@ -10,6 +11,14 @@ pub(crate) const DAY_MS: u64 = 86_400_000;
 
 pub(crate) fn container() -> ContainerName {
     ContainerName::Basin(basin())
+}
+
+/// The default settings of a feed, with the retention that the streams of the tests' basin have.
+pub(crate) fn weekly_feed() -> FeedConfig {
+    FeedConfig {
+        retention_policy: Some(RetentionPolicy::default()),
+        ..FeedConfig::default()
+    }
 }
 
 pub(crate) async fn with_feed(cluster: &Cluster, config: &FeedConfig) -> Process {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use leat::{EventKind, FeedConfig, FeedEvent, FeedInfo};
+use leat::{EventKind, FeedEvent, FeedInfo};
 use serde_json::Value;
 
 use crate::helpers::cluster::{Process, name};
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, weekly_feed};
 use crate::helpers::requests::call_path;
 
 pub(crate) async fn enable(process: &Process) -> FeedInfo {
     process
         .service
-        .enable_feed(&container(), &FeedConfig::default())
+        .enable_feed(&container(), &weekly_feed())
         .await
         .expect("enabled")
 }

@@ -6,12 +6,12 @@ use futures::FutureExt;
 use leat::NewEvent;
 use leat::store::Operation;
 use leat::sweeper::{self, Report};
-use leat::types::{config::BasinConfig, feed::FeedConfig};
+use leat::types::config::BasinConfig;
 use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, name, target};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::with_feed;
+use crate::helpers::feeds::{weekly_feed, with_feed};
 use crate::helpers::journals::{eager, streams, with_journal};
 use crate::helpers::objects::{count, keys, manifests};
 use crate::helpers::sweeps::{
@@ -227,7 +227,7 @@ async fn assert_sweep_goes_on(cluster: &Cluster, process: &Process) {
 async fn copies_wait_at_most_ten_seconds_for_feeds_and_subscriptions() {
     for prefix in ["feed-markers/", "subscriptions/"] {
         let cluster = cluster();
-        let process = with_feed(&cluster, &FeedConfig::default()).await;
+        let process = with_feed(&cluster, &weekly_feed()).await;
         add_stream_to_copy(&process, "s", 3).await;
         command(&process, "s", "trim", 1_u64.to_be_bytes().to_vec()).await;
         sleep(HOUR).await;

@@ -133,7 +133,7 @@ async fn a_waiting_read_is_refused_when_its_token_is_revoked() {
 async fn a_feed_takes_queries_within_the_prefix_of_a_token() {
     let root = server().await;
     root.put("/basins/test-basin/feed")
-        .json(&json!({}))
+        .json(&json!({"retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -39,7 +39,12 @@ async fn copies(client: &Client) -> Vec<String> {
 #[apply(simulated_test!)]
 async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
     let (_, [client, other]) = servers().await;
-    client.put(FEED).json(&json!({})).send().await.is(200);
+    client
+        .put(FEED)
+        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     for (id, tag) in [("1", "a"), ("2", "b"), ("3", "a")] {
         post(&other, moved(id, tag)).await.is(200);
     }
@@ -83,7 +88,11 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
 #[apply(simulated_test!)]
 async fn a_dry_run_shows_the_types_and_the_other_tags_to_a_client_that_may_read() {
     let root = server().await;
-    root.put(FEED).json(&json!({})).send().await.is(200);
+    root.put(FEED)
+        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     let transfer =
         json!({"type": "transferred", "tags": ["account:ann", "account:bob"], "data": 70});
     let opened = |tag| json!({"type": "opened", "tags": [tag], "data": 0});
@@ -246,7 +255,11 @@ async fn a_request_that_may_be_a_mistake_erases_nothing() {
 #[apply(simulated_test!)]
 async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
     let root = server().await;
-    root.put(FEED).json(&json!({})).send().await.is(200);
+    root.put(FEED)
+        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     root.append_bodies("s", &["a"]).await;
     let issue = async |by: &Client, prefix: &str, may_erase: bool| {
         let all = json!({"prefix": ""});
@@ -306,7 +319,12 @@ async fn erasing_needs_its_own_permission_and_that_of_the_protection() {
 #[apply(simulated_test!)]
 async fn the_copies_of_deleted_streams_are_erased() {
     let client = server().await;
-    client.put(FEED).json(&json!({})).send().await.is(200);
+    client
+        .put(FEED)
+        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     for stream in ["now", "earlier", "by-query", "kept"] {
         client.append_bodies(stream, &[stream]).await;
     }
@@ -324,7 +342,14 @@ async fn the_copies_of_deleted_streams_are_erased() {
         );
     }
     assert_eq!(
-        counts(erase(&client, "$all", json!({"query": [{"stream": "by-query"}]})).await),
+        counts(
+            erase(
+                &client,
+                "$all",
+                json!({"query": [{"stream": "by-query"}], "copies_only": true})
+            )
+            .await
+        ),
         json!([1, 0])
     );
     assert_eq!(
@@ -338,7 +363,12 @@ async fn the_copies_of_deleted_streams_are_erased() {
 #[apply(simulated_test!)]
 async fn an_erasure_in_a_name_without_a_trace_says_how_to_reach_the_copies() {
     let client = server().await;
-    client.put(FEED).json(&json!({})).send().await.is(200);
+    client
+        .put(FEED)
+        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     post(&client, moved("1", "a")).await.is(200);
     client.delete("/streams/s").send().await.is(202);
     for dry_run in [true, false] {
@@ -394,4 +424,32 @@ async fn the_feed_of_a_bucket_drops_the_copies_of_a_stream() {
         json!([events[1]["type"], events[1]["data"], events[3]["data"]]),
         json!(["reference", null, "text of b"])
     );
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_in_the_feed_must_say_that_it_reaches_only_copies() {
+    let client = server().await;
+    let forever = json!({"retention_policy": {"infinite": {}}});
+    client.put(FEED).json(&forever).send().await.is(200);
+    post(&client, moved("1", "ann")).await.is(200);
+    let query = json!([{"tags": ["ann"]}]);
+    for request in [
+        json!({"query": query}),
+        json!({"query": query, "dry_run": true}),
+        json!({"query": query, "copies_only": false}),
+        json!({"positions": [1]}),
+    ] {
+        let answer = erase(&client, "$all", request).await;
+        answer.refused(422, "invalid", "`copies_only`");
+    }
+    let copies_only = json!({"query": query, "copies_only": true});
+    let in_original = erase(&client, "s", copies_only.clone()).await;
+    in_original.refused(422, "invalid", "holds the originals");
+    assert_eq!(copies(&client).await.len(), 1);
+
+    let erased = erase(&client, "$all", copies_only).await;
+    assert_eq!(counts(erased), json!([1, 0]));
+    assert!(copies(&client).await.is_empty());
+    let original = page(&client, "").await;
+    assert_eq!(original["events"][0]["data"], "street of ann");
 }

@@ -130,7 +130,9 @@ async fn a_period_after_the_last_event_is_empty_although_all_events_have_expired
 async fn a_time_is_refused_where_it_would_mislead() {
     let client = server().await;
     fill(&client, &[10]).await;
-    let enable = client.put("/basins/test-basin/feed").json(&json!({}));
+    let enable = client
+        .put("/basins/test-basin/feed")
+        .json(&json!({"retention_policy": {"age": 604_800}}));
     enable.send().await.is(200);
     for name in ["until", "from_time"] {
         let quoted = format!("`{name}`");

@@ -159,7 +159,10 @@ async fn a_follower_sees_only_its_own_events() {
 async fn a_feed_shows_only_the_permitted_events() {
     let root = shop().await;
     let feed = root.put("/basins/test-basin/feed");
-    feed.json(&json!({"history": true})).send().await.is(200);
+    feed.json(&json!({"history": true, "retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     for reader in Reader::both(&root).await {
         for parameters in ["", "prefix=s"] {
             let read = reader.call("GET", "/v1/streams/$all/events", parameters);
@@ -176,7 +179,10 @@ async fn a_feed_shows_only_the_permitted_events() {
 async fn no_other_route_answers_with_stored_content() {
     let root = shop().await;
     let feed = root.put("/basins/test-basin/feed");
-    feed.json(&json!({"history": true})).send().await.is(200);
+    feed.json(&json!({"history": true, "retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     let durable = root.root("PUT", "/v1/stream/test-basin/s");
     durable.json(&json!("secret")).send().await.is(201);
     for reader in Reader::both(&root).await {

@@ -140,7 +140,10 @@ impl Run {
         durable.json(&json!(SECRET)).send().await.is(201);
         for kind in ["basins", "buckets"] {
             let feed = root.put(&format!("/{kind}/test-basin/feed"));
-            feed.json(&json!({"history": true})).send().await.is(200);
+            feed.json(&json!({"history": true, "retention_policy": {"age": 604_800}}))
+                .send()
+                .await
+                .is(200);
         }
         let edition = page(root, "").await["edition"].take();
         let state = json!({"name": "n", "query": self.permitted, "position": 0, "edition": edition, "data": SECRET});

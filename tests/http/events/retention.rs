@@ -191,7 +191,7 @@ async fn a_feed_that_forgets_says_so() {
     let client = server().await;
     client
         .put("/basins/test-basin/feed")
-        .json(&json!({}))
+        .json(&json!({"retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

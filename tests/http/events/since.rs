@@ -289,7 +289,9 @@ async fn a_follower_gets_each_erasure_once_also_after_a_reconnect() {
 async fn a_feed_has_marks_for_its_own_positions() {
     const FEED: &str = "/streams/$all/events";
     let (_, [reader, writer]) = servers().await;
-    let enable = writer.put("/basins/test-basin/feed").json(&json!({}));
+    let enable = writer
+        .put("/basins/test-basin/feed")
+        .json(&json!({"retention_policy": {"age": 604_800}}));
     enable.send().await.is(200);
     fill(&writer, 3).await;
     writer.put("/streams/$all/index").send().await.is(200);

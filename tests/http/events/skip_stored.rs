@@ -179,7 +179,9 @@ async fn a_tenant_meets_only_its_own_ids_and_needs_no_right_to_read() {
 #[apply(simulated_test!)]
 async fn a_feed_shows_each_event_once_and_takes_no_batch() {
     let client = server().await;
-    let feed = client.put("/basins/test-basin/feed").json(&json!({}));
+    let feed = client
+        .put("/basins/test-basin/feed")
+        .json(&json!({"retention_policy": {"age": 604_800}}));
     assert!(feed.send().await.status < 300);
     send(&client, [0, 1].map(reading)).await.is(200);
     send(&client, [2, 1].map(reading)).await.is(200);

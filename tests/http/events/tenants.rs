@@ -217,7 +217,10 @@ async fn the_state_of_a_tenant_outlives_every_erasure_but_that_of_its_events() {
 async fn a_tenant_erases_only_its_own_events_and_their_copies() {
     let [root, ann, _] = tenants().await;
     let feed = root.put("/basins/test-basin/feed");
-    feed.json(&json!({"history": true})).send().await.is(200);
+    feed.json(&json!({"history": true, "retention_policy": {"age": 604_800}}))
+        .send()
+        .await
+        .is(200);
     for body in [
         json!({"query": of_tenant("bob")}),
         json!({"query": of_tenant("bob"), "dry_run": true}),

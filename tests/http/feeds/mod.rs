@@ -31,7 +31,11 @@ async fn servers() -> (Faulty, [Client; 2]) {
     let clients = [(); 2]
         .map(|()| Client::embedded(Arc::new(store.clone()), options.clone()).with_token(ROOT));
     clients[0]
-        .create_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true}))
+        .create_basin(json!({
+            "create_stream_on_append": true,
+            "create_stream_on_read": true,
+            "default_stream_config": {"retention_policy": {"age": 604_800}},
+        }))
         .await;
     clients[0]
         .root("PUT", "/ds/test-basin")

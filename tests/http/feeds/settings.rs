@@ -231,3 +231,19 @@ async fn a_protection_keeps_the_events_and_changes_are_logged() {
         .repeat(2)
     );
 }
+
+#[apply(simulated_test!)]
+async fn a_new_feed_of_a_basin_needs_a_retention_unless_the_basin_names_one() {
+    let (_, [client, _]) = servers().await;
+    let [feed, _] = FEEDS;
+    let no_default = json!({"default_stream_config": null});
+    let patch = client.patch("/basins/test-basin").json(&no_default);
+    patch.send().await.is(200);
+    let answer = client.put(feed).send().await;
+    answer.refused(422, "invalid", "`retention_policy`");
+    client.get(feed).send().await.is(404);
+
+    client.put(feed).json(&age(60)).send().await.is(200);
+    let existing = client.put(feed).send().await.is(200).json();
+    assert_eq!(existing["retention_policy"]["age"], 60);
+}

@@ -234,7 +234,9 @@ async fn protecting_a_basin_that_forgets_gives_a_warning() {
             .await
             .contains("records by default after 7 days: to keep them, run `leat retention")
     );
-    client.put(&format!("{basin}/feed")).send().await.is(200);
+    let week = json!({"retention_policy": {"age": 604_800}});
+    let enable = client.put(&format!("{basin}/feed")).json(&week);
+    enable.send().await.is(200);
     client
         .patch(&basin)
         .json(&json!({"default_stream_config": infinite}))
@@ -262,4 +264,26 @@ async fn the_first_page_says_what_leat_is() {
         page.contains("\nA serverless event store and stream store on an object-store bucket\n"),
         "{page}"
     );
+}
+
+#[tokio::test]
+async fn an_idempotency_key_is_refused_where_it_would_not_prevent_a_duplicate() {
+    let client = Client::with_stream("s").await;
+    for name in ["Idempotency-Key", "X-Idempotency-Key"] {
+        for (route, body, advice) in [
+            ("records", json!({"records": [{}]}), "`match_seq_num`"),
+            ("events", json!({"events": [{"type": "t"}]}), "an `id`"),
+        ] {
+            let call = client.post(&format!("/streams/s/{route}")).json(&body);
+            let answer = call.header(name, "k").send().await;
+            answer.refused(400, "bad_header", advice);
+        }
+    }
+    assert_eq!(client.tail("s").await, 0);
+
+    // Any sender of webhooks may post to a Durable Stream.
+    let durable = format!("/stream/{}/s", unique("chats"));
+    client.put(&durable).json(&json!([])).send().await.is(201);
+    let append = client.post(&durable).json(&json!(1));
+    append.header("Idempotency-Key", "k").send().await.is(204);
 }

@@ -162,7 +162,9 @@ async fn timers_need_a_feed_with_infinite_retention() {
     subscribe()
         .await
         .refused(404, "feed_not_found", "no active feed");
-    leat.send("PUT", FEED, json!({})).await.is(200);
+    leat.send("PUT", FEED, json!({"retention_policy": {"age": 604_800}}))
+        .await
+        .is(200);
     subscribe()
         .await
         .refused(422, "invalid", "a feed with infinite retention");

@@ -237,9 +237,13 @@ async fn subscriptions_end_with_their_feed_or_basin() {
         leat.of_basin("PUT", "a", json!({"url": "ok"}))
             .await
             .refused(404, "feed_not_found", "test-basin");
-        leat.send("PUT", "/v1/basins/test-basin/feed", json!({}))
-            .await
-            .is(200);
+        leat.send(
+            "PUT",
+            "/v1/basins/test-basin/feed",
+            json!({"retention_policy": {"age": 604_800}}),
+        )
+        .await
+        .is(200);
         leat.of_basin("GET", "a", Value::Null)
             .await
             .refused(404, "subscription_not_found", "`a`");

@@ -162,9 +162,13 @@ impl Setup {
         this.client
             .create_basin(json!({"create_stream_on_append": true}))
             .await;
-        this.send("PUT", "/v1/basins/test-basin/feed", json!({}))
-            .await
-            .is(200);
+        this.send(
+            "PUT",
+            "/v1/basins/test-basin/feed",
+            json!({"retention_policy": {"age": 604_800}}),
+        )
+        .await
+        .is(200);
         this
     }
 

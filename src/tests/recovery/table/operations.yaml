@@ -73,7 +73,7 @@ scripts:
     - &read_state GET /v1/streams/a/events?tag=order:1&state=sum
 
   enable_feed:
-    - &enable_feed PUT /v1/basins/recovery/feed {"history":true}
+    - &enable_feed PUT /v1/basins/recovery/feed {"history":true,"retention_policy":{"age":604800}}
   feed:
     - GET /v1/streams/$all/records?seq_num=0
   # The feed has all changes, and the stream has no marker any more.
