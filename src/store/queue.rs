@@ -18,6 +18,7 @@ use aws_types::sdk_config::SharedHttpClient;
 
 use crate::runtime::freeze::RenewableClient;
 use crate::store::Source;
+use crate::store::aws::partition::Partition;
 use crate::store::aws::{endpoint, proxied_http_client, service_config};
 use crate::store::explain::explain_sdk_error;
 use crate::store::transport::renewing::SILENCE_MAX;
@@ -40,11 +41,9 @@ static POOL: LazyLock<RenewableClient<SharedHttpClient, Infallible>> = LazyLock:
 /// The URL of a queue that is given by its URL or ARN.
 pub(crate) fn queue_url(text: &str) -> Option<String> {
     let url = match text.split(':').collect::<Vec<_>>().as_slice() {
-        ["arn", "aws-cn", "sqs", region, account, name] => {
-            format!("https://sqs.{region}.amazonaws.com.cn/{account}/{name}")
-        }
         ["arn", _, "sqs", region, account, name] => {
-            format!("https://sqs.{region}.amazonaws.com/{account}/{name}")
+            let domain = Partition::of(region).domain;
+            format!("https://sqs.{region}.{domain}/{account}/{name}")
         }
         ["http" | "https", rest, ..] if rest.starts_with("//") => {
             text.trim_end_matches('/').to_owned()
@@ -57,6 +56,13 @@ pub(crate) fn queue_url(text: &str) -> Option<String> {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)))
     .then_some(url)
+}
+
+/// The region in the URL of a queue; `None` if the URL is not one of AWS.
+fn region_of(url: &str) -> Option<&str> {
+    let (region, rest) = url.strip_prefix("https://sqs.")?.split_once('.')?;
+    rest.starts_with(Partition::of(region).domain)
+        .then_some(region)
 }
 
 #[derive(Debug)]
@@ -98,10 +104,7 @@ impl<'a> QueueClient<'a> {
         let shared = service_config(None).await?;
         let mut config = config::Builder::from(&shared).http_client(pool.clone());
         config.set_endpoint_url(endpoint(&shared, "sqs"));
-        if let Some((region, _)) = url
-            .strip_prefix("https://sqs.")
-            .and_then(|rest| rest.split_once(".amazonaws."))
-        {
+        if let Some(region) = region_of(url) {
             config = config.region(config::Region::new(region.to_owned()));
         }
         Ok(Self {
@@ -198,5 +201,30 @@ pub(crate) async fn send_message(queue: &str, body: String, delay_secs: u16) -> 
         biased;
         sent = client.send(&body, delay_secs) => sent,
         Ok(()) = hedged => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_sdk_sqs::config::endpoint::{DefaultResolver, Params, ResolveEndpoint};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_arn_leads_to_the_host_that_the_sdk_uses_in_every_partition() {
+        let regions = "eu-west-1 cn-north-1 eusc-de-east-1 us-gov-west-1 us-iso-east-1 us-isob-east-1 eu-isoe-west-1 \
+            us-isof-south-1";
+        for region in regions.split(' ') {
+            let params = Params::builder().region(region).build().unwrap();
+            let service = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &params)
+                .await
+                .unwrap();
+            let partition = Partition::of(region).name;
+            let url =
+                queue_url(&format!("arn:{partition}:sqs:{region}:111122223333:jobs")).unwrap();
+            assert_eq!(url, format!("{}/111122223333/jobs", service.url()));
+            assert_eq!(region_of(&url), Some(region));
+        }
+        assert_eq!(region_of("https://sqs.emulator.example/1/jobs"), None);
     }
 }
