@@ -866,7 +866,7 @@ Resources:
                   - arn:${AWS::Partition}:s3:::${Name}/leat-backup/*
                   - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
               - Effect: Allow
-                Action: [s3:ListBucket, s3:GetLifecycleConfiguration]
+                Action: [s3:ListBucket, s3:GetLifecycleConfiguration, s3:GetIntelligentTieringConfiguration]
                 Resource: !Sub
                   - arn:${AWS::Partition}:s3:::${Name}
                   - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]

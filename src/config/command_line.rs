@@ -24,7 +24,7 @@ Examples:
     leat setup --store s3://my-bucket/leat
     leat --store s3://my-bucket/leat
   Use an S3-compatible store:
-    AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat --store s3://my-bucket
+    AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat --store s3://my-bucket/leat
   Accept HTTPS requests from other machines:
     LEAT_ROOT_TOKEN=... leat --listen 0.0.0.0:443 --tls-cert cert.pem --tls-key key.pem
 
@@ -42,7 +42,7 @@ Examples:
   Create or check the bucket. This is safe to run again:
     leat setup --store s3://my-bucket/leat
   Prepare a bucket in an S3-compatible store:
-    AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat setup --store s3://my-bucket
+    AWS_ENDPOINT_URL=http://127.0.0.1:9000 leat setup --store s3://my-bucket/leat
 
 Exit codes: 0 success, 1 a step failed or the bucket needs a change first, 2 wrong usage.";
 

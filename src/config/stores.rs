@@ -208,6 +208,7 @@ pub(crate) async fn open_both(
 struct UncheckedStore<'a> {
     url: &'a StoreUrl,
     endpoint: String,
+    options: S3Options,
     store: Arc<dyn Store>,
     clock: Clock,
 }
@@ -222,6 +223,7 @@ async fn connect<'a>(url: &'a StoreUrl, clock: &Clock) -> Result<UncheckedStore<
     Ok(UncheckedStore {
         url,
         endpoint: url.endpoint(&options),
+        options: url.options(&options),
         store,
         clock: clock.clone(),
     })
@@ -242,12 +244,15 @@ impl UncheckedStore<'_> {
         let Self {
             url,
             endpoint,
+            options,
             store,
             clock,
         } = self;
+        let bucket = url.bucket().map(|(name, _prefix)| (name, options));
         // Retry failed requests. The first read must not take longer than a Lambda function has to start.
         let patient = Retrying::new(store.clone());
-        let mut opened = startup::open(&patient, endpoint, mode, clock).await;
+        let open = |mode| Box::pin(startup::open_in(bucket, &patient, endpoint, mode, clock));
+        let mut opened = open(mode).await;
         if let Err(StartupError::Probe(ProbeError::Refused { error })) = &opened
             && error.is_out_of_space()
         {
@@ -257,9 +262,7 @@ impl UncheckedStore<'_> {
             } else {
                 mode
             };
-            opened = Purpose::Reclaim
-                .scope(Box::pin(startup::open(&patient, endpoint, mode, clock)))
-                .await;
+            opened = Purpose::Reclaim.scope(open(mode)).await;
         }
         let opened = match opened {
             Err(StartupError::NotFound) => {

@@ -2,7 +2,8 @@
 //!
 //! A store that ignores conditional writes would lose acknowledged records silently, so it must pass the probe in
 //! `store/probe.rs` first. The probe takes dozens of requests, which is too slow for each cold start of a function. Its
-//! result is therefore kept in the *store record*, and [`OpenMode`] says whether a process may rely on it.
+//! result is therefore kept in the *store record*, and [`OpenMode`] says whether a process may rely on it. A bucket
+//! also fails if its responses to the probe show versioning, or a lifecycle rule that deletes Leat's objects.
 //!
 //! The records of a main store and its express store also name each other. That keeps a process from starting with the
 //! wrong express store, and the copy of a bucket from changing the express streams of the original.
@@ -16,7 +17,10 @@ use std::time::Duration;
 use crate::storage::format::store_record::{ExpressRecord, ProbeRecord, StoreRecord};
 use crate::storage::frame::{FORMAT_AT, WRITER};
 use crate::storage::{Error, key};
-use crate::store::{self, ETag, PROBE_VERSION, ProbeError, Quirks, Store, probe_with_workarounds};
+use crate::store::{
+    self, ETag, Hazards, PROBE_PREFIX, PROBE_VERSION, ProbeError, Quirks, S3Options, Store,
+    probe_with_workarounds,
+};
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, random_hex};
 use crate::types::time::{Clock, Deadline};
@@ -125,6 +129,18 @@ pub async fn open(
     mode: OpenMode,
     clock: &Clock,
 ) -> Result<OpenedStore, StartupError> {
+    open_in(None, store, endpoint, mode, clock).await
+}
+
+/// Like [`open`], with the name and connection settings of the store's bucket, if it has one. The probe then also checks
+/// that bucket for [`Hazards`].
+pub(crate) async fn open_in(
+    bucket: Option<(&str, &S3Options)>,
+    store: &dyn Store,
+    endpoint: &str,
+    mode: OpenMode,
+    clock: &Clock,
+) -> Result<OpenedStore, StartupError> {
     let sent = clock.read();
     if mode != OpenMode::Probe {
         match store.get(key::STORE).await.map_err(Error::Store)? {
@@ -153,9 +169,18 @@ pub async fn open(
             }
         }
     }
-    let (store_ms, quirks) =
-        probe_with_workarounds(store, &random_hex(), Deadline::after(PROBE_TIMEOUT)).await?;
+    let id = random_hex();
+    let probe = probe_with_workarounds(store, &id, Deadline::after(PROBE_TIMEOUT));
+    let (probed, hazards) = Hazards::observe(Box::pin(probe)).await;
+    let (store_ms, quirks) = probed?;
     clock.observe_since(sent, store_ms);
+    // Check before the result is recorded, because the next function would rely on it.
+    if let Some((name, options)) = bucket
+        && let Err(setting) = hazards.check(name, options).await
+    {
+        let error = store::Error::refused(store::Operation::Create, PROBE_PREFIX, setting);
+        return Err(ProbeError::Refused { error }.into());
+    }
     let passed = ProbeRecord {
         version: PROBE_VERSION,
         endpoint: format!("{endpoint}{quirks}"),

@@ -60,7 +60,7 @@ use bytes::Bytes;
 
 pub(crate) use aws::credentials::{CredentialCache, credentials_expired};
 pub use aws::sdk_config;
-pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config, service_config};
+pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config};
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use delegate::delegate;
 pub(crate) use explain::{
@@ -79,8 +79,9 @@ pub(crate) use probe::probe_with_workarounds;
 pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub use s3::S3Options;
+pub(crate) use s3::hazards::{Hazards, UnsafeBucket};
 pub(crate) use s3::response::root_element;
-pub(crate) use s3::{check_endpoint, fips_bucket_url};
+pub(crate) use s3::settings::settings_config;
 pub(crate) use secrets::read_secret;
 pub(crate) use shared_work::SharedWork;
 #[cfg(test)]

@@ -46,15 +46,15 @@ impl Place {
 
 /// Names the server of a bucket. All regions and endpoints of a partition of AWS share their bucket names.
 fn server(options: &S3Options) -> String {
+    if options.is_aws() {
+        let region = options.region.as_deref().unwrap_or(DEFAULT_REGION);
+        return Partition::of(region).name.to_owned();
+    }
     let endpoint = options.endpoint_url().to_ascii_lowercase();
     let Ok(url) = endpoint.parse::<http::Uri>() else {
         return endpoint;
     };
-    let partition = Partition::of(options.region.as_deref().unwrap_or(DEFAULT_REGION));
     let host = match url.host().unwrap_or_default() {
-        host if host.starts_with("s3") && host.ends_with(partition.domain) => {
-            return partition.name.to_owned();
-        }
         "127.0.0.1" | "[::1]" => "localhost",
         host => host,
     };

@@ -11,6 +11,7 @@
 mod support;
 
 mod backup;
+mod bucket_settings;
 mod completions;
 mod credentials;
 mod events;
@@ -28,6 +29,7 @@ mod retention;
 mod serve;
 mod settings;
 mod setup;
+mod shared_buckets;
 mod signals_and_pipes;
 mod store_access;
 mod sweep_and_inspect;

@@ -15,15 +15,15 @@ const FOREIGN_RULE: &str = "<LifecycleConfiguration xmlns=\"http://s3.amazonaws.
     </Filter><Status>Enabled</Status><Expiration><Days>30</Days></Expiration></Rule></LifecycleConfiguration>";
 
 /// The result of a command.
-struct Ran {
-    code: Option<i32>,
-    out: String,
-    log: String,
+pub(crate) struct Ran {
+    pub(crate) code: Option<i32>,
+    pub(crate) out: String,
+    pub(crate) log: String,
 }
 
 impl Ran {
     /// The line of this step in the report.
-    fn step(&self, step: &str) -> &str {
+    pub(crate) fn step(&self, step: &str) -> &str {
         let is_of = |line: &&str| line.get(7..).is_some_and(|rest| rest.starts_with(step));
         self.out
             .lines()
@@ -32,13 +32,13 @@ impl Ran {
     }
 
     /// Asserts the exit code and the summary.
-    fn ends(&self, code: i32, summary: &str) {
+    pub(crate) fn ends(&self, code: i32, summary: &str) {
         assert_eq!(self.code, Some(code), "{}{}", self.out, self.log);
         assert!(self.step("setup").contains(summary), "{}", self.out);
     }
 }
 
-async fn run(args: &[&str], variables: &[(String, String)]) -> Ran {
+pub(crate) async fn run(args: &[&str], variables: &[(String, String)]) -> Ran {
     let args = args.iter().map(ToString::to_string).collect::<Vec<_>>();
     let variables = variables.to_vec();
     // The proxies run on this runtime.
@@ -54,7 +54,7 @@ async fn run(args: &[&str], variables: &[(String, String)]) -> Ran {
     }
 }
 
-async fn setup(store: &str, flags: &[&str], variables: &[(String, String)]) -> Ran {
+pub(crate) async fn setup(store: &str, flags: &[&str], variables: &[(String, String)]) -> Ran {
     run(&[&["setup", "--store", store], flags].concat(), variables).await
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn serve(app: axum::Router) -> String {
 }
 
 /// Sends an S3 request without a signature, and returns status and body.
-async fn s3(server: &S3, method: &str, target: &str, body: &str) -> (u16, String) {
+pub(crate) async fn s3(server: &S3, method: &str, target: &str, body: &str) -> (u16, String) {
     leat::serve::install_crypto();
     let client = reqwest::Client::builder()
         .no_proxy()
@@ -89,7 +89,7 @@ async fn s3(server: &S3, method: &str, target: &str, body: &str) -> (u16, String
 }
 
 /// Everything that `leat setup` can change: the settings of the bucket, and its objects with their ETags.
-async fn state(server: &S3, bucket: &str) -> Vec<(u16, String)> {
+pub(crate) async fn state(server: &S3, bucket: &str) -> Vec<(u16, String)> {
     let mut state = Vec::new();
     for about in [
         "",

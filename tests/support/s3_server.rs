@@ -17,12 +17,13 @@ use time::macros::format_description;
 use super::bucket_policy;
 
 /// Settings of a bucket that `leat setup` reads and writes.
-const SETTINGS: [&str; 5] = [
+const SETTINGS: [&str; 6] = [
     "lifecycle",
     "publicAccessBlock",
     "versioning",
     "encryption",
     "object-lock",
+    "intelligent-tiering",
 ];
 
 /// The refusal of a bucket that has Object Lock with a default retention.
@@ -134,6 +135,10 @@ async fn respond(
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if key.is_empty() && method == Method::PUT && query.is_empty() {
+        let namespace = headers.get("x-amz-bucket-namespace");
+        if name.ends_with("-an") != namespace.is_some_and(|name| name == "account-regional") {
+            return error(StatusCode::BAD_REQUEST, "InvalidBucketNamespace");
+        }
         let bucket = buckets.entry(name.to_owned()).or_default();
         if headers.contains_key("x-amz-bucket-object-lock-enabled") {
             let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";

@@ -9,11 +9,15 @@
 //! |---|---|
 //! | `checksums` | wrapper that sends checksums to a bucket that demands them |
 //! | `encryption` | server-side encryption that writes to a bucket request |
+//! | `hazards` | versioning and lifecycle rules that the response to a PUT reveals |
 //! | `response` | responses of S3 whose status does not tell the outcome |
+//! | `settings` | client of the AWS SDK for the settings of a bucket |
 
 pub(super) mod checksums;
 pub(super) mod encryption;
+pub(super) mod hazards;
 pub(super) mod response;
+pub(super) mod settings;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -39,6 +43,7 @@ use crate::store::aws::{DEFAULT_REGION, endpoint};
 use crate::store::listing::Listing;
 use crate::store::s3::checksums::ChecksumsOnDemand;
 use crate::store::s3::encryption::ServerSideEncryption;
+use crate::store::s3::hazards::Hazards;
 use crate::store::s3::response::{RequestKind, correct};
 use crate::store::transport::limiter::{Limiter, Unsent};
 use crate::store::transport::pace::Verdict;
@@ -106,6 +111,17 @@ impl S3Options {
             .unwrap_or_else(|| format!("https://{}", self.aws_host()))
     }
 
+    /// Whether requests go to Amazon S3, at its usual endpoint or at another one, such as that of a VPC.
+    pub(super) fn is_aws(&self) -> bool {
+        let url = self.endpoint_url().to_ascii_lowercase();
+        let Ok(url) = url.parse::<http::Uri>() else {
+            return false;
+        };
+        let domain = format!(".{}", Partition::of(self.region()).domain);
+        let labels = url.host().and_then(|host| host.strip_suffix(&domain));
+        labels.is_some_and(|labels| labels.split('.').any(|label| label.starts_with("s3")))
+    }
+
     fn region(&self) -> &str {
         self.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
@@ -154,14 +170,14 @@ impl S3Options {
 }
 
 /// The URL of a bucket, if the endpoint is a FIPS endpoint of S3. Those do not support path-style requests.
-pub(crate) fn fips_bucket_url(endpoint: &str, bucket: &str) -> Option<String> {
+fn fips_bucket_url(endpoint: &str, bucket: &str) -> Option<String> {
     let host = endpoint.strip_prefix("https://")?.trim_end_matches('/');
     let is_fips = host.starts_with("s3-fips.") && host.ends_with(Partition::STANDARD.domain);
     (is_fips && !bucket.contains('.')).then(|| format!("https://{bucket}.{host}"))
 }
 
 /// Checks the URL of an S3-compatible server.
-pub(crate) fn check_endpoint(endpoint: &str) -> Result<(), Invalid> {
+fn check_endpoint(endpoint: &str) -> Result<(), Invalid> {
     match endpoint.parse::<http::Uri>() {
         Ok(url) if matches!(url.scheme_str(), Some("http" | "https")) => Ok(()),
         _ => Err(Invalid(format!(
@@ -361,6 +377,9 @@ impl HttpService for ResponseReader {
         }
         let observe = self.clock.as_ref().map(Clock::expect_date);
         let mut response = correct(kind, self.client.execute(request).await?).await?;
+        if kind == RequestKind::Put {
+            Hazards::note(response.headers());
+        }
         let date = response
             .headers()
             .get(http::header::DATE)
@@ -437,6 +456,20 @@ mod tests {
             let endpoint = format!("https://{name}.us-east-1.amazonaws.com");
             let options = S3Options::at(&endpoint, "id", "hush");
             assert_eq!(bucket_url(&options, "logs").await, expected.url());
+        }
+    }
+
+    #[test]
+    fn every_endpoint_of_amazon_s3_counts_as_aws() {
+        assert!(options("eusc-de-east-1").is_aws());
+        for (host, is_aws) in [
+            ("s3-fips.us-east-1.amazonaws.com", true),
+            ("bucket.vpce-1a2b.s3.us-east-1.vpce.amazonaws.com", true),
+            ("ec2-192-0-2-1.compute-1.amazonaws.com:9000", false),
+            ("s3.example.com", false),
+        ] {
+            let options = S3Options::at(&format!("https://{host}"), "id", "hush");
+            assert_eq!(options.is_aws(), is_aws, "{host}");
         }
     }
 

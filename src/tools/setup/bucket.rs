@@ -1,14 +1,16 @@
 //! The steps of `leat setup` for one S3 bucket.
 //!
 //! They create the bucket, block public access and install lifecycle rules. Each step changes only what is missing, so
-//! the command is idempotent. Unsuitable versioning, Object Lock or encryption is reported but not changed. A setting
-//! that an S3-compatible server does not support is skipped.
+//! the command is idempotent. No step deletes or hides the objects of others. Unsuitable versioning, Object Lock or
+//! encryption is reported but not changed. A setting that an S3-compatible server does not support is skipped.
 
 use std::{io, time::Duration};
 
 use crate::tools::setup::client::{Client, Failure, Lifecycle, Result};
+use crate::tools::setup::objects;
 use crate::tools::setup::plan::{Encryption, Merge, State, Target, Uploads, Versioning};
 use crate::tools::setup::report::{Outcome, Report};
+use crate::tools::setup::rule::ArchiveTier;
 
 /// Attempts to find a new bucket, one per second. Some servers of AWS do not know it immediately.
 const CREATION_CHECKS_MAX: usize = 30;
@@ -23,12 +25,15 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Runs all steps. Continues after a failed step, so that the report lists all problems.
+    /// Runs all steps. If the place suits a store, continues after a failed step, so that the report lists all problems.
     pub(crate) async fn set_up(&self, report: &mut Report) -> io::Result<()> {
         match write(report, "bucket", self.ensure_exists().await)? {
             Outcome::Ok | Outcome::Done => {}
             Outcome::Planned => return self.plan_new(report).await,
             Outcome::Skipped | Outcome::Failed => return Ok(()),
+        }
+        if write(report, "prefix", self.check_expiring_objects().await)? != Outcome::Ok {
+            return Ok(());
         }
         write(report, "public access", self.block_public_access().await)?;
         let versioning = self.client.versioning().await;
@@ -75,15 +80,21 @@ impl Bucket {
         if outcome != Outcome::Ok {
             return Ok(());
         }
-        let checked = match self.client.lifecycle().await {
-            Ok(lifecycle) => self
-                .check_rules(&lifecycle)
-                .map(|()| (Outcome::Ok, "no rule removes data".to_owned())),
-            // The permission to read rules is optional, because Leat installs none in the express store.
-            Err(Failure::Other(reason)) => Ok((Outcome::Skipped, reason)),
-            Err(failure) => Err(failure),
+        write(report, "express rules", self.check_express_rules().await).map(drop)
+    }
+
+    async fn check_express_rules(&self) -> Step {
+        // The permissions to read the settings are optional, because Leat installs no rule in the express store.
+        let lifecycle = match self.client.lifecycle().await {
+            Err(Failure::Other(reason)) => return Ok((Outcome::Skipped, reason)),
+            lifecycle => lifecycle?,
         };
-        write(report, "express rules", checked).map(drop)
+        let tiers = self.client.archive_tiers(&lifecycle.rules).await;
+        self.check_rules(&lifecycle, tiers.as_deref().unwrap_or_default())?;
+        match tiers {
+            Err(Failure::Other(reason)) => Ok((Outcome::Skipped, reason)),
+            tiers => tiers.map(|_| (Outcome::Ok, "no rule removes data".to_owned())),
+        }
     }
 
     /// Reports the steps for a bucket that a dry run has not created.
@@ -163,9 +174,40 @@ impl Bucket {
         Err(Failure::Exists)
     }
 
+    /// Fails if the lifecycle rules of Leat would delete objects of others.
+    async fn check_expiring_objects(&self) -> Step {
+        let Target { bucket, prefix, .. } = &self.client.target;
+        for rule in self.client.target.expiring_rules() {
+            if let Some(key) = objects::foreign_below(&self.client, rule.prefix()).await? {
+                return Err(Failure::Other(format!(
+                    "`{}` does not belong to this store, but the lifecycle rule `{}` of Leat would delete everything \
+                     under `{}`: give a new store a prefix of its own, such as `{bucket}/{prefix}leat`, or move such \
+                     objects away",
+                    key.escape_debug(),
+                    rule.id(),
+                    rule.prefix(),
+                )));
+            }
+        }
+        Ok((
+            Outcome::Ok,
+            "the rules of Leat delete no objects of others".to_owned(),
+        ))
+    }
+
     async fn block_public_access(&self) -> Step {
         if self.client.is_public_access_blocked().await? {
             return Ok((Outcome::Ok, "public access is blocked".to_owned()));
+        }
+        if let Some(key) = objects::foreign_in_bucket(&self.client).await? {
+            return Err(Failure::Other(format!(
+                "public access is not blocked, and blocking it would also affect other objects, such as `{}`: use \
+                 another bucket, or, if nothing in this one must be public, run `aws s3api put-public-access-block \
+                 --bucket {} --public-access-block-configuration \
+                 BlockPublicAcls=true,IgnorePublicAcls=true,BlockPublicPolicy=true,RestrictPublicBuckets=true`",
+                key.escape_debug(),
+                self.client.target.bucket,
+            )));
         }
         if self.dry_run {
             return Ok((Outcome::Planned, "block public access".to_owned()));
@@ -174,16 +216,17 @@ impl Bucket {
         Ok((Outcome::Done, "blocked public access".to_owned()))
     }
 
-    fn check_rules(&self, lifecycle: &Lifecycle) -> Result<()> {
+    fn check_rules(&self, lifecycle: &Lifecycle, tiers: &[ArchiveTier]) -> Result<()> {
         self.client
             .target
-            .check_rules(&lifecycle.rules)
+            .check_rules(&lifecycle.rules, tiers)
             .map_err(|error| Failure::Other(error.0))
     }
 
     async fn ensure_rules(&self, versioning: Versioning) -> Step {
         let current = self.client.lifecycle().await?;
-        self.check_rules(&current)?;
+        let tiers = self.client.archive_tiers(&current.rules).await?;
+        self.check_rules(&current, &tiers)?;
         match self
             .install_rules(&current, versioning, Uploads::Abort)
             .await

@@ -1,4 +1,4 @@
-//! Reads and writes the settings of an S3 bucket with the AWS SDK, for `leat setup`.
+//! Lists an S3 bucket, and reads and writes its settings with the AWS SDK, for `leat setup`.
 //!
 //! Errors become a [`Failure`], which names a missing permission or the right region. S3 replaces all lifecycle rules
 //! at once, so a rule that was read incompletely would be destroyed when the rules are written back. The client
@@ -6,16 +6,15 @@
 
 use std::sync::Arc;
 
-use aws_sdk_s3::config::endpoint::{Endpoint, EndpointFuture, Params, ResolveEndpoint};
 use aws_sdk_s3::config::interceptors::{
     AfterDeserializationInterceptorContextRef, BeforeTransmitInterceptorContextMut,
 };
-use aws_sdk_s3::config::{self, ConfigBag, Intercept, RuntimeComponents};
+use aws_sdk_s3::config::{ConfigBag, Intercept, RuntimeComponents};
 use aws_sdk_s3::error::{BoxError, ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::types::{
-    BucketInfo, BucketLifecycleConfiguration, BucketType, CreateBucketConfiguration,
-    DataRedundancy, LocationInfo, LocationType, ObjectLockEnabled, PublicAccessBlockConfiguration,
-    TransitionDefaultMinimumObjectSize,
+    BucketInfo, BucketLifecycleConfiguration, BucketNamespace, BucketType,
+    CreateBucketConfiguration, DataRedundancy, LocationInfo, LocationType, ObjectLockEnabled,
+    PublicAccessBlockConfiguration, TransitionDefaultMinimumObjectSize,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::{Digest as _, Md5};
@@ -23,11 +22,10 @@ use parking_lot::Mutex;
 
 use crate::store::aws::partition::Partition;
 use crate::store::{
-    DEFAULT_REGION, Source, check_endpoint, explain_denial, explain_sdk_error, fips_bucket_url,
-    root_element, service_config,
+    DEFAULT_REGION, Source, explain_denial, explain_sdk_error, root_element, settings_config,
 };
 use crate::tools::setup::plan::{Encryption, Target, Versioning};
-use crate::tools::setup::rule::{Rule, unknown_element};
+use crate::tools::setup::rule::{ArchiveTier, Rule, unknown_element};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
@@ -53,6 +51,16 @@ pub(crate) struct Lifecycle {
     minimum_size: Option<TransitionDefaultMinimumObjectSize>,
 }
 
+/// One page of a listing.
+#[derive(Debug)]
+pub(crate) struct Page {
+    /// Keys of the objects, without the empty ones that consoles create for folders.
+    pub(crate) keys: Vec<String>,
+    /// The last key that was listed, which may be that of a folder.
+    pub(crate) last: Option<String>,
+    pub(crate) is_truncated: bool,
+}
+
 /// Client for the settings of one bucket.
 pub(crate) struct Client {
     s3: aws_sdk_s3::Client,
@@ -64,16 +72,10 @@ impl Client {
         target: Target,
         profile: Option<&str>,
     ) -> std::result::Result<Self, Source> {
-        let mut config = config::Builder::from(&service_config(profile).await?);
-        config.set_endpoint_url(None);
-        config.set_region(Some(config::Region::new(target.region.clone())));
-        if let Some(endpoint) = &target.endpoint {
-            check_endpoint(endpoint)?;
-            let url = fips_bucket_url(endpoint, &target.bucket)
-                .unwrap_or_else(|| format!("{}/{}", endpoint.trim_end_matches('/'), target.bucket));
-            config = config
-                .endpoint_resolver(BucketUrl(url))
-                .interceptor(ContentMd5);
+        let endpoint = target.endpoint.as_deref();
+        let mut config = settings_config(&target.bucket, &target.region, endpoint, profile).await?;
+        if endpoint.is_some() {
+            config = config.interceptor(ContentMd5);
         }
         Ok(Self {
             s3: aws_sdk_s3::Client::from_conf(config.build()),
@@ -107,12 +109,54 @@ impl Client {
             None if region == DEFAULT_REGION => None,
             None => Some(settings.location_constraint(region.as_str().into()).build()),
         };
+        let namespace = self
+            .target
+            .is_account_regional()
+            .then_some(BucketNamespace::AccountRegional);
         let request = self
             .s3
             .create_bucket()
             .bucket(bucket)
+            .set_bucket_namespace(namespace)
             .set_create_bucket_configuration(settings);
         self.call("CreateBucket", || request.send()).await.map(drop)
+    }
+
+    /// Lists one page. Unlike a [`Store`](crate::store::Store), this accepts any key.
+    pub(crate) async fn list(&self, prefix: &str, start_after: Option<&str>) -> Result<Page> {
+        let text = ResponseText::default();
+        let request = self
+            .s3
+            .list_objects_v2()
+            .bucket(&self.target.bucket)
+            .prefix(prefix);
+        let request = request.set_start_after(start_after.map(str::to_owned));
+        let request = request.customize().interceptor(text.clone());
+        let found = match self.call("ListBucket", || request.send()).await {
+            // A listing is not a setting that a step can skip.
+            Err(Failure::Unsupported) => {
+                return Err(Failure::Other(
+                    "the store does not support ListObjectsV2, which Leat needs".to_owned(),
+                ));
+            }
+            found => found?,
+        };
+        if !text.is_complete("List") {
+            return Err(Failure::Other(
+                "the store did not send a complete listing: try again".to_owned(),
+            ));
+        }
+        let objects = found.contents.unwrap_or_default();
+        let last = objects.last().and_then(|object| object.key.clone());
+        let keys = objects.into_iter().filter_map(|object| {
+            let is_empty = object.size == Some(0);
+            object.key.filter(|key| !(is_empty && key.ends_with('/')))
+        });
+        Ok(Page {
+            keys: keys.collect(),
+            last,
+            is_truncated: found.is_truncated == Some(true),
+        })
     }
 
     pub(crate) async fn is_public_access_blocked(&self) -> Result<bool> {
@@ -152,18 +196,49 @@ impl Client {
         let Some(found) = found else {
             return Ok(Lifecycle::default());
         };
-        let text = text.0.lock();
-        // The SDK accepts truncated XML. Writing such a list back would delete the missing rules.
-        if root_element(text.trim()).is_none_or(|root| !root.contains("Lifecycle")) {
+        // Writing a truncated list back would delete the missing rules.
+        if !text.is_complete("Lifecycle") {
             return Err(Failure::Other(
                 "the store did not send its complete rules: try again".to_owned(),
             ));
         }
+        let text = text.0.lock();
         Ok(Lifecycle {
             rules: found.rules.into_iter().flatten().map(Rule).collect(),
             extension: unknown_element(&text).map(str::to_owned),
             minimum_size: found.transition_default_minimum_object_size,
         })
+    }
+
+    /// The archive tiers to which these rules can lead. Sends no request unless a rule uses Intelligent-Tiering.
+    pub(crate) async fn archive_tiers(&self, rules: &[Rule]) -> Result<Vec<ArchiveTier>> {
+        let mut tiers = Vec::new();
+        if !rules
+            .iter()
+            .any(|rule| self.target.moves_to_intelligent_tiering(rule))
+        {
+            return Ok(tiers);
+        }
+        let mut token = None;
+        loop {
+            let request = self.s3.list_bucket_intelligent_tiering_configurations();
+            let request = request
+                .bucket(&self.target.bucket)
+                .set_continuation_token(token);
+            let page = match self
+                .call("GetIntelligentTieringConfiguration", || request.send())
+                .await
+            {
+                Err(Failure::NotFound | Failure::Unsupported) => return Ok(tiers),
+                page => page?,
+            };
+            let configurations = page.intelligent_tiering_configuration_list();
+            tiers.extend(configurations.iter().filter_map(ArchiveTier::of));
+            token = page.next_continuation_token;
+            if page.is_truncated != Some(true) || token.is_none() {
+                return Ok(tiers);
+            }
+        }
     }
 
     pub(crate) async fn replace_rules(&self, current: &Lifecycle, rules: Vec<Rule>) -> Result<()> {
@@ -303,17 +378,6 @@ fn all_blocks() -> PublicAccessBlockConfiguration {
         .build()
 }
 
-/// URL of a bucket on an S3-compatible server, the same as for its objects. The SDK would put the name of a directory bucket
-/// into the host, even with `force_path_style`.
-#[derive(Debug)]
-struct BucketUrl(String);
-
-impl ResolveEndpoint for BucketUrl {
-    fn resolve_endpoint<'a>(&'a self, _: &'a Params) -> EndpointFuture<'a> {
-        EndpointFuture::ready(Ok(Endpoint::builder().url(self.0.clone()).build()))
-    }
-}
-
 /// Adds `Content-MD5`. Older S3-compatible servers require it, and do not know the checksums of the SDK.
 #[derive(Debug)]
 struct ContentMd5;
@@ -347,6 +411,13 @@ impl Intercept for ContentMd5 {
 /// Keeps the body of the last response.
 #[derive(Clone, Debug, Default)]
 struct ResponseText(Arc<Mutex<String>>);
+
+impl ResponseText {
+    /// Whether the body is a whole document with this word in the name of its root. The SDK accepts truncated XML.
+    fn is_complete(&self, word: &str) -> bool {
+        root_element(self.0.lock().trim()).is_some_and(|root| root.contains(word))
+    }
+}
 
 impl Intercept for ResponseText {
     fn name(&self) -> &'static str {

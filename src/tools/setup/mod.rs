@@ -3,11 +3,13 @@
 //! It catches settings that would lose data later, such as a foreign lifecycle rule or a store that ignores conditional
 //! writes. The command is idempotent, and continues after a failed step to report all problems.
 //!
-//! `bucket.rs` has the steps, `client.rs` sends their requests, `plan.rs` decides what to change, and `report.rs`
-//! prints the result. `commands` runs the consistency probe, in the same way as for the other commands.
+//! `bucket.rs` has the steps, `client.rs` sends their requests, `objects.rs` finds the objects of others, `plan.rs`
+//! decides what to change, and `report.rs` prints the result. `commands` runs the consistency probe, in the same way as
+//! for the other commands.
 
 mod bucket;
 mod client;
+mod objects;
 mod plan;
 mod report;
 mod rule;
@@ -17,7 +19,7 @@ use std::io::{self, Write};
 
 use crate::config::SetupConfig;
 use crate::storage::startup::{OpenedStore, StartupError};
-use crate::store::{ProbeError, S3Options, Source, StoreUrl, profile_config};
+use crate::store::{ProbeError, S3Options, Source, StoreUrl, UnsafeBucket, profile_config};
 use crate::tools::setup::client::{Client, Failure};
 use crate::tools::setup::report::{Outcome, Report};
 use crate::tools::setup::{bucket::Bucket, plan::Target};
@@ -188,25 +190,26 @@ pub(crate) async fn check_kept(
     };
     target.region = region.unwrap_or(target.region);
     let client = Client::new(target, profile).await?;
-    let rules = match client.lifecycle().await {
-        Ok(found) => found.rules,
-        // A backup that may expire is better than none.
-        Err(Failure::Invalid(why) | Failure::Other(why)) => {
-            tracing::warn!(
-                why,
-                "cannot check that no lifecycle rule removes the backup"
-            );
-            return Ok(());
-        }
-        Err(Failure::NotFound | Failure::Exists | Failure::Unsupported) => return Ok(()),
-    };
-    match rules.iter().find_map(|rule| client.target.harm(rule, &[], folders)) {
+    let rules = or_warn(client.lifecycle().await).rules;
+    let tiers = or_warn(client.archive_tiers(&rules).await);
+    match rules.iter().find_map(|rule| client.target.harm(rule, &tiers, &[], folders)) {
         Some(harm) => Err(format!(
             "{harm}, but new generations need old objects: limit the rule to other prefixes, and use --keep-days"
         )
         .into()),
         None => Ok(()),
     }
+}
+
+/// Treats a setting of a backup's bucket that cannot be read as absent: a backup that may expire is better than none.
+fn or_warn<T: Default>(setting: Result<T, Failure>) -> T {
+    if let Err(Failure::Invalid(why) | Failure::Other(why)) = &setting {
+        tracing::warn!(
+            why,
+            "cannot check that no lifecycle rule removes the backup"
+        );
+    }
+    setting.unwrap_or_default()
 }
 
 /// The bucket that [`crate::store::open`] uses for this URL; `None` if the store is not in a bucket.
@@ -226,7 +229,9 @@ async fn target(url: &StoreUrl, profile: Option<&str>) -> Option<Target> {
 /// Whether missing permissions can explain why a store was not opened. They cannot if the probe got wrong responses or none.
 fn may_lack_permissions(error: &(dyn Error + 'static)) -> bool {
     match error.downcast_ref() {
-        Some(StartupError::Probe(why)) => matches!(why, ProbeError::Refused { .. }),
+        Some(StartupError::Probe(why)) => {
+            matches!(why, ProbeError::Refused { .. }) && !UnsafeBucket::has_caused(why)
+        }
         _ => true,
     }
 }

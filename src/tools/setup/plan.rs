@@ -6,13 +6,16 @@
 
 use crate::storage::key::{self, DataClass};
 use crate::store::aws::partition::Partition;
-use crate::tools::setup::rule::{Action, Form, Loss, Rule};
+use crate::tools::setup::rule::{Action, ArchiveTier, Form, Loss, Rule, overlap};
 use crate::types::error::Invalid;
 
 /// Largest number of lifecycle rules in a bucket. AWS does not raise this limit.
 const RULES_MAX: usize = 1_000;
 /// Suffix of the names of directory buckets.
 const DIRECTORY_BUCKET_SUFFIX: &str = "--x-s3";
+/// Suffix of the names in the regional namespace of an account.
+const ACCOUNT_REGIONAL_SUFFIX: &str = "-an";
+const ACCOUNT_ID_DIGITS: usize = 12;
 /// Days after which unused inbox objects and unfinished uploads are deleted.
 const UNUSED_DAYS: i32 = 1;
 
@@ -30,6 +33,14 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn is_directory_bucket(&self) -> bool {
         self.bucket.ends_with(DIRECTORY_BUCKET_SUFFIX)
+    }
+
+    /// Whether the name is in the regional namespace of an account, like `logs-111122223333-us-east-1-an`.
+    pub(crate) fn is_account_regional(&self) -> bool {
+        let is_account = |part: &str| {
+            part.len() == ACCOUNT_ID_DIGITS && part.bytes().all(|digit| digit.is_ascii_digit())
+        };
+        self.bucket.ends_with(ACCOUNT_REGIONAL_SUFFIX) && self.bucket.split('-').any(is_account)
     }
 
     /// Zone in the name of a directory bucket, such as `use1-az4` in `fast--use1-az4--x-s3`.
@@ -111,15 +122,26 @@ impl Target {
         rules
     }
 
+    /// The rules of Leat that delete objects.
+    pub(crate) fn expiring_rules(&self) -> Vec<Rule> {
+        let mut rules = self.rules(Form::Filter, Versioning::Off, Uploads::Abort);
+        rules.retain(|rule| rule.first_loss().is_some());
+        rules
+    }
+
     /// Fails if rules of others would make objects unreadable that Leat still needs.
-    pub(crate) fn check_rules(&self, existing: &[Rule]) -> Result<(), Invalid> {
+    pub(crate) fn check_rules(
+        &self,
+        existing: &[Rule],
+        tiers: &[ArchiveTier],
+    ) -> Result<(), Invalid> {
         let own = self.rules(Form::Filter, Versioning::Off, Uploads::Abort);
         // Leat's own rules need no check, because setup resets them if they were changed.
         let foreign = existing
             .iter()
             .filter(|rule| own.iter().all(|own| own.id() != rule.id()));
         let harms: Vec<_> = foreign
-            .filter_map(|rule| self.harm(rule, &own, &key::FOLDERS))
+            .filter_map(|rule| self.harm(rule, tiers, &own, &key::FOLDERS))
             .collect();
         if harms.is_empty() {
             return Ok(());
@@ -130,36 +152,44 @@ impl Target {
         )))
     }
 
+    /// Whether a rule moves some objects below the prefix to the storage class Intelligent-Tiering.
+    pub(crate) fn moves_to_intelligent_tiering(&self, rule: &Rule) -> bool {
+        rule.move_to_intelligent_tiering().is_some()
+            && overlap(rule.prefix(), &self.prefix).is_some()
+    }
+
     /// Describes what a rule does to objects in these folders before the `own` rules of Leat would delete them.
-    pub(crate) fn harm(&self, rule: &Rule, own: &[Rule], folders: &[&str]) -> Option<String> {
-        let Loss { verb, days } = rule.first_loss()?;
-        let prefix = rule.prefix();
-        let mut folders = folders
-            .iter()
-            .map(|folder| format!("{}{folder}", self.prefix));
-        let applies =
-            folders.any(|folder| folder.starts_with(prefix) || prefix.starts_with(&folder));
-        let is_earlier = |own: &Rule| {
-            prefix.starts_with(own.prefix())
-                && own.first_loss().is_some_and(|loss| loss.days <= days)
+    pub(crate) fn harm(
+        &self,
+        rule: &Rule,
+        tiers: &[ArchiveTier],
+        own: &[Rule],
+        folders: &[&str],
+    ) -> Option<String> {
+        let describe = |prefix: &str, loss: &Loss| {
+            let applies =
+                |folder: &&str| overlap(&format!("{}{folder}", self.prefix), prefix).is_some();
+            let is_earlier = |own: &Rule| {
+                prefix.starts_with(own.prefix())
+                    && own
+                        .first_loss()
+                        .is_some_and(|first| first.days <= loss.days)
+            };
+            let is_harmful = folders.iter().any(applies) && !own.iter().any(is_earlier);
+            is_harmful.then(|| format!("the rule `{}` {}", rule.id(), loss.describe(prefix)))
         };
-        if !applies || own.iter().any(is_earlier) {
-            return None;
-        }
-        let objects = if prefix.is_empty() {
-            "in the whole bucket".to_owned()
-        } else {
-            format!("under `{prefix}`")
+        let through_tier = |tier: &ArchiveTier| {
+            let (prefix, loss) = rule.loss_in(tier)?;
+            let harm = describe(prefix, &loss)?;
+            Some(format!(
+                "{harm} through the Intelligent-Tiering configuration `{}`",
+                tier.id
+            ))
         };
-        let when = match days {
-            Some(1) => "after 1 day".to_owned(),
-            Some(days) => format!("after {days} days"),
-            None => "from a fixed date".to_owned(),
-        };
-        Some(format!(
-            "the rule `{}` {verb} objects {objects} {when}",
-            rule.id()
-        ))
+        let direct = rule
+            .first_loss()
+            .and_then(|loss| describe(rule.prefix(), &loss));
+        direct.or_else(|| tiers.iter().find_map(through_tier))
     }
 
     /// Adds the rules of Leat to the existing rules of the bucket.
@@ -437,7 +467,7 @@ mod tests {
         for change in changes {
             let mut bad = good.clone();
             change(&mut bad[0].0);
-            assert_eq!(target("p/").check_rules(&bad), Ok(()));
+            assert_eq!(target("p/").check_rules(&bad, &[]), Ok(()));
             let (rules, installed) = changed(merge("p/", &bad));
             assert_eq!(
                 (rules, installed),
@@ -477,12 +507,10 @@ mod tests {
             ("", "backups/", 1, true),
         ] {
             for form in [Form::Filter, Form::Prefix] {
-                let checked = target(store).check_rules(&[Rule::new(
-                    "r",
-                    prefix,
-                    Action::Expire { days },
-                    form,
-                )]);
+                let checked = target(store).check_rules(
+                    &[Rule::new("r", prefix, Action::Expire { days }, form)],
+                    &[],
+                );
                 assert_eq!(
                     checked.is_ok(),
                     is_allowed,

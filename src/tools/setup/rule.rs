@@ -10,8 +10,9 @@
 )]
 
 use aws_sdk_s3::types::{
-    AbortIncompleteMultipartUpload, ExpirationStatus, LifecycleExpiration, LifecycleRule,
-    LifecycleRuleFilter, TransitionStorageClass,
+    AbortIncompleteMultipartUpload, ExpirationStatus, IntelligentTieringConfiguration,
+    IntelligentTieringStatus, LifecycleExpiration, LifecycleRule, LifecycleRuleFilter, Transition,
+    TransitionStorageClass,
 };
 
 /// The XML elements of a rule that the SDK reads and writes.
@@ -51,6 +52,63 @@ pub(crate) struct Loss {
     /// Age of an object at which the action applies. `None` if the action has a date instead, after which it applies at
     /// any age.
     pub(crate) days: Option<i32>,
+}
+
+impl Loss {
+    /// Says what happens to the objects with this prefix, and when.
+    pub(crate) fn describe(&self, prefix: &str) -> String {
+        let objects = if prefix.is_empty() {
+            "in the whole bucket".to_owned()
+        } else {
+            format!("under `{prefix}`")
+        };
+        let when = match self.days {
+            Some(1) => "after 1 day".to_owned(),
+            Some(days) => format!("after {days} days"),
+            None => "from a fixed date".to_owned(),
+        };
+        format!("{} objects {objects} {when}", self.verb)
+    }
+}
+
+/// A setting with which the storage class Intelligent-Tiering archives objects that nobody reads. Without one, that class
+/// keeps all objects readable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ArchiveTier {
+    pub(crate) id: String,
+    pub(crate) prefix: String,
+    /// Days without a read after which an object is archived.
+    pub(crate) days: i32,
+}
+
+impl ArchiveTier {
+    /// The first tier of a configuration; `None` if it is disabled, or only applies to objects with tags.
+    pub(crate) fn of(configuration: &IntelligentTieringConfiguration) -> Option<Self> {
+        let filter = configuration.filter();
+        let and = filter.and_then(|filter| filter.and());
+        let needs_tags = filter.is_some_and(|filter| filter.tag.is_some())
+            || and.is_some_and(|and| !and.tags().is_empty());
+        if configuration.status != IntelligentTieringStatus::Enabled || needs_tags {
+            return None;
+        }
+        let prefix = and
+            .and_then(|and| and.prefix())
+            .or(filter.and_then(|filter| filter.prefix()));
+        Some(Self {
+            id: configuration.id.clone(),
+            prefix: prefix.unwrap_or_default().to_owned(),
+            days: configuration.tierings.iter().map(|tier| tier.days).min()?,
+        })
+    }
+}
+
+/// The prefix of the keys that have both of these prefixes; `None` if no key has.
+pub(crate) fn overlap<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
+    if one.starts_with(other) {
+        Some(one)
+    } else {
+        other.starts_with(one).then_some(other)
+    }
 }
 
 impl Rule {
@@ -142,10 +200,32 @@ impl Rule {
         limits.into_iter().flatten().any(|bytes| bytes > 0)
     }
 
+    /// Whether the rule acts on objects without tags.
+    fn is_active(&self) -> bool {
+        self.0.status == ExpirationStatus::Enabled && !self.needs_tags()
+    }
+
+    /// The action that moves objects without tags to the storage class Intelligent-Tiering, if there is one.
+    pub(crate) fn move_to_intelligent_tiering(&self) -> Option<&Transition> {
+        let class = Some(TransitionStorageClass::IntelligentTiering);
+        let mut transitions = self.0.transitions().iter();
+        transitions.find(|transition| self.is_active() && transition.storage_class == class)
+    }
+
+    /// The prefix of the objects that reach an archive tier because of this rule, and when they do.
+    pub(crate) fn loss_in<'a>(&'a self, tier: &'a ArchiveTier) -> Option<(&'a str, Loss)> {
+        let moved_after = self.move_to_intelligent_tiering()?.days.unwrap_or_default();
+        let loss = Loss {
+            verb: "archives",
+            days: Some(moved_after.saturating_add(tier.days)),
+        };
+        Some((overlap(self.prefix(), &tier.prefix)?, loss))
+    }
+
     /// The first action that makes objects without tags unreadable, if there is one.
     pub(crate) fn first_loss(&self) -> Option<Loss> {
         use TransitionStorageClass::{DeepArchive, Glacier};
-        if self.0.status != ExpirationStatus::Enabled || self.needs_tags() {
+        if !self.is_active() {
             return None;
         }
         // Some stores report 0 days for a rule that only removes delete markers.

@@ -1,0 +1,220 @@
+//! Buckets with versioning, expiration, archive tiers, or a name in the namespace of an account.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use axum::response::IntoResponse as _;
+
+use crate::setup::{run, s3, serve, set_rule, setup};
+use crate::support::fault_proxy::{Fault, FaultProxy};
+use crate::support::s3::{S3, variables};
+use crate::support::s3_server::Ignored;
+use crate::support::server::ServerOptions;
+
+const VERSION_ID: (&str, &str) = ("x-amz-version-id", "3HL4kqtJlcpXroDTDmJ");
+const EXPIRATION: (&str, &str) = (
+    "x-amz-expiration",
+    r#"expiry-date="Sun, 01 Jan 2040 00:00:00 GMT", rule-id="clean-up""#,
+);
+const VERSIONING: &str =
+    "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+
+/// Serves S3 at a new address, and adds a header to each response. Returns the variables for that address.
+async fn with_header(address: &str, header: (&'static str, &'static str)) -> Vec<(String, String)> {
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let address = address.to_owned();
+    let respond = move |head: http::request::Parts, body: bytes::Bytes| async move {
+        let request = client.request(head.method, format!("http://{address}{}", head.uri));
+        let response = request.headers(head.headers).body(body).send().await;
+        ([header], http::Response::from(response.unwrap())).into_response()
+    };
+    variables(&serve(axum::Router::new().fallback(respond)).await)
+}
+
+fn new_server() -> S3 {
+    leat::serve::install_crypto();
+    S3::in_process(Ignored::Nothing)
+}
+
+/// Starts a server and stops it again. Returns its log if it does not start.
+async fn start(options: ServerOptions) -> Result<(), String> {
+    let start = move || {
+        let mut command = options.command();
+        let mut server = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let banner = BufReader::new(server.stdout.as_mut().unwrap())
+            .lines()
+            .next();
+        if banner.is_some() {
+            server.kill().unwrap();
+        }
+        let log = crate::stderr(&server.wait_with_output().unwrap());
+        banner.map(drop).ok_or(log)
+    };
+    tokio::task::spawn_blocking(start).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_store_is_created_in_a_bucket_that_keeps_versions_or_expires_objects() {
+    for (header, reason) in [
+        (VERSION_ID, "put-bucket-versioning --bucket leat"),
+        (EXPIRATION, "the lifecycle rule `clean-up`"),
+    ] {
+        let server = new_server();
+        s3(&server, "PUT", "leat?versioning", VERSIONING).await;
+        let aws = with_header(&server.address, header).await;
+        let as_main = ServerOptions::on("s3://leat/p");
+        let as_express = ServerOptions::on("memory:").flag("--express-store", "s3://leat/p");
+        for options in [as_main, as_express] {
+            let log = start(options.variables(&aws)).await.unwrap_err();
+            assert!(log.contains(reason), "{log}");
+        }
+        // A function would rely on the probe in this record.
+        assert_eq!(s3(&server, "GET", "leat/p/meta/store", "").await.0, 404);
+
+        let ran = setup("memory:", &["--express-store", "s3://leat/p"], &aws).await;
+        let line = ran.step("probe");
+        assert!(line.contains(reason), "{line}");
+        let ran = setup("s3://other", &["--express-store", "s3://leat/p"], &aws).await;
+        assert!(!ran.out.contains("needs the permissions"), "{}", ran.out);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_may_name_versions_unless_it_says_that_it_keeps_them() {
+    let server = new_server();
+    let proxy = FaultProxy::before(&server.address).await;
+    let aws = with_header(&proxy.address, VERSION_ID).await;
+    let options = ServerOptions::on("s3://leat/p").variables(&aws);
+    start(options.clone()).await.unwrap();
+    assert_eq!(proxy.seen("GET", "versioning"), 1);
+    proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(403));
+    start(options).await.unwrap();
+    assert_eq!(proxy.met(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bucket_with_versioning_can_be_read_and_can_hold_a_backup() {
+    let server = new_server();
+    setup("s3://leat/p", &[], &server.variables())
+        .await
+        .ends(0, "the store is set up");
+    s3(&server, "PUT", "leat?versioning", VERSIONING).await;
+    let aws = with_header(&server.address, VERSION_ID).await;
+    let options = ServerOptions::on("s3://leat/p").variables(&aws);
+    let log = start(options.clone()).await.unwrap_err();
+    assert!(log.contains("has versioning"), "{log}");
+
+    start(options.read_only()).await.unwrap();
+    for command in [
+        &["inspect"][..],
+        &["sweep", "--dry-run"],
+        &["backup", "--to", "s3://leat/backup"],
+    ] {
+        let ran = run(&[command, &["--store", "s3://leat/p"]].concat(), &aws).await;
+        assert_eq!(ran.code, Some(0), "{command:?}: {}", ran.log);
+    }
+}
+
+/// Gives the bucket `leat` a rule that moves all objects to Intelligent-Tiering, and an archive tier with these settings.
+async fn set_archive_tier(server: &S3, settings: &str) {
+    let rule = "<Status>Enabled</Status><Filter/>\
+        <Transition><Days>0</Days><StorageClass>INTELLIGENT_TIERING</StorageClass></Transition>";
+    set_rule(server, "leat", rule).await;
+    let tiers = format!(
+        "<ListBucketIntelligentTieringConfigurationsOutput><IntelligentTieringConfiguration><Id>cold</Id>{settings}\
+         <Tiering><Days>90</Days><AccessTier>ARCHIVE_ACCESS</AccessTier></Tiering></IntelligentTieringConfiguration>\
+         </ListBucketIntelligentTieringConfigurationsOutput>"
+    );
+    s3(server, "PUT", "leat?intelligent-tiering", &tiers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn intelligent_tiering_is_refused_if_it_archives_objects_that_streams_need() {
+    let server = new_server();
+    let tag = "<Tag><Key>k</Key><Value>v</Value></Tag>";
+    for (status, filter, is_refused) in [
+        ("Enabled", "", true),
+        ("Enabled", "<Prefix>p/data/400d/</Prefix>", true),
+        ("Enabled", "<Prefix>p/data/32d/</Prefix>", false),
+        ("Enabled", "<Prefix>videos/</Prefix>", false),
+        ("Enabled", tag, false),
+        (
+            "Enabled",
+            &format!("<And><Prefix>p/</Prefix>{tag}</And>"),
+            false,
+        ),
+        ("Disabled", "", false),
+    ] {
+        set_archive_tier(
+            &server,
+            &format!("<Status>{status}</Status><Filter>{filter}</Filter>"),
+        )
+        .await;
+        let ran = setup("s3://leat/p", &["--dry-run"], &server.variables()).await;
+        assert_eq!(ran.code, Some(is_refused.into()), "{filter}: {}", ran.out);
+        let reason = "after 90 days through the Intelligent-Tiering configuration `cold`";
+        assert_eq!(
+            ran.step("lifecycle").contains(reason),
+            is_refused,
+            "{}",
+            ran.out
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_tier_is_refused_for_an_express_store_and_a_backup_too() {
+    let server = new_server();
+    let aws = server.variables();
+    set_archive_tier(&server, "<Status>Enabled</Status>").await;
+    let ran = setup("s3://main", &["--express-store", "s3://leat/p"], &aws).await;
+    assert!(ran.step("express rules").contains("`cold`"), "{}", ran.out);
+    setup("s3://main", &[], &aws)
+        .await
+        .ends(0, "the store is set up");
+    let ran = run(
+        &["backup", "--store", "s3://main", "--to", "s3://leat/backup"],
+        &aws,
+    )
+    .await;
+    assert!(
+        ran.code == Some(1) && ran.log.contains("`cold`"),
+        "{}",
+        ran.log
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_rule_with_intelligent_tiering_needs_the_permission_to_read_its_tiers() {
+    let server = new_server();
+    let proxy = FaultProxy::before(&server.address).await;
+    proxy.inject("GET", "intelligent-tiering", usize::MAX, Fault::Answer(403));
+    let aws = variables(&proxy.address);
+    setup("s3://leat/p", &[], &aws)
+        .await
+        .ends(0, "the store is set up");
+    set_archive_tier(&server, "<Status>Enabled</Status>").await;
+    let ran = setup("s3://leat/p", &[], &aws).await;
+    ran.ends(1, "problems to fix: 1");
+    let line = ran.step("lifecycle");
+    assert!(
+        line.contains("s3:GetIntelligentTieringConfiguration"),
+        "{line}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn setup_creates_a_bucket_in_the_namespace_that_its_name_has() {
+    let server = new_server();
+    for bucket in [
+        "logs-111122223333-us-east-1-an",
+        "logs-111122223333-us-east-1",
+    ] {
+        let ran = setup(&format!("s3://{bucket}/leat"), &[], &server.variables()).await;
+        ran.ends(0, "changes made: 4");
+    }
+}
