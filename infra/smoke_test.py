@@ -1,17 +1,42 @@
-"""Tests that `infra/smoke` notices a gateway that mishandles empty responses. `infra/package check` runs this."""
+"""Tests that `infra/smoke` notices a gateway that mishandles bodies. `infra/package check` runs this."""
 
 import gzip
+import json
 import threading
 import unittest
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import pairwise
 from urllib.parse import urlsplit
 
 from smoke_checks.client import Client, Failure, Target
-from smoke_checks.gateway import GatewayProbes
+from smoke_checks.gateway import GatewayLimit, GatewayProbes
 
 EMPTY_RESPONSES = ["204", "empty read with gzip", "202"]
+
+
+@contextmanager
+def probes_of(
+    respond: Callable[[BaseHTTPRequestHandler], None], on_connection: Callable[[], None] = lambda: None
+) -> Iterator[GatewayProbes]:
+    class Connection(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        do_GET = do_POST = do_PUT = do_DELETE = lambda request: respond(request)
+
+        def handle(self) -> None:
+            on_connection()
+            super().handle()
+
+    with HTTPServer(("127.0.0.1", 0), Connection) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        client = Client(Target(urlsplit(f"http://127.0.0.1:{server.server_port}"), "", ""), "smoke-test")
+        try:
+            yield GatewayProbes(client, "smoke-test")
+        finally:
+            client.connection.close()
+            server.shutdown()
 
 
 @dataclass
@@ -46,24 +71,8 @@ class Gateway:
         request.wfile.write(body)
 
     def probe(self) -> str:
-        gateway = self
-
-        class Connection(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-            do_GET = do_POST = do_PUT = do_DELETE = lambda request: gateway.respond(request)
-
-            def handle(self) -> None:
-                gateway.connections.append([])
-                super().handle()
-
-        with HTTPServer(("127.0.0.1", 0), Connection) as server:
-            threading.Thread(target=server.serve_forever, args=[0.01]).start()
-            client = Client(Target(urlsplit(f"http://127.0.0.1:{server.server_port}"), "", ""), "smoke-test")
-            try:
-                return GatewayProbes(client, "smoke-test").empty_responses()
-            finally:
-                client.connection.close()
-                server.shutdown()
+        with probes_of(self.respond, lambda: self.connections.append([])) as probes:
+            return probes.empty_responses()
 
 
 class EmptyResponses(unittest.TestCase):
@@ -99,6 +108,41 @@ class EmptyResponses(unittest.TestCase):
         ]:
             with self.subTest(gateway), self.assertRaisesRegex(Failure, "^expected an empty read"):
                 gateway.probe()
+
+
+@dataclass
+class Appends:
+    """Responds to each append with this status and message, and to each read with this record."""
+
+    status: int
+    message: str = ""
+    stored: str = ""
+
+    def respond(self, request: BaseHTTPRequestHandler) -> None:
+        request.rfile.read(int(request.headers.get("content-length", 0)))
+        body = json.dumps({"message": self.message, "records": [{"body": self.stored}]}).encode()
+        request.send_response_only({"PUT": 201, "POST": self.status, "GET": 200}[request.command])
+        request.send_header("content-length", str(len(body)))
+        request.end_headers()
+        request.wfile.write(body)
+
+
+class RequestBodies(unittest.TestCase):
+    def test_latin_1_must_be_refused(self) -> None:
+        with probes_of(Appends(400, "invalid unicode").respond) as probes:
+            self.assertEqual(probes.latin_1(), "is refused as invalid JSON")
+        with probes_of(Appends(400, "the gateway has replaced bytes").respond) as probes:
+            self.assertEqual(probes.latin_1(), "is changed by the gateway, and refused by Leat")
+        with probes_of(Appends(200).respond) as probes:
+            self.assertRaisesRegex(GatewayLimit, "Leat cannot notice it", probes.latin_1)
+
+    def test_a_compressed_request_may_be_refused_but_not_changed(self) -> None:
+        with probes_of(Appends(200, stored="Köln").respond) as probes:
+            self.assertEqual(probes.compressed_request(), "arrive unchanged")
+        with probes_of(Appends(400).respond) as probes:
+            self.assertRegex(probes.compressed_request(), "^get 400 .* must not compress")
+        with probes_of(Appends(200, stored="K?ln").respond) as probes:
+            self.assertRaisesRegex(Failure, "^expected the record Köln", probes.compressed_request)
 
 
 if __name__ == "__main__":

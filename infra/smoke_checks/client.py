@@ -48,6 +48,15 @@ class Target:
     is_function_url: bool = False
 
 
+@dataclass(frozen=True)
+class RawBody:
+    """A request body that is sent as it is, instead of being encoded as JSON."""
+
+    data: bytes
+    # The value of `content-encoding`. It is empty if the data is not compressed.
+    coding: str = ""
+
+
 class Client:
     """One connection, which stays open between requests."""
 
@@ -65,9 +74,16 @@ class Client:
         self, method: str, path: str, status: int, body: object = None, accept: str = "*/*", coding: str = "identity"
     ) -> bytes:
         path = f"{self.url.path.rstrip('/')}/v1{path}"
-        data = None if body is None else json.dumps(body).encode()
+        headers = self.headers | {"accept": accept, "accept-encoding": coding}
+        data: bytes | None
+        if isinstance(body, RawBody):
+            data = body.data
+            if body.coding:
+                headers["content-encoding"] = body.coding
+        else:
+            data = None if body is None else json.dumps(body).encode()
         try:
-            self.connection.request(method, path, data, self.headers | {"accept": accept, "accept-encoding": coding})
+            self.connection.request(method, path, data, headers)
             response = self.connection.getresponse()
             answer = response.read()
         except (OSError, http.client.HTTPException) as error:

@@ -1,8 +1,9 @@
-"""Probes of the gateway, which can change names, parameters and responses."""
+"""Probes of the gateway, which can change names, parameters, request bodies and responses."""
 
 from __future__ import annotations
 
 import gzip
+import json
 import re
 import threading
 import time
@@ -11,9 +12,11 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from urllib.parse import quote
 
-from smoke_checks.client import RECORDS, Client, Failure, UnexpectedStatus, check, tally
+from smoke_checks.client import RECORDS, Client, Failure, RawBody, UnexpectedStatus, check, tally
 
 BURST_APPENDS = 32
+TEXT = "Köln"
+APPEND_OF_TEXT = json.dumps({"records": [{"body": TEXT}]}, ensure_ascii=False)
 GATEWAYS_PAGE = "docs/deploy-aws.md#choose-a-gateway"
 
 
@@ -33,6 +36,8 @@ class GatewayProbes:
         probes = {
             "Names with `%2F`, `+` and dot segments": self.names,
             "Repeated parameters": self.repeated_parameters,
+            "Text in Latin-1": self.latin_1,
+            "Compressed requests": self.compressed_request,
             "Empty responses": self.empty_responses,
         }
         # A new account would throttle the burst on a classic function.
@@ -85,6 +90,38 @@ class GatewayProbes:
         self.client.call("POST", "/streams/tagged/events", 200, {"events": events})
         found = self.client.call("GET", "/streams/tagged/events?tag=a&tag=b", 200)["events"]
         check([event["tags"] for event in found] == [["a", "b"]], "the event with both tags", found)
+        return "arrive unchanged"
+
+    def latin_1(self) -> str:
+        """JSON must be UTF-8. So this append only succeeds if the gateway changes it unnoticed."""
+        self.client.call("PUT", "/streams/latin-1", 201, {})
+        try:
+            refusal = self.client.send(
+                "POST", "/streams/latin-1/records", 400, RawBody(APPEND_OF_TEXT.encode("latin-1"))
+            )
+        except UnexpectedStatus as failure:
+            if failure.status != 200:
+                raise
+            raise GatewayLimit(
+                "the gateway changes bytes that are not UTF-8, and Leat cannot notice it. Send such bytes as "
+                f"`application/octet-stream`. See {GATEWAYS_PAGE}"
+            ) from None
+        return (
+            "is changed by the gateway, and refused by Leat" if b"gateway" in refusal else "is refused as invalid JSON"
+        )
+
+    def compressed_request(self) -> str:
+        """A gateway can take the body for text, because its content type is JSON."""
+        path = "/streams/compressed/records"
+        self.client.call("PUT", "/streams/compressed", 201, {})
+        try:
+            self.client.call("POST", path, 200, RawBody(gzip.compress(APPEND_OF_TEXT.encode()), "gzip"))
+        except UnexpectedStatus as failure:
+            if failure.status not in (400, 415):
+                raise
+            return f"get {failure.status} if they are JSON, so clients must not compress that"
+        stored = [record["body"] for record in self.client.call("GET", f"{path}?seq_num=0", 200)["records"]]
+        check(stored == [TEXT], f"the record {TEXT}", stored)
         return "arrive unchanged"
 
     def empty_responses(self) -> str:

@@ -174,8 +174,8 @@ impl Event {
     fn parse(json: &[u8], context: &Context) -> Result<Self, MalformedRequest> {
         if context.http.is_some() {
             let mut event: ApiGatewayV2httpRequest = deserialize(json)?;
-            let body = decode(event.body.take(), event.is_base64_encoded);
             let headers = event.headers.clone();
+            let body = decode(event.body.take(), event.is_base64_encoded, &headers);
             let raw_query = event.raw_query_string.take();
             Ok(Self {
                 head: LambdaRequest::ApiGatewayV2(event),
@@ -185,8 +185,8 @@ impl Event {
             })
         } else if context.elb.is_some() {
             let mut event: AlbTargetGroupRequest = deserialize(json)?;
-            let body = decode(event.body.take(), event.is_base64_encoded);
             let headers = merge(&mut event.headers, &event.multi_value_headers);
+            let body = decode(event.body.take(), event.is_base64_encoded, &headers);
             // Keep the parameters percent-encoded, because decoding would replace invalid UTF-8.
             let all = std::mem::take(&mut event.multi_value_query_string_parameters);
             let last = std::mem::take(&mut event.query_string_parameters);
@@ -202,8 +202,8 @@ impl Event {
             })
         } else {
             let mut event: ApiGatewayProxyRequest = deserialize(json)?;
-            let body = decode(event.body.take(), event.is_base64_encoded);
             let headers = merge(&mut event.headers, &event.multi_value_headers);
+            let body = decode(event.body.take(), event.is_base64_encoded, &headers);
             Ok(Self {
                 head: LambdaRequest::ApiGatewayV1(event),
                 headers,
@@ -266,19 +266,45 @@ fn deserialize<T: DeserializeOwned>(json: &[u8]) -> Result<T, MalformedRequest> 
     )
 }
 
-fn decode(body: Option<String>, is_base64: bool) -> Result<Bytes, MalformedRequest> {
+fn decode(
+    body: Option<String>,
+    is_base64: bool,
+    headers: &HeaderMap,
+) -> Result<Bytes, MalformedRequest> {
     let text = body.unwrap_or_default();
-    let bytes = if is_base64 {
-        BASE64_STANDARD.decode(text)
-    } else {
-        Ok(text.into_bytes())
-    };
+    if !is_base64 {
+        check_unaltered(&text, headers)?;
+        return Ok(text.into());
+    }
     let invalid = |error| {
         MalformedRequest::Body(format!(
             "the gateway sent a body with invalid base64: {error}"
         ))
     };
-    bytes.map(Bytes::from).map_err(invalid)
+    BASE64_STANDARD
+        .decode(text)
+        .map(Bytes::from)
+        .map_err(invalid)
+}
+
+/// Fails if the gateway has replaced bytes of a body. It passes text as a JSON string, which can only hold UTF-8.
+///
+/// A client can send U+FFFD itself, and a gateway can change the length by decompressing. So only both together count.
+fn check_unaltered(text: &str, headers: &HeaderMap) -> Result<(), MalformedRequest> {
+    let sent = headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    match sent {
+        Some(sent) if sent != text.len() && text.contains(char::REPLACEMENT_CHARACTER) => {
+            Err(MalformedRequest::Body(format!(
+                "the gateway has replaced bytes of the body that are not UTF-8, so {} bytes have arrived instead of \
+                 {sent}: send text as uncompressed UTF-8 with whole characters, and other bytes with a binary content \
+                 type such as `application/octet-stream`",
+                text.len()
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Completes the map that has the last value of each header, because `lambda_http` prefers it. Returns the result.

@@ -164,3 +164,20 @@ async fn a_catch_up_read_fills_the_response_of_every_gateway() {
         assert!(body == content[..messages * MESSAGE_BYTES], "{gateway:?}");
     }
 }
+
+#[tokio::test]
+async fn text_whose_bytes_a_gateway_has_replaced_is_not_stored() {
+    let function = function().await;
+    for gateway in GATEWAYS {
+        // The four bytes of `Köln` in Latin-1, as they arrive in a JSON string.
+        let altered = Call::new("POST", &path(gateway)).body("text/plain", "K\u{fffd}ln");
+        let refusal = function
+            .call(gateway, altered.header("content-length", "4"))
+            .await
+            .is(400)
+            .text();
+        assert!(refusal.contains("application/octet-stream"), "{refusal}");
+        let read = Call::new("GET", &format!("{}?offset=-1", path(gateway)));
+        assert_eq!(function.call(gateway, read).await.is(200).text(), "one");
+    }
+}

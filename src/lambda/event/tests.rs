@@ -270,6 +270,35 @@ fn bodies_arrive_unchanged() {
 }
 
 #[test]
+fn text_is_refused_only_if_it_has_a_replacement_character_and_another_length() {
+    for (body, sent_bytes, is_altered) in [
+        ("K\u{fffd}ln", Some("4"), true),
+        ("K\u{fffd}ln", Some("6"), false),
+        ("K\u{fffd}ln", None, false),
+        ("Köln", Some("4"), false),
+    ] {
+        for mut event in [
+            v2(URL, "/", ""),
+            v2(API, "/", ""),
+            rest("/", "/prod/", "prod"),
+            balancer("/"),
+        ] {
+            event["body"] = body.into();
+            if let Some(sent_bytes) = sent_bytes {
+                event["headers"]["content-length"] = sent_bytes.into();
+            }
+            match parse(event).request {
+                Ok(request) => assert!(!is_altered && request.body() == body.as_bytes(), "{body}"),
+                Err(error) => assert!(
+                    is_altered && matches!(error, MalformedRequest::Body(_)),
+                    "{error:?}"
+                ),
+            }
+        }
+    }
+}
+
+#[test]
 fn invalid_requests_are_reported_by_part() {
     let with = |change: &dyn Fn(&mut Value)| {
         let mut event = v2(URL, "/v1/basins", "");

@@ -86,6 +86,8 @@ class Leat(Stack):
         assert ran.returncode == 0, ran
         assert len(re.findall(r"^\| [a-z, ]+(\| +[0-9.]+ ){5}\|$", ran.stdout, re.MULTILINE)) == 8, ran.stdout
         assert ran.stdout.count("| arrive") == 3 and "appends at once" not in ran.stdout, ran.stdout
+        # The emulator passes all JSON as a string, also if it is compressed.
+        assert "is changed by the gateway, and refused by Leat" in ran.stdout and "| get 400" in ran.stdout, ran.stdout
         assert "--sweep-and-backup" in unchecked(ran)["the sweeper, backup, delivery and alarms on AWS"], ran.stdout
         self.assert_has_no_smoke_basin()
 
@@ -484,13 +486,15 @@ def http_api() -> None:
     # An ordinary bucket stands in for the directory bucket, so it needs other permissions.
     s3 = aws.client("s3", zurich.region)
     s3.create_bucket(Bucket="fast", CreateBucketConfiguration={"LocationConstraint": zurich.region})
-    # The versions still show the express stream after its deletion.
-    s3.put_bucket_versioning(Bucket="fast", VersioningConfiguration={"Status": "Enabled"})
     template = load()
     statements = template["Resources"]["StorePolicy"]["Properties"]["PolicyDocument"]["Statement"]
     statements.append({"Effect": "Allow", "Action": "s3:*", "Resource": ["arn:aws:s3:::fast", "arn:aws:s3:::fast/*"]})
     zurich.deploy(template, {"Gateway": "http-api", "ExistingExpressBucket": "fast"})
     assert "HttpApi" in zurich.resources() and "ApiUrl" not in zurich.resources()
+    # The versions still show the express stream after its deletion. Only the first start probes the bucket, and would
+    # refuse them.
+    zurich.call("GET", "/basins")
+    s3.put_bucket_versioning(Bucket="fast", VersioningConfiguration={"Status": "Enabled"})
     ran = smoke_stack("zurich", "--region", zurich.region)
     assert ran.returncode == 0 and "10 records are stored" in findings(ran)["append to an express stream"], ran
     assert len(s3.list_object_versions(Bucket="fast", Prefix="leat/express/manifest/").get("Versions", [])) > 10
