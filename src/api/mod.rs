@@ -62,6 +62,7 @@ pub(crate) use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::Access;
 pub use crate::api::http::security::auth::Auth;
 pub(crate) use crate::api::http::security::auth::{Renewal, is_read};
+pub(crate) use crate::api::http::security::browser::TrustedProxy;
 pub use crate::api::http::security::browser::{Allowed, BrowserAccess};
 use crate::api::http::security::namespace::NAMESPACE;
 pub use crate::api::http::security::root_token::RootToken;

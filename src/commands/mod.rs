@@ -21,6 +21,7 @@ mod web_function;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::{io::Write, process::ExitCode, time::Duration};
 
+use crate::api::TrustedProxy;
 use crate::commands::output::{Stdout, fail, usage};
 use crate::config::stores::BoxError;
 use crate::config::subscriptions::SubscriptionConfig;
@@ -101,10 +102,11 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     }
     let stores = &config.stores;
     let subscriptions = config.subscriptions;
+    let proxy = config.proxy;
     match config.command {
         Command::Role(role) => {
             let serves_clients = matches!(*role, Role::Serve(_) | Role::Lambda(_));
-            let run = Box::pin(run_role(*role, stores, subscriptions, traces));
+            let run = Box::pin(run_role(*role, stores, subscriptions, proxy, traces));
             if serves_clients {
                 run.await
             } else {
@@ -113,7 +115,15 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
         }
         Command::ReadOnlyServer(serve) => {
             let process = Process::ReadOnlyServer;
-            Box::pin(server::run(*serve, process, stores, Vec::new(), traces)).await
+            Box::pin(server::run(
+                *serve,
+                process,
+                stores,
+                Vec::new(),
+                proxy,
+                traces,
+            ))
+            .await
         }
         Command::Tool(tool) => {
             Priority::Background
@@ -130,13 +140,22 @@ async fn run_role(
     role: Role,
     stores: &Stores,
     subscriptions: SubscriptionConfig,
+    proxy: Option<TrustedProxy>,
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     match role {
         Role::Serve(serve) => {
             let sweep_interval = serve.sweep_interval;
             let process = Process::Server { sweep_interval };
-            server::run(serve, process, stores, subscriptions.receivers, traces).await
+            server::run(
+                serve,
+                process,
+                stores,
+                subscriptions.receivers,
+                proxy,
+                traces,
+            )
+            .await
         }
         Role::Lambda(lambda) => {
             Box::pin(function::run(lambda, stores, subscriptions, traces)).await

@@ -9,7 +9,9 @@ use std::{net::SocketAddr, process::ExitCode, time::Duration};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::task::JoinHandle;
 
-use crate::api::{self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, HintClient, Loopback};
+use crate::api::{
+    self, Allowed, ApiOptions, Auth, BrowserAccess, Forwarder, HintClient, Loopback, TrustedProxy,
+};
 use crate::commands::output::fail;
 use crate::commands::place;
 use crate::commands::signals::Signals;
@@ -32,6 +34,7 @@ pub(super) async fn run(
     process: Process,
     stores: &Stores,
     receivers: Vec<String>,
+    proxy: Option<TrustedProxy>,
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     let mut limits = serve::Limits::of_process();
@@ -116,7 +119,10 @@ pub(super) async fn run(
         forwarder,
         ..leat.api_options()
     };
-    let app = api::router(service.clone(), options);
+    let mut app = api::router(service.clone(), options);
+    if let Some(proxy) = proxy {
+        app = proxy.mark_requests(app);
+    }
     let url = format!("{scheme}://{own_address}");
     let data = stores::describe(stores, opened.is_new());
     // The warnings of the start belong before the banner.

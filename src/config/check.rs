@@ -7,8 +7,9 @@
 use std::path::{Path, PathBuf};
 use std::{fmt::Display, ops::RangeInclusive, str::FromStr, time::Duration};
 
-use crate::api::{Allowed, RootToken};
+use crate::api::{Allowed, RootToken, TrustedProxy};
 use crate::config::args::{CommonArgs, ReportArgs, ServiceArgs};
+use crate::config::environment::misspelled_store_variable;
 use crate::config::root_token::AuthConfig;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
 use crate::engine::JournalOptions;
@@ -66,6 +67,8 @@ pub(crate) struct Checker<'a> {
     /// another field.
     pub(super) webhook_hosts: Option<String>,
     pub(super) subscription_queues: Option<String>,
+    /// Whether `--auth none` is set, which [`AuthConfig::Open`] does not tell.
+    pub(super) proxy: Option<TrustedProxy>,
 }
 
 impl<'a> Checker<'a> {
@@ -76,6 +79,7 @@ impl<'a> Checker<'a> {
             problems: Vec::new(),
             webhook_hosts: None,
             subscription_queues: None,
+            proxy: None,
         }
     }
 
@@ -97,6 +101,15 @@ impl<'a> Checker<'a> {
 
     /// Settings of all roles.
     pub(crate) fn common(&mut self, args: CommonArgs) -> (Stores, LogConfig) {
+        if args.store.is_none()
+            && let Some(name) = misspelled_store_variable()
+        {
+            self.problem(format!(
+                "{} is set, but LEAT_STORE is not, so Leat would use the folder {STORE_FOLDER_DEFAULT}: rename the \
+                 variable to LEAT_STORE, or set --store",
+                name.escape_debug()
+            ));
+        }
         let main = args.store.as_deref().unwrap_or(STORE_FOLDER_DEFAULT);
         let names = [
             "--store (LEAT_STORE)",
@@ -236,7 +249,7 @@ impl<'a> Checker<'a> {
     ) -> AuthConfig {
         match (mode, token) {
             (None | Some("" | "token"), Some(token)) => return token,
-            (Some("none"), None) => return AuthConfig::Open,
+            (Some("none"), None) => self.proxy = Some(TrustedProxy),
             (Some("none"), Some(_)) => {
                 self.problem(
                     "--auth (LEAT_AUTH) is `none`, but a root token is set: remove one of the two settings",

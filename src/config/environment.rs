@@ -2,7 +2,8 @@
 //!
 //! All are hard to see. A trailing newline changes a secret or a path, and Docker Compose passes a variable that is not
 //! set as an empty one. So the program re-executes itself without either.
-//! A misspelled variable silently leaves a default in effect, so it gets a warning.
+//! A misspelled variable silently leaves a default in effect, so it gets a warning. If that default is the local folder
+//! in place of a bucket, it is an error.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt as _;
@@ -124,9 +125,36 @@ fn trimmed(value: &OsStr) -> Result<OsString, String> {
     Ok(text.trim_end_matches(['\r', '\n']).into())
 }
 
-/// One line for each variable whose name is almost that of a setting. Other names with `LEAT_` are no mistake: clients have
-/// `LEAT_BASIN`, and Kubernetes sets `LEAT_PORT` for a service with the name `leat`.
+/// One line for each variable whose name is almost that of a setting.
 pub(crate) fn misspelled_variables() -> Vec<String> {
+    let describe = |Misspelling { name, setting }| {
+        format!(
+            "the variable {} is ignored: did you mean {setting}?",
+            name.escape_debug()
+        )
+    };
+    misspellings().into_iter().map(describe).collect()
+}
+
+/// The name of a variable that was probably meant to be `LEAT_STORE`.
+pub(crate) fn misspelled_store_variable() -> Option<String> {
+    // Kubernetes sets `LEAT_STORE_SERVICE_HOST` and `LEAT_STORE_PORT` for a service with the name `leat-store`.
+    let is_of_kubernetes = |name: &str| name.contains("_SERVICE_") || name.contains("_PORT");
+    misspellings()
+        .into_iter()
+        .find(|found| found.setting == "LEAT_STORE" && !is_of_kubernetes(&found.name))
+        .map(|found| found.name)
+}
+
+/// A variable whose name is almost that of a setting.
+struct Misspelling {
+    name: String,
+    setting: String,
+}
+
+/// Finds the misspelled variables of this process. Other names with `LEAT_` are no mistake: clients have `LEAT_BASIN`, and
+/// Kubernetes sets `LEAT_PORT` for a service with the name `leat`.
+fn misspellings() -> Vec<Misspelling> {
     let command = CommandLine::command();
     let flags = command
         .get_subcommands()
@@ -136,7 +164,7 @@ pub(crate) fn misspelled_variables() -> Vec<String> {
         .chain(WITHOUT_FLAG)
         .collect();
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let describe = |name: String| {
+    let correct = |name: String| {
         let extends = |long: &str, short: &str| {
             long.strip_prefix(short)
                 .is_some_and(|rest| rest.starts_with('_'))
@@ -150,13 +178,11 @@ pub(crate) fn misspelled_variables() -> Vec<String> {
                 .filter(has_other_words)
                 .min_by_key(|known| known.len().abs_diff(name.len()))
         })?;
-        Some(format!(
-            "the variable {} is ignored: did you mean {right}?",
-            name.escape_debug()
-        ))
+        let setting = right.to_owned();
+        Some(Misspelling { name, setting })
     };
     names
         .filter(|name| !known.contains(&name.as_str()))
-        .filter_map(describe)
+        .filter_map(correct)
         .collect()
 }

@@ -23,7 +23,7 @@ pub(crate) mod subscriptions;
 pub(crate) mod tools;
 pub(crate) mod web_function;
 
-use crate::api::Allowed;
+use crate::api::{Allowed, TrustedProxy};
 use crate::config::args::{
     CommonArgs, InspectArgs, LambdaArgs, RecoverArgs, ServeArgs, SetupArgs, SweepArgs,
 };
@@ -266,6 +266,8 @@ pub(crate) struct Invocation {
     pub(crate) stores: Stores,
     pub(crate) log: LogConfig,
     pub(crate) subscriptions: SubscriptionConfig,
+    /// Set if a server has `--auth none`.
+    pub(crate) proxy: Option<TrustedProxy>,
 }
 
 /// What the program does.
@@ -350,7 +352,10 @@ impl Invocation {
             RoleArgs::Lambda(args) => lambda(checker, args),
             RoleArgs::Setup(args) => setup(checker, args),
             RoleArgs::Health(args) => {
-                let (stores, log) = checker.common(variables_only()?);
+                let mut common: CommonArgs = variables_only()?;
+                // This command opens no store, and does not know the flags of the server.
+                common.store.get_or_insert_with(|| "memory:".to_owned());
+                let (stores, log) = checker.common(common);
                 let role = Role::Health(checker.address("--listen", args.listen));
                 Config { role, stores, log }
             }
@@ -368,6 +373,7 @@ impl Invocation {
             stores,
             log,
             subscriptions: SubscriptionConfig::check(checker, lookup),
+            proxy: checker.proxy,
         })
     }
 
@@ -389,6 +395,7 @@ impl Invocation {
                 otlp_endpoint: None,
             },
             subscriptions: SubscriptionConfig::default(),
+            proxy: None,
         }
     }
 
@@ -404,6 +411,7 @@ impl Invocation {
             stores,
             log,
             subscriptions: SubscriptionConfig::default(),
+            proxy: None,
         }
     }
 }
@@ -472,6 +480,7 @@ fn read_only_server(checker: &mut Checker<'_>, args: ServeArgs) -> Invocation {
         stores,
         log,
         subscriptions: SubscriptionConfig::default(),
+        proxy: checker.proxy,
     }
 }
 
@@ -541,6 +550,7 @@ fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Invocation {
         stores,
         log,
         subscriptions: SubscriptionConfig::default(),
+        proxy: None,
     }
 }
 

@@ -75,5 +75,6 @@ pub(super) fn check(
         stores,
         log,
         subscriptions: SubscriptionConfig::check(checker, lookup),
+        proxy: None,
     }
 }

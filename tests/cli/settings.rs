@@ -186,6 +186,55 @@ fn an_empty_variable_never_turns_off_authentication_or_tls_or_selects_another_st
 }
 
 #[test]
+fn a_misspelled_store_variable_does_not_select_the_local_folder() {
+    let run = |line: &str, name: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = server::leat();
+        command
+            .args(line.split(' '))
+            .env(name, "hush")
+            .current_dir(&folder);
+        let output = command.output().unwrap();
+        (output, folder.path().join("leat-data").exists())
+    };
+    for (line, name) in [
+        ("setup", "LEAT_STORE_URL"),
+        ("setup", "leat_store"),
+        ("import demo-basin", "LEAT_STOR"),
+        // The invalid flag ends the process, even if the variable is accepted.
+        ("serve --journal=invalid", "LEAT_STORE_BUCKET"),
+    ] {
+        let (output, has_folder) = run(line, name);
+        let log = stderr(&output);
+        assert_eq!(
+            (output.status.code(), has_folder),
+            (Some(2), false),
+            "{log}"
+        );
+        assert!(
+            log.contains(&format!("error: {name} is set, but LEAT_STORE is not"))
+                && !log.contains("hush"),
+            "{log}"
+        );
+    }
+    for (line, name) in [
+        ("setup --store ./leat-data", "LEAT_STORE_URL"),
+        ("setup", "LEAT_STORE_SERVICE_HOST"),
+        ("setup", "LEAT_STORE_PORT_9000_TCP"),
+        ("setup", "LEAT_LOG_LEVEL"),
+    ] {
+        let (output, has_folder) = run(line, name);
+        assert!(output.status.success() && has_folder, "{}", stderr(&output));
+    }
+    let server = ServerOptions::on("memory:").start();
+    let (output, _) = run(
+        &format!("health --listen {}", server.address),
+        "LEAT_STORE_URL",
+    );
+    assert!(output.status.success(), "{}", stderr(&output));
+}
+
+#[test]
 fn a_misspelled_variable_causes_a_warning_with_the_right_name() {
     let log = |name, store| {
         stderr(&leat(

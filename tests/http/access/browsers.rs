@@ -1,4 +1,4 @@
-//! Protection of the server from web pages: host names, origins and stored scripts.
+//! Protection of the server from web pages and proxies: host names, origins and stored scripts.
 
 use std::net::SocketAddr;
 
@@ -127,6 +127,48 @@ async fn a_server_without_a_token_refuses_requests_for_other_hosts() {
         );
         assert_eq!(raw_status(&answer), status, "{head}: {answer}");
     }
+}
+
+#[test]
+fn a_proxy_cannot_publish_a_server_unless_its_operator_has_chosen_that() {
+    let status = |address: &str, headers: &str| {
+        let request = format!(
+            "GET /health HTTP/1.1\r\nhost: {address}\r\n{headers}\r\nconnection: close\r\n\r\n"
+        );
+        raw_status(&raw(address, request.as_bytes()))
+    };
+    let options = ServerOptions::on("memory:");
+    let by_default = options.clone().flag("--host", "leat.test").start();
+    let token = [("LEAT_ROOT_TOKEN".to_owned(), "0123456789abcdef".to_owned())];
+    let with_token = options.clone().variables(&token).start();
+    let open = options.flag("--auth", "none").start();
+    for (headers, expected) in [
+        ("x-forwarded-host: events.example.com", 421),
+        ("x-forwarded-host: localhost, events.example.com", 421),
+        (
+            "x-forwarded-host: localhost\r\nx-forwarded-host: events.example.com",
+            421,
+        ),
+        ("x-forwarded-host: événements.example.com", 421),
+        (
+            "forwarded: for=192.0.2.1;Host=\"events.example.com:443\"",
+            421,
+        ),
+        (
+            "forwarded: host=localhost, for=é; host=events.example.com",
+            421,
+        ),
+        ("x-forwarded-host: localhost:3000, leat.test", 200),
+        (
+            "forwarded: for=192.0.2.1;host=\"[::1]:3000\";proto=http",
+            200,
+        ),
+    ] {
+        assert_eq!(status(&by_default.address, headers), expected, "{headers}");
+        assert_eq!(status(&with_token.address, headers), 200, "{headers}");
+        assert_eq!(status(&open.address, headers), 200, "{headers}");
+    }
+    assert_eq!(status(&open.address, "host: evil.example"), 421);
 }
 
 /// Browsers send such a `POST` without asking first.

@@ -299,7 +299,8 @@ async fn the_redirect_to_a_snapshot_keeps_the_link() {
 
 #[tokio::test]
 async fn addresses_are_those_that_the_client_of_a_proxy_uses() {
-    let client = Client::bare();
+    let server = ServerOptions::on("memory:").flag("--auth", "none").start();
+    let client = Client::on(&server, "some-basin");
     for (headers, address) in [
         (
             &[

@@ -1,12 +1,15 @@
-//! Protection of servers without a token from web pages that their users open.
+//! Protection of servers without a token from web pages that their users open, and from proxies that publish them.
 //!
 //! A browser sends requests of any page to any address, also to a server on the user's machine. It says from which page
 //! they come (`origin`). A page can also let its own name resolve to the address of the server, so that the two have the
 //! same origin (DNS rebinding). Then `host` contains that name.
+//!
+//! A proxy on the same machine lets the whole network reach a loopback address, and often replaces `host` by that address.
+//! So the names in `x-forwarded-host` and `forwarded` are checked, too, unless the operator has set `--auth none`.
 
 use std::net::IpAddr;
 
-use axum::extract::Request;
+use axum::{Extension, Router, extract::Request};
 use http::{HeaderMap, HeaderValue, Method, header, uri::Authority};
 
 use crate::api::http::error::{Code, HttpError};
@@ -29,6 +32,18 @@ pub struct BrowserAccess {
     pub hosts: Allowed,
     /// Origins of web pages, such as `https://example.com`.
     pub origins: Allowed,
+}
+
+/// Extension of the requests to a server with `--auth none`. Its operator may rely on a proxy to authenticate clients, so
+/// the forwarded host is not checked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TrustedProxy;
+
+impl TrustedProxy {
+    /// Adds this extension to all requests of a router.
+    pub(crate) fn mark_requests(self, router: Router) -> Router {
+        router.layer(Extension(self))
+    }
 }
 
 impl BrowserAccess {
@@ -79,6 +94,13 @@ pub(crate) fn check_names(access: &BrowserAccess, request: &Request) -> Result<(
     if let Some(other) = names().find(|name| !access.allows_host(name)) {
         return Err(wrong_host(host_of(other)));
     }
+    if access.hosts != Allowed::All
+        && request.extensions().get::<TrustedProxy>().is_none()
+        && let Some(other) =
+            forwarded_hosts(request.headers()).find(|name| !access.allows_host(name))
+    {
+        return Err(wrong_forwarded_host(host_of(other)));
+    }
     if let Some(origin) = request.headers().get(header::ORIGIN)
         && request.method() != Method::OPTIONS
         && !access.allows_origin(origin)
@@ -87,6 +109,35 @@ pub(crate) fn check_names(access: &BrowserAccess, request: &Request) -> Result<(
         return Err(wrong_origin(&String::from_utf8_lossy(origin.as_bytes())));
     }
     Ok(())
+}
+
+/// All hosts for which proxies have forwarded a request. The first one is not enough, because the client can send it.
+fn forwarded_hosts(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lines = |name: &'static str| {
+        headers
+            .get_all(name)
+            .into_iter()
+            .map(|line| line.to_str().ok())
+    };
+    // A line that is not text counts as an empty host, which is never allowed.
+    let listed = lines("x-forwarded-host").flat_map(|line| line.unwrap_or_default().split(','));
+    let named = lines("forwarded")
+        .flat_map(|line| line.unwrap_or("host=").split([',', ';']))
+        .filter_map(|pair| pair.split_once('='))
+        .filter(|(name, _)| name.trim().eq_ignore_ascii_case("host"))
+        .map(|(_, host)| host);
+    listed
+        .chain(named)
+        .map(|host| host.trim().trim_matches('"'))
+}
+
+fn wrong_forwarded_host(host: &str) -> HttpError {
+    let host = echo(host);
+    let why = format!(
+        "this server has no root token and accepts requests for `localhost` only, but a proxy has forwarded this one for \
+         `{host}`; start it with a root token, or with `--auth none` if the proxy authenticates all clients"
+    );
+    HttpError::new(Code::MisdirectedRequest, why)
 }
 
 fn wrong_host(host: &str) -> HttpError {
