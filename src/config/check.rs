@@ -9,7 +9,6 @@ use std::{fmt::Display, ops::RangeInclusive, str::FromStr, time::Duration};
 
 use crate::api::{Allowed, RootToken, TrustedProxy};
 use crate::config::args::{CommonArgs, ReportArgs, ServiceArgs};
-use crate::config::environment::misspelled_store_variable;
 use crate::config::root_token::AuthConfig;
 use crate::config::{ExpressStore, LogConfig, Lookup, Responses, ServiceConfig, Stores, TlsFiles};
 use crate::engine::JournalOptions;
@@ -20,7 +19,7 @@ use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::{config::StorageClass, error::Invalid, limits::LOCATION_BYTES_MAX};
 use crate::{engine, service};
 
-const STORE_FOLDER_DEFAULT: &str = "./leat-data";
+pub(super) const STORE_FOLDER_DEFAULT: &str = "./leat-data";
 
 const FLUSH_MS: RangeInclusive<u64> = 0..=1_000;
 const APPEND_TIMEOUT_MS: RangeInclusive<u64> = 100..=600_000;
@@ -69,6 +68,8 @@ pub(crate) struct Checker<'a> {
     pub(super) subscription_queues: Option<String>,
     /// Whether `--auth none` is set, which [`AuthConfig::Open`] does not tell.
     pub(super) proxy: Option<TrustedProxy>,
+    /// Whether the command falls back to [`STORE_FOLDER_DEFAULT`].
+    pub(super) uses_default_store: bool,
 }
 
 impl<'a> Checker<'a> {
@@ -80,6 +81,7 @@ impl<'a> Checker<'a> {
             webhook_hosts: None,
             subscription_queues: None,
             proxy: None,
+            uses_default_store: false,
         }
     }
 
@@ -101,15 +103,7 @@ impl<'a> Checker<'a> {
 
     /// Settings of all roles.
     pub(crate) fn common(&mut self, args: CommonArgs) -> (Stores, LogConfig) {
-        if args.store.is_none()
-            && let Some(name) = misspelled_store_variable()
-        {
-            self.problem(format!(
-                "{} is set, but LEAT_STORE is not, so Leat would use the folder {STORE_FOLDER_DEFAULT}: rename the \
-                 variable to LEAT_STORE, or set --store",
-                name.escape_debug()
-            ));
-        }
+        self.uses_default_store = args.store.is_none();
         let main = args.store.as_deref().unwrap_or(STORE_FOLDER_DEFAULT);
         let names = [
             "--store (LEAT_STORE)",

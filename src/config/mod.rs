@@ -323,6 +323,16 @@ impl Invocation {
         };
         let invocation = Self::of_args(&mut checker, args, lookup)?;
         read_only::check_command(&mut checker, &invocation.command, lookup);
+        if checker.uses_default_store
+            && let Some(name) = environment::misspelled_store_variable()
+        {
+            checker.problem(format!(
+                "{} is set, but LEAT_STORE is not, so Leat would use the folder {}: rename the variable to LEAT_STORE, \
+                 or set --store",
+                name.escape_debug(),
+                check::STORE_FOLDER_DEFAULT,
+            ));
+        }
         checker.finish(invocation).map_err(UsageError::Values)
     }
 
