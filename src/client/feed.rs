@@ -8,11 +8,12 @@ use serde_json::json;
 use crate::client::connection::Response;
 use crate::client::failure::Failure;
 use crate::client::feed_setup::{
-    FEED_NAME, FeedSteps, FoundBasin, FoundFeed, set_up_feed, warn_of_ordinary_stream,
+    FEED_NAME, FeedSteps, FoundBasin, FoundFeed, ordinary_stream, set_up_feed,
 };
 use crate::client::request::Request;
 use crate::client::stream::{RemoteStream, is_denied};
 use crate::client::wire::{Page, Retention};
+use crate::types::error::Invalid;
 use crate::types::feed::FeedState;
 
 #[derive(Deserialize)]
@@ -48,7 +49,7 @@ impl RemoteStream {
         };
         match failure.code() {
             // A token that may not see the settings of streams learns only now that the name is taken.
-            "resource_already_exists" => warn_of_ordinary_stream(&self.basin),
+            "resource_already_exists" => return Err(ordinary_stream(&self.basin).into()),
             "permission_denied" if failure.is_from_read_only_server() => {
                 self.page_if_readable().await?.ok_or(failure)?;
             }
@@ -91,6 +92,10 @@ impl RemoteStream {
 #[async_trait]
 impl FeedSteps for RemoteStream {
     type Error = Failure;
+
+    fn refusal(why: Invalid) -> Failure {
+        why.into()
+    }
 
     async fn find_feed_or_create_basin(&self) -> Result<Option<FoundFeed>, Failure> {
         let request = Request::new(self.feed_path(), None);

@@ -6,6 +6,7 @@
 use async_trait::async_trait;
 
 use crate::types::config::RETENTION_AGE_SECS_DEFAULT;
+use crate::types::error::Invalid;
 use crate::types::feed::FeedState;
 use crate::types::name::BasinName;
 
@@ -32,6 +33,8 @@ pub(crate) struct FoundBasin {
 pub(crate) trait FeedSteps: Sync {
     type Error: Send;
 
+    /// The error for an existing stream or feed that is in the way.
+    fn refusal(why: Invalid) -> Self::Error;
     /// Loads the feed. If the basin is missing, creates one for events.
     async fn find_feed_or_create_basin(&self) -> Result<Option<FoundFeed>, Self::Error>;
     async fn has_stream(&self) -> Result<bool, Self::Error>;
@@ -42,7 +45,7 @@ pub(crate) trait FeedSteps: Sync {
     async fn ensure_index(&self) -> Result<(), Self::Error>;
 }
 
-/// Creates nothing if an ordinary stream or a feed with another name is in the way.
+/// Fails without a change if an ordinary stream or a feed with another name is in the way.
 pub(crate) async fn set_up_feed<S: FeedSteps>(
     steps: &S,
     basin: &BasinName,
@@ -52,14 +55,14 @@ pub(crate) async fn set_up_feed<S: FeedSteps>(
         // Another process may just have enabled the feed.
         found = steps.find_feed_or_create_basin().await?;
         if found.is_none() {
-            warn_of_ordinary_stream(basin);
-            return Ok(());
+            return Err(S::refusal(ordinary_stream(basin)));
         }
     }
     let feed = match found.filter(|feed| feed.state != FeedState::Removing) {
         Some(FoundFeed { name, .. }) if name != FEED_NAME => {
-            tracing::warn!(%basin, "the feed is named `{name}`, so `set_up` has not created `$all`: open that name instead");
-            return Ok(());
+            return Err(S::refusal(Invalid(format!(
+                "the feed of the basin `{basin}` is named `{name}`, so `set_up` cannot create `$all`: open that name instead"
+            ))));
         }
         Some(feed) if feed.state == FeedState::Active => feed,
         begun => steps.enable_feed(begun).await?,
@@ -69,8 +72,11 @@ pub(crate) async fn set_up_feed<S: FeedSteps>(
     steps.ensure_index().await
 }
 
-pub(super) fn warn_of_ordinary_stream(basin: &BasinName) {
-    tracing::warn!(%basin, "`$all` is an ordinary stream, so `set_up` has not enabled the feed: to get the events of all streams, delete that stream, and call `set_up` again");
+pub(super) fn ordinary_stream(basin: &BasinName) -> Invalid {
+    Invalid(format!(
+        "`$all` is an ordinary stream of the basin `{basin}`, so `set_up` cannot enable the feed: \
+         to get the events of all streams, delete that stream, and call `set_up` again"
+    ))
 }
 
 impl FoundFeed {

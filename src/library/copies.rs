@@ -5,9 +5,8 @@
 
 use std::str::FromStr;
 
-use crate::library::warnings::WarnedSubjects;
 use crate::types::event::{NewEvent, StoredEvent};
-use crate::types::{feed::EventKind, name::BasinName};
+use crate::types::feed::EventKind;
 
 const KIND: &str = "leat-type";
 const SEQ_NUM: &str = "leat-seq-num";
@@ -59,20 +58,4 @@ pub(super) fn drop_feed_metadata(event: &mut NewEvent) {
 /// Whether the data of this event is only in its own stream.
 pub(super) fn is_reference(event: &StoredEvent) -> bool {
     !event.is_erased && feed_value(event, KIND) == Some(EventKind::Reference)
-}
-
-/// Warns once for each basin if an event is a reference. It is no error, because the program may need no data, or fetch it.
-pub(super) fn warn_of_reference(basin: &BasinName, event: &StoredEvent) {
-    static WARNED: WarnedSubjects = WarnedSubjects::new();
-    if is_reference(event) {
-        WARNED.once(basin.as_str(), || {
-            tracing::warn!(
-                %basin,
-                position = event.position,
-                stream = event.stream.as_deref(),
-                stream_position = event.stream_position(),
-                "{ONLY_REFERENCE}"
-            );
-        });
-    }
 }

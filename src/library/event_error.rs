@@ -89,7 +89,7 @@ pub enum EventError {
         /// The name of the model.
         model: String,
     },
-    /// A new event cannot be written as JSON, or could not be read again.
+    /// A new event cannot be written as JSON, or would not be read back as the same value.
     #[error("{message}")]
     #[non_exhaustive]
     BadNewEvent {

@@ -20,7 +20,6 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use serde::Serialize;
 
 use crate::config::library::executable_version;
-use crate::library::copies::warn_of_reference;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::{Beginning, Part};
 use crate::library::warnings::WarnedSubjects;
@@ -398,9 +397,6 @@ impl<'a> Folding<'a> {
         if let Some(lost) = page.events.iter().find(|event| event.is_lost) {
             let position = lost.position;
             return Err(EventError::Lost { position });
-        }
-        for event in &page.events {
-            warn_of_reference(&self.stream.target.basin, event);
         }
         let applied = page.events.len();
         let json = match &before {

@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::library::command_id::{item_without_copied_tags, query_without_copied_tags, unmark};
+use crate::library::copies::{ONLY_REFERENCE, is_reference};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::warnings::WarnedSubjects;
 use crate::types::event::{NewEvent, StoredEvent};
@@ -120,6 +121,7 @@ where
     S: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     /// A model that begins with `initial`, and passes each match to `apply`. That includes erased events, which have no data.
+    /// A reference in a feed fails the model, because `apply` would take the missing data for empty.
     ///
     /// Models share a state only if they have the same name, query and `initial`, are created in the same place, and have the same
     /// [code version](crate::Stream::with_code_version). **Put the values that `apply` captures into the name,** unless the query
@@ -136,6 +138,14 @@ where
         let name = name.into();
         let code = fingerprint(&name, &initial, type_name_of_val(&apply));
         let apply = move |state: &mut S, mut event: StoredEvent| {
+            if is_reference(&event) {
+                let event_type = event.event_type.unwrap_or_default();
+                return Err(EventError::bad_event(
+                    event.position,
+                    event_type,
+                    ONLY_REFERENCE,
+                ));
+            }
             unmark(&mut event);
             apply(state, &event);
             Ok(())
@@ -151,15 +161,21 @@ where
         initial: S,
         apply: impl Fn(&mut S, StoredEvent) -> EventResult<()> + Send + Sync + 'static,
     ) -> Self {
-        let fault = format!("the state of `{name}` does not survive the way through JSON");
         let model = name.clone();
         let apply = move |json: Option<&str>, events: Vec<StoredEvent>| {
-            let refused = |why| EventError::BadModel {
-                message: format!("{fault}: {why}"),
+            let unfit = |state: &str, why: serde_json::Error| EventError::BadModel {
+                message: format!(
+                    "the {state} of `{model}` does not survive the way through JSON: {why}; let serde write and read all of it"
+                ),
             };
+            let refused = |why| unfit("state", why);
             let mut state = match json {
                 Some(json) => serde_json::from_str(json).map_err(refused)?,
-                None => initial.clone(),
+                None => {
+                    // Models whose initial states differ only in what JSON loses would share a state.
+                    to_faithful_json(&initial).map_err(|why| unfit("initial state", why))?;
+                    initial.clone()
+                }
             };
             for event in events {
                 apply_naming_failure(&model, event, |event| apply(&mut state, event))?;
@@ -191,7 +207,14 @@ impl Model<u64> {
     #[must_use]
     pub fn capacity(uses: QueryItem, units: u64) -> Self {
         // The used units are saved, so a saved state stays right when the capacity changes.
-        let mut model = Self::new("leat-used-units", uses.clone(), 0, |used, _| *used += 1);
+        let name = "leat-used-units";
+        let count = |used: &mut u64, mut event: StoredEvent| {
+            unmark(&mut event);
+            *used += 1;
+            Ok(())
+        };
+        let code = fingerprint(name, &0_u64, type_name_of_val(&count));
+        let mut model = Self::of_fold(name.to_owned(), &uses.clone().into(), code, 0, count);
         let used = model.decode;
         model.decode = Arc::new(move |parts| Ok(units.saturating_sub(used(parts)?)));
         model.counting(uses, |left| *left)
@@ -468,7 +491,7 @@ fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
 }
 
 /// Identifies a fold by the place that creates it, the type of its function, and its initial state. Warns once for each
-/// place if the JSON of that state is unfit to identify it.
+/// place if an equal copy of that state has other JSON.
 #[track_caller]
 pub(super) fn fingerprint<S: PartialEq + Serialize + DeserializeOwned>(
     model: &str,
@@ -477,32 +500,22 @@ pub(super) fn fingerprint<S: PartialEq + Serialize + DeserializeOwned>(
 ) -> String {
     static WARNED: WarnedSubjects = WarnedSubjects::new();
     let place = Location::caller();
-    let json = sorted_json(initial);
-    if let Some(flaw) = flaw_of_initial(initial, &json) {
-        WARNED.once(
-            &place.to_string(),
-            || tracing::warn!(model, %place, "{flaw}"),
-        );
+    let mut json = sorted_json(initial);
+    let copy = serde_json::from_str::<S>(&json).ok();
+    match copy.filter(|copy| copy == initial) {
+        // A state that no JSON keeps gets none here. So its fold finds no state of another model, and refuses it.
+        None => json = to_faithful_json(initial).unwrap_or_default(),
+        Some(copy) if sorted_json(&copy) != json => WARNED.once(&place.to_string(), || {
+            tracing::warn!(
+                model,
+                %place,
+                "an initial state has other JSON each time, so its model finds no cached or saved state, and folds all events again: use a `BTreeSet` in place of a `HashSet`"
+            );
+        }),
+        Some(_) => {}
     }
     let types = (type_name::<S>(), function);
     format!("{place} {types:?} {json}")
-}
-
-/// The warning for an initial state that shares its JSON with other states, or whose equal copy has other JSON.
-fn flaw_of_initial<S: PartialEq + Serialize + DeserializeOwned>(
-    initial: &S,
-    json: &str,
-) -> Option<&'static str> {
-    let copy = serde_json::from_str::<S>(json).ok();
-    match copy.filter(|copy| copy == initial) {
-        None => Some(
-            "JSON loses a part of an initial state, so models that differ only in that part share a state: let serde write and read all of it",
-        ),
-        Some(copy) if sorted_json(&copy) != json => Some(
-            "an initial state has other JSON each time, so its model finds no cached or saved state, and folds all events again: use a `BTreeSet` in place of a `HashSet`",
-        ),
-        Some(_) => None,
-    }
 }
 
 /// The JSON of a state, whatever the order of a `HashMap` is. It is empty if the state has none, which its first fold reports.
@@ -532,7 +545,7 @@ pub(super) fn matches(item: &QueryItem, event: &NewEvent) -> bool {
 }
 
 /// Fails unless a state is the same after the way through JSON.
-pub(super) fn to_faithful_json<S: PartialEq + Serialize + DeserializeOwned>(
+fn to_faithful_json<S: PartialEq + Serialize + DeserializeOwned>(
     state: &S,
 ) -> serde_json::Result<String> {
     let json = serde_json::to_string(state)?;

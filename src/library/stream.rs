@@ -7,7 +7,6 @@
 use std::{sync::Arc, task::Poll, time::Duration, vec};
 
 use futures::FutureExt;
-use tokio::time::timeout;
 
 use crate::client::{Connection, FEED_NAME, RemoteStream};
 use crate::library::backend::{Backend, PageReader};
@@ -33,9 +32,6 @@ use crate::types::record::{
     AppendAck, AppendInput, BeyondTail, FencingToken, ReadLimits, ReadRequest, ReadStart, Record,
     SequencedRecord, StreamPosition,
 };
-
-/// The time for asking whether an erasure has run on a feed, which only a warning needs.
-const FEED_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream of plain records or untyped events; for an enum of events, use [`EventStream`](crate::typed::EventStream).
 ///
@@ -479,7 +475,7 @@ impl Stream {
     /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
     /// error, the same call continues. A dry run counts for a few seconds, so its result may not be complete.
     ///
-    /// On a feed, it erases only the copies, and logs a warning.
+    /// On a feed, it fails unless the request has `copies_only`, because the streams would keep the data.
     ///
     /// ```
     /// # use leat::{BasinConfig, Erase, Leat, NewEvent, Query};
@@ -499,27 +495,9 @@ impl Stream {
             let erased = self.backend.erase(&self.target, &request).await;
             let erased = erased.map_err(EventError::into_untyped);
             let erased = erased.inspect_err(warn_of_copies_of_missing_stream)?;
-            if request.is_dry_run {
+            if request.is_dry_run || erased.is_complete {
                 return Ok(erased);
             }
-            if erased.is_complete {
-                self.warn_if_only_copies_are_erased().boxed().await;
-                return Ok(erased);
-            }
-        }
-    }
-
-    /// The erasure has succeeded, so a failure of this check must not fail the call. The name decides then.
-    async fn warn_if_only_copies_are_erased(&self) {
-        let stream = self.target.name.as_str();
-        let is_feed = match timeout(FEED_CHECK_TIMEOUT, self.backend.is_feed(&self.target)).await {
-            Ok(Ok(is_feed)) => is_feed,
-            Ok(Err(_)) | Err(_) => stream == FEED_NAME,
-        };
-        if is_feed {
-            tracing::warn!(
-                "`{stream}` is a feed, so `erase` removes only its copies, and their streams keep the data: call `for_stream(name)?.erase`, which also reaches the feed, and its read models at their next read"
-            );
         }
     }
 

@@ -6,9 +6,10 @@ use futures::FutureExt;
 use crate::client::{FeedSteps, FoundBasin, FoundFeed};
 use crate::library::backend::pages::PageReader;
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::of_basin;
+use crate::library::{invalid, of_basin};
 use crate::service::{Error, Result, Service, ServiceError, s2::StreamRef};
 use crate::types::config::{BasinConfig, RetentionPolicy};
+use crate::types::error::Invalid;
 use crate::types::event::EventRead;
 use crate::types::feed::{FeedConfig, FeedInfo};
 
@@ -53,6 +54,10 @@ impl Setup<'_> {
 #[async_trait]
 impl FeedSteps for Setup<'_> {
     type Error = EventError;
+
+    fn refusal(why: Invalid) -> EventError {
+        invalid(why).into()
+    }
 
     async fn find_feed_or_create_basin(&self) -> EventResult<Option<FoundFeed>> {
         match self.find_feed().await {

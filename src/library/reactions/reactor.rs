@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::StatusCode;
 
-use crate::library::copies::{origin, restore_timestamp, warn_of_reference};
+use crate::library::copies::{origin, restore_timestamp};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::reactions::envelope::Envelope;
@@ -233,7 +233,6 @@ impl<E: DomainEvent> Reactor<E> {
         if stored.is_erased && envelope.has_timers() {
             return Ok(());
         }
-        warn_of_reference(&self.stream.untyped().target.basin, &stored);
         let event = self.stream.codec.decode(stored)?;
         let reaction = self.reactions.get(&envelope.subscription);
         reaction.expect("`open` has checked the name")(event, context).await

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::api;
@@ -63,7 +64,9 @@ struct Options {
     url: Option<String>,
     queue: Option<String>,
     group_by_tag: Option<String>,
-    has_timers: bool,
+    when: Option<When>,
+    /// Whether the caller has given a query.
+    has_query: bool,
     may_change_query: bool,
     position: Option<u64>,
     history: Option<History>,
@@ -73,6 +76,14 @@ struct Options {
     batch_events: Option<u64>,
     batch_bytes: Option<u64>,
     headers: Option<BTreeMap<String, String>>,
+}
+
+/// When the timers among the events are delivered.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum When {
+    Arrival,
+    Due,
 }
 
 impl Options {
@@ -120,11 +131,14 @@ impl Subscription {
     /// Delivers only the events that match a query.
     pub fn query(mut self, query: impl Into<Query>) -> Self {
         self.query = query.into();
+        self.options.has_query = true;
         self
     }
 
     /// Gives an existing subscription the new query, for the events after its position. Without this, another query
     /// fails the call. Remove it after the deployment, so that a rollback cannot narrow the query again.
+    ///
+    /// To remove the query, give [`Query::all`].
     pub fn change_query(mut self) -> Self {
         self.options.may_change_query = true;
         self
@@ -133,7 +147,14 @@ impl Subscription {
     /// Delivers each event at its [due time](crate::typed::DomainEvent::due_at), or at once if it has none. This cannot
     /// change later.
     pub fn when_due(mut self) -> Self {
-        self.options.has_timers = true;
+        self.options.when = Some(When::Due);
+        self
+    }
+
+    /// Delivers each event after its append, also a timer that is not yet due. Without this or
+    /// [`when_due`](Self::when_due), a subscription whose query names the type of such a timer stops there until it is due.
+    pub fn on_arrival(mut self) -> Self {
+        self.options.when = Some(When::Arrival);
         self
     }
 
@@ -205,17 +226,17 @@ impl Subscription {
         Ok(api::check_subscription(&request).map_err(invalid)?)
     }
 
-    /// The body of the request that would create this subscription.
+    /// The body of the request that would create this subscription. It has only the settings that the caller has given.
     fn to_request(&self, stream: &str) -> Value {
         let options = &self.options;
-        json!({
+        let mut request = json!({
             "stream": stream,
             "format": "events",
             "query": self.query,
             "url": options.url,
             "queue": options.queue,
             "group_by_tag": options.group_by_tag,
-            "when": options.has_timers.then_some("due"),
+            "when": options.when,
             "delay_ms": options.delay_ms,
             "timeout_ms": options.timeout_ms,
             "park_after": options.park_after,
@@ -224,7 +245,11 @@ impl Subscription {
             "headers": options.headers,
             "position": options.position,
             "history": options.history.map(|history| history.to_string()),
-        })
+        });
+        if let Some(settings) = request.as_object_mut() {
+            settings.retain(|_, value| !value.is_null());
+        }
+        request
     }
 }
 
@@ -270,7 +295,10 @@ impl<'a> Subscriber<'a> {
         let handlers = &self.stream.local.handlers;
         handlers.note_subscribe(self.id(), None);
         let query = expand(&wanted.query)?;
-        let wanted = wanted.query(query.clone());
+        let wanted = Subscription {
+            query: query.clone(),
+            ..wanted
+        };
         match &self.stream.backend {
             Backend::Embedded(leat) => self.store(leat, wanted).await?,
             Backend::Remote(remote) => self.store_remotely(remote, &wanted).await?,
@@ -427,7 +455,10 @@ impl<'a> Subscriber<'a> {
                 "the kind of its receiver",
                 may_switch || stored.url.is_some() == options.url.is_some(),
             ),
-            ("`when_due`", stored.has_timers == options.has_timers),
+            (
+                "`when_due`",
+                stored.has_timers == (options.when == Some(When::Due)),
+            ),
             (
                 "`group_by_tag`",
                 stored.group_by_tag == options.group_by_tag
@@ -438,6 +469,12 @@ impl<'a> Subscriber<'a> {
         if let Some((setting, _)) = fixed.iter().find(|(_, is_equal)| !is_equal) {
             return Err(self.differs(&format!(
                 "differs in {setting}, which cannot change: choose a new name, and keep this subscription until it has sent its waiting events"
+            )));
+        }
+        if !options.has_query && !stored.to_query().is_unrestricted() {
+            return Err(self.differs(&format!(
+                "has the query {}: give its `query` in each call, or `Query::all()` with `change_query` to get all events",
+                json!(stored.to_query())
             )));
         }
         if !options.may_change_query && !is_same_query(&stored.to_query(), query) {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use crate::client::{RemoteStream, RemoteSubscription, ShownSubscription};
 use crate::library::backend::{error_of, needs_store};
 use crate::library::event_error::EventResult;
-use crate::library::subscription::{ATTEMPTS_MAX, Subscriber, Subscription, is_same_query};
+use crate::library::subscription::{ATTEMPTS_MAX, Subscriber, Subscription, When, is_same_query};
 use crate::service::{Error, subscriptions::Settings};
 
 impl Subscriber<'_> {
@@ -114,6 +114,10 @@ fn changes_to(found: &ShownSubscription, wanted: &Subscription) -> Map<String, V
         .as_ref()
         .filter(|headers| has_headers || !headers.is_empty());
     let query = (!is_same_query(&found.query, query)).then_some(query);
+    // The API also shows `arrival` for a subscription that has not chosen it.
+    let when = options
+        .when
+        .filter(|when| *when == When::Arrival && *found.setting("stops_at_timers") == true);
     let given = [
         ("url", json!(options.url)),
         ("queue", json!(queue)),
@@ -128,6 +132,7 @@ fn changes_to(found: &ShownSubscription, wanted: &Subscription) -> Map<String, V
     given
         .into_iter()
         .filter(|(name, value)| !value.is_null() && value != found.setting(name))
+        .chain(when.map(|when| ("when", json!(when))))
         .map(|(name, value)| (name.to_owned(), value))
         .collect()
 }

@@ -2,8 +2,10 @@
 //!
 //! Comparing JSON would not do, because `None`, `Some(None)` and `Some(f64::NAN)` are all `null` there. A serde
 //! [`Serializer`] sees the difference. [`Checksum`] is one that adds up the hashes of all values, fields and variants.
-//! A sum has no order, so a `HashSet` or `HashMap` that was read back counts as unchanged. The result only decides
-//! about a warning, and never whether a call is a retry.
+//! A sum has no order, so a `HashSet` or `HashMap` that was read back counts as unchanged.
+//!
+//! A field that is encrypted with a random nonce differs even from itself. For an event with such a field, only the
+//! numbers of the values that JSON writes as `null` are compared.
 
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -12,26 +14,40 @@ use serde::ser::{self, Serialize, Serializer};
 
 /// Whether serde shows a difference between an event and what was read back from its JSON.
 pub(super) fn has_changed<E: Serialize>(written: &E, read: &E) -> bool {
-    let expected = Checksum::of(written);
-    // A field that is encrypted with a random nonce differs even from itself, which proves no change.
-    Checksum::of(read) != expected && Checksum::of(written) == expected
+    let (Ok(expected), Ok(found)) = (Checksum::of(written), Checksum::of(read)) else {
+        return true;
+    };
+    let is_repeatable = || Checksum::of(written).is_ok_and(|again| again.all == expected.all);
+    found.nullable != expected.nullable || (found.all != expected.all && is_repeatable())
 }
 
-#[derive(PartialEq)]
-struct Checksum(u64);
+#[derive(Default)]
+struct Checksum {
+    all: u64,
+    /// The sum for only the `Option`s and the floats that are not finite.
+    nullable: u64,
+}
 
 impl Checksum {
     fn of(value: &impl Serialize) -> Result<Self, fmt::Error> {
-        let mut checksum = Self(0);
+        let mut checksum = Self::default();
         value.serialize(&mut checksum)?;
         Ok(checksum)
     }
 
     fn include(&mut self, kind: &str, content: impl Hash) -> &mut Self {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((kind, content));
-        self.0 = self.0.wrapping_add(hash);
+        self.all = self.all.wrapping_add(hash_of((kind, content)));
         self
     }
+
+    fn include_nullable(&mut self, value: &str) -> &mut Self {
+        self.nullable = self.nullable.wrapping_add(hash_of(value));
+        self
+    }
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
 /// Implements the methods for values that contain no others.
@@ -102,14 +118,12 @@ impl Serializer for &mut Checksum {
         serialize_char(value: char);
         serialize_str(value: &str);
         serialize_bytes(value: &[u8]);
-        serialize_none();
         serialize_unit();
         serialize_unit_struct(name: &str);
         serialize_unit_variant(name: &str, index: u32, variant: &str);
     }
 
     wrappers! {
-        serialize_some();
         serialize_newtype_struct(name: &str);
         serialize_newtype_variant(name: &str, index: u32, variant: &str);
     }
@@ -124,12 +138,26 @@ impl Serializer for &mut Checksum {
         serialize_struct_variant(name: &str, index: u32, variant: &str, len: usize) -> SerializeStructVariant;
     }
 
+    fn serialize_none(self) -> fmt::Result {
+        self.include_nullable("None");
+        Ok(())
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> fmt::Result {
+        value.serialize(self.include_nullable("Some"))
+    }
+
     fn serialize_f32(self, value: f32) -> fmt::Result {
         self.serialize_f64(value.into())
     }
 
     fn serialize_f64(self, value: f64) -> fmt::Result {
-        self.include("float", value.to_bits());
+        if value.is_finite() {
+            self.include("float", value.to_bits());
+        } else {
+            // NaN has many bit patterns, but only one text.
+            self.include_nullable(&value.to_string());
+        }
         Ok(())
     }
 }

@@ -20,11 +20,13 @@ use crate::library::copies::{ONLY_REFERENCE, is_reference};
 use crate::library::event_error::{ErasedEvent, EventError, EventResult, UnknownEvent};
 use crate::library::typed::declaration::Declaration;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
-use crate::library::typed::{checksum, variants};
+use crate::library::typed::{checksum, no_data, variants};
 use crate::library::warnings::WarnedSubjects;
 use crate::types::event::{NewEvent, StoredEvent};
 use crate::types::event_version::VERSION;
 use crate::types::query::{Query, QueryItem};
+
+const ADVICE_FOR_LOSS: &str = "use only finite numbers, replace a nested `Option` by an enum with a named variant for each case, and let serde read all that it writes";
 
 /// The checked declarations of all variants of `E`.
 pub(in crate::library) struct Codec<E> {
@@ -118,16 +120,21 @@ impl<E: DomainEvent> Codec<E> {
     }
 
     /// The stored form of a new event. An event that no reader could decode is refused, because it would block its
-    /// models for good.
+    /// models for good. So is one that readers would get as another value.
     pub(super) fn encode(&self, draft: EventDraft<E>) -> EventResult<NewEvent> {
         let refused = |why| EventError::BadNewEvent {
             message: format!("a new event was not stored: {why}"),
         };
         let (name, data) = variants::split(&draft.data).map_err(refused)?;
-        let read_back = variants::join::<E>(&name, &data)
-            .map_err(|why| refused(format!("`{name}` cannot be read back, because {why}")))?;
+        let read_back = variants::join::<E>(&name, &data).map_err(|why| {
+            refused(format!(
+                "`{name}` cannot be read back, because {why}: {ADVICE_FOR_LOSS}"
+            ))
+        })?;
         if checksum::has_changed(&draft.data, &read_back) {
-            warn_of_changed_event(type_name::<E>(), &name);
+            return Err(refused(format!(
+                "`{name}` would be read back from its JSON as another value, as `Some(None)` and `Some(f64::NAN)` become `None`: {ADVICE_FOR_LOSS}"
+            )));
         }
         let declaration = self.by_name.get(&name).expect("serde reads this variant");
         let stored_name = declaration.stored_names.first().unwrap_or(&name);
@@ -191,7 +198,12 @@ impl<E: DomainEvent> Codec<E> {
         let event_type = stored.event_type.clone().unwrap_or_default();
         let Some(declaration) = self.by_name.get(&event_type) else {
             return match E::UNDECLARED {
-                Some(variant) => Ok(variant(stored.clone())),
+                Some(variant) => {
+                    if is_reference(stored) {
+                        warn_of_undeclared_reference(&event_type, position);
+                    }
+                    Ok(variant(stored.clone()))
+                }
                 // No release can declare such a record, so a handler must be able to park it.
                 None if event_type.is_empty() => Err(EventError::bad_event(
                     position,
@@ -220,20 +232,20 @@ impl<E: DomainEvent> Codec<E> {
                 source: UnknownEvent,
             });
         };
-        let decoded = if declaration.stored_names.contains(&event_type) {
+        let decoded = if !declaration.stored_names.contains(&event_type) {
+            Err("its declaration lacks this name in `stored_as`, so queries miss it".to_owned())
+        } else if is_reference(stored) {
+            no_data::variant(&declaration.name).ok_or_else(|| ONLY_REFERENCE.to_owned())
+        } else {
             let converted = declaration.convert(stored.data.clone(), version);
             let explain = |why| {
-                if is_reference(stored) {
-                    ONLY_REFERENCE.to_owned()
-                } else if version == declaration.version {
+                if version == declaration.version {
                     why
                 } else {
                     format!("after the conversion from its version {version}, {why}")
                 }
             };
             converted.and_then(|data| variants::join(&declaration.name, &data).map_err(explain))
-        } else {
-            Err("its declaration lacks this name in `stored_as`, so queries miss it".to_owned())
         };
         decoded.map_err(|reason| EventError::bad_event(position, event_type, reason))
     }
@@ -247,14 +259,12 @@ impl<E: DomainEvent> Codec<E> {
     }
 }
 
-/// Warns once for each type that readers get another event than the application has appended.
-fn warn_of_changed_event(enum_name: &str, event_type: &str) {
+/// Warns once for each type that the variant for undeclared types gets a reference. It is no error, because programs
+/// usually ignore such events.
+fn warn_of_undeclared_reference(event_type: &str, position: u64) {
     static WARNED: WarnedSubjects = WarnedSubjects::new();
-    WARNED.once(&format!("{enum_name} {event_type}"), || {
-        tracing::warn!(
-            event_type,
-            "a new event of `{enum_name}` is read back from its JSON as another one, as when `Some(None)` or `Some(f64::NAN)` is written as null and read as `None`: give such a field an enum with a named variant for each case, and let serde read all that it writes"
-        );
+    WARNED.once(event_type, || {
+        tracing::warn!(event_type, position, "{ONLY_REFERENCE}");
     });
 }
 

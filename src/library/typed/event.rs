@@ -14,7 +14,8 @@ use crate::types::{event::StoredEvent, record::Header};
 /// the enum needs serde's default representation, without `tag`, `untagged`, `other` or an `alias` of a variant.
 ///
 /// Readers get what serde reads from that JSON. If that is another event, as when `Some(None)` becomes `None`, the append
-/// logs a warning once. It cannot notice a skipped field, or untagged variants with the same type of content.
+/// fails with [`BadNewEvent`](crate::typed::EventError::BadNewEvent). It cannot notice a skipped field, or untagged
+/// variants with the same type of content.
 ///
 /// Use a `BTreeSet` for a set, because a retry must have its arrays in the stored order.
 ///

@@ -20,6 +20,7 @@ mod codec;
 mod declaration;
 mod event;
 mod model;
+mod no_data;
 mod read_model;
 mod reader;
 mod stream;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::library::event_error::{EventError, EventResult};
-use crate::library::model::{Model, fingerprint, to_faithful_json};
+use crate::library::model::{Model, fingerprint};
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, RecordedEvent};
 use crate::types::query::{Query, QueryItem};
@@ -92,14 +92,6 @@ impl<S, E: DomainEvent> EventModel<S, E> {
                 size_of::<F>() == 0,
                 "the function of a model must not capture values or be a function pointer, because models that differ only in those would share a state: put the values into the query or the initial state"
             );
-        }
-        let name = name.into();
-        // A parameter that JSON loses would be as invisible as a captured one.
-        if let Err(why) = to_faithful_json(&initial) {
-            let message = format!(
-                "the initial state of `{name}` does not survive the way through JSON: {why}"
-            );
-            return Self(Err(EventError::BadModel { message }));
         }
         Self::new(name, query, initial, apply).map(|mut model, _| {
             // All closures of one function have the same type name, and a helper can pass them on from one place.

@@ -135,7 +135,7 @@ impl<E: DomainEvent> EventStream<E> {
     ///
     /// On `$all`, it enables the feed of the basin instead, with history and an index, and the first append to any other
     /// stream creates that stream. It warns about each existing setting that differs. If `$all` is an ordinary stream, or
-    /// the feed has another name, it warns and creates nothing. In a large basin, the call can fail as
+    /// the feed has another name, it fails and creates nothing. In a large basin, the call can fail as
     /// [unavailable](EventError::is_unavailable) before it is done, and the next one continues.
     pub async fn set_up(&self) -> Result<(), EventError> {
         self.stream.create_for_events().boxed().await

@@ -302,7 +302,11 @@ fn code_of(error: &EventError) -> &'static str {
 async fn all_scenarios_for_declared_events_pass() {
     let scenarios: Vec<Value> = serde_json::from_str(SCENARIOS).unwrap();
     assert!(!scenarios.is_empty());
-    for scenario in scenarios {
+    let is_for_rust = |scenario: &Value| {
+        let except = scenario["except"].as_array();
+        !except.is_some_and(|languages| languages.contains(&"rust".into()))
+    };
+    for scenario in scenarios.into_iter().filter(is_for_rust) {
         for side in SIDES {
             println!("{side:?}: {}", scenario["name"]);
             run(side, &Cluster::new(), &scenario["steps"]).await;

@@ -86,16 +86,44 @@ fn assert_one_warning(log: &Log, words: &[&str]) {
     assert!(words.iter().all(|word| text.contains(word)), "{text}");
 }
 
-/// Appends an event twice, and counts the warnings that it comes back as another one.
-async fn warnings_for<T: Data>(leat: &Leat, data: T) -> usize {
-    let log = Log::capture();
-    let events = [data.clone(), data].map(Form::FilledIn);
-    forms_in::<T>(leat).append(events).await.expect("stored");
-    log.text().matches("as another one").count()
+/// Appends an event.
+async fn append<T: Data>(leat: &Leat, data: T) -> Result<(), EventError> {
+    forms_in::<T>(leat).append([Form::FilledIn(data)]).await?;
+    Ok(())
+}
+
+/// Checks that each way to store an event refuses it, with a message that has these words.
+async fn assert_refused<T: Data>(leat: &Leat, data: T, words: &str) {
+    let error = append(leat, data.clone()).await.expect_err("refused");
+    assert!(matches!(error, EventError::BadNewEvent { .. }), "{error}");
+    assert!(error.to_string().contains(words), "{error}");
+    let draft = EventDraft::new(Form::FilledIn(data.clone())).with_id("a");
+    let batch = forms_in::<T>(leat).append_skipping_stored([draft]).await;
+    assert!(matches!(batch, Err(EventError::BadNewEvent { .. })));
+    assert_eq!(submit(leat, "b", data).await, Err(error.to_string()));
+    let stored = forms_in::<T>(leat).untyped().last_event(Query::all()).await;
+    assert_eq!(stored.expect("read"), None);
+}
+
+/// A number whose JSON is different each time.
+#[derive(Clone, Serialize, Deserialize)]
+struct Encrypted(#[serde(serialize_with = "with_nonce")] u64);
+
+fn with_nonce<S: Serializer>(value: &u64, field: S) -> Result<S::Ok, S::Error> {
+    static NONCE: AtomicU64 = AtomicU64::new(0);
+    field.serialize_u64(value + NONCE.fetch_add(1, Ordering::Relaxed))
+}
+
+/// A number that reads `null` as NaN.
+#[derive(Clone, Serialize, Deserialize)]
+struct Measured(#[serde(deserialize_with = "or_nan")] f64);
+
+fn or_nan<'de, D: Deserializer<'de>>(field: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(field)?.unwrap_or(f64::NAN))
 }
 
 #[tokio::test]
-async fn an_event_that_json_changes_is_stored_with_one_warning() {
+async fn an_event_that_json_changes_is_refused() {
     #[derive(Clone, Serialize, Deserialize)]
     #[serde(untagged)]
     enum Amount {
@@ -108,26 +136,24 @@ async fn an_event_that_json_changes_is_stored_with_one_warning() {
         count: u8,
     }
     let leat = &new_store().await;
-    assert_eq!(
-        warnings_for(leat, Patch::<String> { phone: Some(None) }).await,
-        1
-    );
-    let forms = forms_in::<()>(leat);
-    let stored = forms.untyped().last_event(Query::all()).await.unwrap();
-    assert_eq!(stored.unwrap().data, r#"{"phone":null}"#);
-
-    assert_eq!(warnings_for(leat, Some(f64::NAN)).await, 1);
-    assert_eq!(warnings_for(leat, vec![None, Some(())]).await, 1);
-    assert_eq!(
-        warnings_for(leat, HashMap::from([(1, Some(Value::Null))])).await,
-        1
-    );
-    assert_eq!(warnings_for(leat, Amount::Cents(5)).await, 1);
-    assert_eq!(warnings_for(leat, Unread { count: 5 }).await, 1);
+    let changed = "as another value";
+    assert_refused(leat, Patch::<String> { phone: Some(None) }, changed).await;
+    assert_refused(leat, Some(f64::NAN), changed).await;
+    assert_refused(leat, Some(f32::NEG_INFINITY), changed).await;
+    assert_refused(leat, Measured(f64::INFINITY), changed).await;
+    assert_refused(leat, vec![None, Some(())], changed).await;
+    assert_refused(leat, HashMap::from([(1, Some(Value::Null))]), changed).await;
+    assert_refused(leat, Amount::Cents(5), changed).await;
+    assert_refused(leat, Unread { count: 5 }, changed).await;
+    assert_refused(leat, (Encrypted(7), Some(None::<u8>)), changed).await;
+    assert_refused(leat, (Encrypted(7), Measured(f64::INFINITY)), changed).await;
+    for number in [f64::NAN, f64::INFINITY] {
+        assert_refused(leat, number, "finite").await;
+    }
 }
 
 #[tokio::test]
-async fn an_event_that_comes_back_unchanged_gets_no_warning() {
+async fn an_event_that_comes_back_unchanged_is_stored() {
     #[derive(Clone, Serialize, Deserialize)]
     struct Sound {
         #[serde(default, deserialize_with = "present")]
@@ -139,12 +165,6 @@ async fn an_event_that_comes_back_unchanged_gets_no_warning() {
     fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<String>>, D::Error> {
         Option::deserialize(field).map(Some)
     }
-    #[derive(Clone, Serialize, Deserialize)]
-    struct Encrypted(#[serde(serialize_with = "with_nonce")] u64);
-    fn with_nonce<S: Serializer>(value: &u64, field: S) -> Result<S::Ok, S::Error> {
-        static NONCE: AtomicU64 = AtomicU64::new(0);
-        field.serialize_u64(value + NONCE.fetch_add(1, Ordering::Relaxed))
-    }
     let sound = Sound {
         phone: Some(None),
         seats: (0..100).collect(),
@@ -154,8 +174,9 @@ async fn an_event_that_comes_back_unchanged_gets_no_warning() {
             .collect(),
     };
     let leat = &new_store().await;
-    assert_eq!(warnings_for(leat, sound).await, 0);
-    assert_eq!(warnings_for(leat, Encrypted(7)).await, 0);
+    append(leat, sound).await.unwrap();
+    append(leat, (Encrypted(7), Some(1))).await.unwrap();
+    append(leat, Measured(-f64::NAN)).await.unwrap();
 }
 
 /// Runs a command with one event, and returns whether it was a retry, or the message of its error.
@@ -174,8 +195,6 @@ async fn a_retry_with_the_stored_data_is_a_duplicate_although_serde_would_rewrit
     let seats: HashSet<u32> = (0..100).collect();
     for is_retry in [false, true] {
         assert_eq!(submit(leat, "set", seats.clone()).await, Ok(is_retry));
-        let patch = Patch::<u64> { phone: Some(None) };
-        assert_eq!(submit(leat, "patch", patch).await, Ok(is_retry));
     }
     // A release that has followed the advice recognises the commands of the former one.
     assert_eq!(
@@ -287,13 +306,12 @@ async fn folds_share_a_state_only_with_the_same_parameter_and_function() {
 }
 
 #[tokio::test]
-async fn a_parameter_that_json_loses_is_refused_by_fold_and_reported_by_new() {
+async fn a_parameter_that_json_loses_is_refused_by_each_kind_of_model() {
     #[derive(Clone, PartialEq, Serialize, Deserialize)]
     struct Since {
         #[serde(skip)]
         start: u64,
     }
-    let log = Log::capture();
     let shop = new_shop().await;
     shop.append([paid(1)]).await.unwrap();
     let since = |start| EventModel::fold("since-1", Query::all(), Since { start }, |_, _| Ok(()));
@@ -303,8 +321,47 @@ async fn a_parameter_that_json_loses_is_refused_by_fold_and_reported_by_new() {
         Err(EventError::BadModel { .. })
     ));
 
-    let _ = leat::Model::new("since-2", Query::all(), Since { start: 15 }, |_, _| {});
-    assert_one_warning(&log, &["since-2", "JSON loses a part"]);
+    // These folds end with a state that JSON keeps, and the first call of each leaves it in the cache.
+    for start in [0, 15] {
+        let typed = EventModel::new("since-2", Query::all(), Since { start }, |since, _| {
+            since.start = 0;
+            Ok(())
+        });
+        let untyped = leat::Model::new("since-3", Query::all(), Since { start }, |since, _| {
+            since.start = 0
+        });
+        for error in [
+            shop.state(&typed)
+                .await
+                .err()
+                .map(|error| error.to_string()),
+            shop.untyped()
+                .state(&untyped)
+                .await
+                .err()
+                .map(|error| error.to_string()),
+        ] {
+            assert_eq!(
+                error.is_some_and(|error| error.contains("initial state")),
+                start != 0
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_retry_of_a_command_whose_timer_has_fired_logs_nothing() {
+    let log = Log::capture();
+    let shop = new_shop().await;
+    let at = shop.now_ms() - 5_000;
+    let input = leat::CommandInput::new("renew", 1).unwrap();
+    let model = EventModel::capacity(QueryItem::of_type("renewal-due"), 9);
+    let decide = |_: &u64| Ok::<_, Infallible>(vec![ShopEvent::RenewalDue { at }]);
+    for is_retry in [false, true] {
+        let decided = shop.decide_with_input("a", &input, &model, decide).await;
+        assert_eq!(decided.unwrap().unwrap().is_repeat, is_retry);
+    }
+    assert_eq!(log.text(), "");
 }
 
 #[tokio::test]

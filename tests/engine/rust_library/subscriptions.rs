@@ -209,6 +209,12 @@ async fn a_change_that_could_lose_events_or_send_them_early_must_be_explicit(sid
         (to_webhook("paid"), "has a delay"),
         (to_webhook("mailed").delay(DAY), "`change_query`"),
         (to_webhook("paid").when_due(), "`when_due`"),
+        (
+            Subscription::to_url("https://shop.example/hook")
+                .delay(DAY)
+                .change_query(),
+            "`Query::all()`",
+        ),
     ] {
         let error = shop.subscribe("work", changed).await.unwrap_err();
         assert!(
@@ -239,6 +245,26 @@ async fn a_change_that_could_lose_events_or_send_them_early_must_be_explicit(sid
     assert!(join_all(racing).await.iter().all(Result::is_ok));
     clock.deliver(&handler).await.unwrap();
     assert_eq!(take_positions(&received), [0]);
+}
+
+#[apply(on_both_sides!)]
+async fn a_timer_comes_early_only_if_the_subscription_has_asked_for_that(side: Side) {
+    let renewals = || to_webhook("renewal-due");
+    let (clock, shop, embedded) = subscribed_on(side, renewals()).await;
+    let (handler, received) = recorder(&embedded, |_, _| Ok(()));
+    let timer = ShopEvent::RenewalDue {
+        at: START_MS + DAY_MS,
+    };
+    for (subscription, expected) in [
+        (renewals(), vec![]),
+        (renewals().on_arrival(), vec![0, 1]),
+        (renewals(), vec![2]),
+    ] {
+        shop.subscribe("work", subscription).await.unwrap();
+        shop.append([timer.clone()]).await.unwrap();
+        clock.deliver(&handler).await.unwrap();
+        assert_eq!(take_positions(&received), expected);
+    }
 }
 
 #[apply(on_both_sides!)]

@@ -143,8 +143,13 @@ async fn a_paid_order_is_mailed_once_despite_an_outage_and_a_replay() {
 async fn a_type_that_a_later_release_has_subscribed_to_is_retried() {
     for name in ["mails", "deadlines"] {
         let app = App::with_order().await;
-        let all_types = Subscription::to_handler().delay(MINUTE).change_query();
-        app.shop.subscribe(name, all_types).await.unwrap();
+        let all_types = Subscription::to_handler()
+            .query(Query::all())
+            .change_query();
+        app.shop
+            .subscribe(name, all_types.delay(MINUTE))
+            .await
+            .unwrap();
         assert_eq!(app.register("bob", "bob@example.com").await, 204);
         let delivered = app.clock.run_for(TIME_TO_PAY, &app.handler).await;
         assert_eq!(delivered.unwrap_err().kind, FailureKind::Unavailable);

@@ -14,7 +14,6 @@ use futures::FutureExt;
 use crate::library::Stream;
 use crate::library::backend::{Backend, PageReader};
 use crate::library::command_id::warn_of_copied_tags;
-use crate::library::copies::warn_of_reference;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::Beginning;
 use crate::library::typed::codec::Codec;
@@ -140,7 +139,6 @@ impl<E: DomainEvent> Source<E> {
         // An event that cannot be decoded fails only the batch that has nothing before it.
         let mut events = Vec::with_capacity(page.events.len());
         for stored in page.events {
-            warn_of_reference(&self.stream.target.basin, &stored);
             match (self.codec.decode(stored), events.last()) {
                 (Ok(event), _) => events.push(event),
                 (Err(error), None) if steps.is_empty() => return Err(error),

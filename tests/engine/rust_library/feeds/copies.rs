@@ -5,8 +5,12 @@ use std::time::Duration;
 
 use leat::reactions::{Handler, Subscription};
 use leat::testing::TestClock;
-use leat::typed::{EventDraft, EventModel};
-use leat::{BasinConfig, Erase, FeedConfig, Leat, Query, QueryItem, Record};
+use leat::typed::{DomainEvent, EventDraft, EventError, EventModel, EventStream};
+use leat::{
+    BasinConfig, Erase, FeedConfig, Leat, Model, NewEvent, Query, QueryItem, Record, StoredEvent,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::helpers::captured_log::Log;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
@@ -84,10 +88,43 @@ async fn commands_and_batches_can_pass_on_the_metadata_of_a_copy(side: Side) {
     assert_eq!(metadata(&shop).await, own);
 }
 
-/// A feed without bodies, which has two events that need no data, and a payment.
-async fn references(side: Side, clock: &TestClock, basin_name: &str) -> Shop {
+/// The first three variants have no data. Serde can build each of the others from `null` or `{}`.
+#[derive(Debug, Serialize, Deserialize)]
+enum Entry {
+    Unit,
+    NoFields {},
+    Wrapped(NoFields),
+    Optional(Option<u64>),
+    OptionalField {
+        cents: Option<u64>,
+    },
+    DefaultField {
+        #[serde(default)]
+        cents: u64,
+    },
+    Any(Value),
+    #[serde(skip)]
+    Other,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct NoFields {}
+
+const WITHOUT_DATA: [&str; 3] = ["Unit", "NoFields", "Wrapped"];
+const WITH_DATA: [&str; 4] = ["Optional", "OptionalField", "DefaultField", "Any"];
+
+impl DomainEvent for Entry {
+    const UNDECLARED: Option<fn(StoredEvent) -> Self> = Some(|_| Self::Other);
+
+    fn tags(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// A feed without bodies, which has an event of each declared type.
+async fn references(side: Side, clock: &TestClock) -> EventStream<Entry> {
     let leat = open(clock).await;
-    let basin = leat.basin(basin_name).expect("valid");
+    let basin = leat.basin(BASIN).expect("valid");
     basin
         .ensure(BasinConfig::event_store())
         .await
@@ -97,37 +134,85 @@ async fn references(side: Side, clock: &TestClock, basin_name: &str) -> Shop {
         ..FeedConfig::default()
     };
     basin.enable_feed(&config).await.expect("enabled");
-    let feed: Shop = side.typed(&leat, basin_name, "$all");
+    let feed: EventStream<Entry> = side.typed(&leat, BASIN, "$all");
     feed.set_up().await.expect("indexed");
-    let shop = feed.for_stream("shop").expect("valid");
-    let events = [ShopEvent::Closed, ShopEvent::Closed, paid(1)];
-    shop.append(events).await.expect("stored");
+    let entries = feed.for_stream("entries").expect("valid");
+    let events = [
+        Entry::Unit,
+        Entry::NoFields {},
+        Entry::Wrapped(NoFields {}),
+        Entry::Optional(Some(5)),
+        Entry::OptionalField { cents: Some(5) },
+        Entry::DefaultField { cents: 5 },
+        Entry::Any(5.into()),
+    ];
+    entries.append(events).await.expect("stored");
     feed
 }
 
+fn count(item: QueryItem) -> EventModel<u64, Entry> {
+    EventModel::fold("count", item, 0, |count, _| {
+        *count += 1;
+        Ok(())
+    })
+}
+
 #[apply(on_both_sides!)]
-async fn a_model_warns_once_of_references_and_an_error_names_them(side: Side) {
-    let basin = format!("references-{side:?}").to_lowercase();
-    let feed = references(side, &TestClock::new(), &basin).await;
+async fn a_reference_fails_a_model_or_read_unless_its_variant_has_no_data(side: Side) {
+    let feed = references(side, &TestClock::new()).await;
     let log = Log::capture();
-    let error = feed.last(QueryItem::of_type("paid")).await.unwrap_err();
+    for name in WITHOUT_DATA {
+        assert_eq!(
+            feed.state(&count(QueryItem::of_type(name))).await.unwrap(),
+            1
+        );
+    }
+    for item in WITH_DATA.map(QueryItem::of_type) {
+        for error in [
+            feed.state(&count(item.clone())).await.unwrap_err(),
+            feed.last(item.clone()).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, EventError::BadEvent { .. }), "{error}");
+            assert!(error.to_string().contains("only a reference"), "{error}");
+        }
+        assert_eq!(feed.state(&EventModel::capacity(item, 3)).await.unwrap(), 2);
+    }
+    let bytes = Model::new("bytes", QueryItem::of_type("Any"), 0, |bytes, event| {
+        *bytes += event.data.len()
+    });
+    let error = feed.untyped().state(&bytes).await.unwrap_err();
     assert!(error.to_string().contains("only a reference"), "{error}");
     assert_eq!(log.text(), "");
-    feed.state(&last_time("closed")).await.unwrap();
+}
+
+#[apply(on_both_sides!)]
+async fn the_variant_for_undeclared_types_gets_references_with_one_warning(side: Side) {
+    let feed = references(side, &TestClock::new()).await;
+    let stream = feed.for_stream("entries").unwrap();
+    // A process warns once for each type.
+    let foreign = vec![NewEvent::new(format!("Foreign{side:?}"), "5").with_tag("foreign"); 2];
+    stream.untyped().append_events(foreign, None).await.unwrap();
+    let log = Log::capture();
+    assert_eq!(
+        feed.state(&count(QueryItem::tag("foreign"))).await.unwrap(),
+        2
+    );
     assert_eq!(log.text().matches("only a reference").count(), 1);
 }
 
 #[apply(simulated_test!)]
-async fn a_reaction_warns_once_of_references() {
+async fn a_reference_fails_a_reaction_unless_its_variant_has_no_data() {
     let clock = TestClock::new();
-    let feed = references(Side::Embedded, &clock, "references-reaction").await;
-    let closings = Subscription::to_handler().query(QueryItem::of_type("closed"));
-    feed.subscribe("work", closings.start_at(0)).await.unwrap();
+    let feed = references(Side::Embedded, &clock).await;
+    let query = Query::from_iter(["Unit", "OptionalField"].map(QueryItem::of_type));
+    let subscription = Subscription::to_handler().query(query).start_at(0);
+    feed.subscribe("work", subscription).await.unwrap();
     let handler = Handler::new(&feed).on("work", async |event, _| {
-        assert!(event.stream_position.is_some());
+        assert_eq!(event.event_type, "Unit");
+        assert_eq!(event.stream_position, Some(0));
         Ok(())
     });
-    let log = Log::capture();
-    clock.deliver(&handler).await.unwrap();
-    assert_eq!(log.text().matches("only a reference").count(), 1);
+    let error = clock.deliver(&handler).await.unwrap_err();
+    assert!(error.message.contains("`OptionalField`"), "{error}");
+    assert!(error.message.contains("only a reference"), "{error}");
 }

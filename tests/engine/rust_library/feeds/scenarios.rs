@@ -106,8 +106,11 @@ impl Run {
                 Ok(json!({"outcome": if is_repeat { "repeat" } else { "stored" }}))
             }
             "erase" => {
-                let query = Query::tag(text(&step["tag"]));
-                let erased = stream.erase(Erase::matching(query)).await?;
+                let mut request = Erase::matching(Query::tag(text(&step["tag"])));
+                if step["copiesOnly"] == true {
+                    request = request.copies_only();
+                }
+                let erased = stream.erase(request).await?;
                 Ok(json!({"erased": {"events": erased.records, "copies": erased.copies}}))
             }
             "passOn" => self.pass_on(&stream).await,

@@ -28,13 +28,9 @@ async fn warnings_of_set_up(side: Side, leat: &Leat) -> String {
     log.text()
 }
 
-async fn erasure_warns(stream: &Shop) -> bool {
-    let log = Log::capture();
-    let request = || Erase::matching(Query::tag("order:1"));
-    stream.erase(request().dry_run()).await.expect("counted");
-    assert_eq!(log.text(), "");
-    stream.erase(request()).await.expect("erased");
-    log.text().contains("only its copies")
+async fn refusal_of_set_up(side: Side, leat: &Leat) -> String {
+    let feed: Shop = side.typed(leat, BASIN, "$all");
+    feed.set_up().await.expect_err("refused").to_string()
 }
 
 #[apply(on_both_sides!)]
@@ -117,12 +113,13 @@ async fn the_name_alone_does_not_make_a_feed(side: Side) {
     let ordinary = shop.for_stream("$all").unwrap();
     ordinary.append([paid(1)]).await.unwrap();
     assert!(
-        warnings_of_set_up(side, &leat)
+        refusal_of_set_up(side, &leat)
             .await
             .contains("ordinary stream")
     );
     assert!(basin.feed().await.unwrap().is_none());
-    assert!(!erasure_warns(&ordinary).await);
+    let erasure = || Erase::matching(Query::tag("order:1"));
+    assert_eq!(ordinary.erase(erasure()).await.unwrap().records, 1);
 
     let stream = basin.stream("$all").unwrap();
     stream.delete().await.unwrap();
@@ -133,12 +130,14 @@ async fn the_name_alone_does_not_make_a_feed(side: Side) {
     let feed = basin.enable_feed(&config).await.unwrap();
     feed.build_index().await.unwrap();
     assert!(
-        warnings_of_set_up(side, &leat)
+        refusal_of_set_up(side, &leat)
             .await
             .contains("named `changes`")
     );
     stream.tail().await.unwrap_err();
-    assert!(erasure_warns(&shop.for_stream("changes").unwrap()).await);
+    let changes = shop.for_stream("changes").unwrap();
+    let error = changes.erase(erasure()).await.unwrap_err();
+    assert!(error.to_string().contains("copies_only"), "{error}");
 }
 
 #[apply(on_both_sides!)]
@@ -219,8 +218,8 @@ async fn a_restricted_token_gets_a_warning_unless_it_finds_the_feed() {
 
     all.append([paid(1)]).await.unwrap();
     let operator = connect(&leat, "", &["get-basin-config", "reconfigure-basin"]).await;
-    let log = warnings_with_token(&operator).await;
-    assert!(log.contains("ordinary stream"), "{log}");
+    let error = operator.set_up().await.unwrap_err();
+    assert!(error.to_string().contains("ordinary stream"), "{error}");
 
     all.untyped().delete().await.unwrap();
     all.set_up().await.unwrap();
