@@ -260,12 +260,17 @@ impl RemoteStream {
             Selector::Positions(positions) => ("positions", json!(positions)),
             Selector::Query(query) => ("query", json!(query)),
         };
-        let json = json!({
+        let mut json = json!({
             field: selector,
             "dry_run": erase.is_dry_run,
             "confirm_all": erase.confirms_all,
             "history": erase.history.map(|history| history.to_string()),
         });
+        if erase.is_copies_only
+            && let Some(fields) = json.as_object_mut()
+        {
+            fields.insert("copies_only".to_owned(), true.into());
+        }
         let request =
             Request::new(self.path("erase"), Some(json.to_string())).with_timeout(ERASE_TIMEOUT);
         let body: Body = if erase.is_dry_run {

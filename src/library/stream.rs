@@ -4,7 +4,7 @@
 //! with [`Error::Indefinite`], or whose future is dropped, may have been stored. It is safe to retry only with a
 //! sequence number, an event id or a command id.
 
-use std::{sync::Arc, task::Poll, time::Duration, vec};
+use std::{sync::Arc, task::Poll, vec};
 
 use futures::FutureExt;
 
