@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use crate::api::http::failure::{self, Cause};
 use crate::api::http::respond::{json_bytes, to_json};
-use crate::service::Denial;
 
 /// Header with the time after which a client may retry a rejected request, in milliseconds.
 pub(crate) const RETRY_AFTER_MS: HeaderName = HeaderName::from_static("retry-after-ms");
@@ -171,12 +170,6 @@ impl HttpError {
         let message = format!("a request handler panicked: {message}");
         failure::report_error(Cause::Internal, &message, &*error);
         Self::internal()
-    }
-
-    /// The server runs with `--read-only`, and the request would change something.
-    pub(crate) fn read_only() -> Self {
-        Self::new(Code::PermissionDenied, Denial::ReadOnlyServer.to_string())
-            .with_reason(Reason::ReadOnly)
     }
 
     /// The process shuts down, and another one should get the request.

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 pub(crate) use crate::api::http::error::{Code, HttpError};
-use crate::api::http::error::{advise_feed, see_log};
+use crate::api::http::error::{Reason, advise_feed, see_log};
 use crate::api::http::failure;
 use crate::api::http::request::body::BodyError;
 use crate::api::http::request::uri::BadQuery;
@@ -193,7 +193,9 @@ impl From<ServiceError> for Error {
             E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
-            E::Denied(Denial::ReadOnlyServer) => HttpError::read_only().into(),
+            E::Denied(Denial::ReadOnlyServer) => HttpError::new(Code::PermissionDenied, message)
+                .with_reason(Reason::ReadOnly)
+                .into(),
             E::Denied(_) => Self::new(Code::PermissionDenied, message),
             E::OtherHistory => Declined::OtherHistory.into(),
             E::Invalid(_) => Self::new(Code::Invalid, message),
@@ -244,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_denial_is_403_and_a_request_that_quotes_one_is_422() {
-        let denial = service::Denial::FeedNotCovered;
+        let denial = Denial::FeedNotCovered;
         let quoted = Error::from(ServiceError::Invalid(denial.to_string()));
         assert_eq!(quoted.status(), StatusCode::UNPROCESSABLE_ENTITY);
         let denied = Error::from(ServiceError::from(denial));

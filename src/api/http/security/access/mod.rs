@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use axum::extract::FromRequestParts;
 use http::{HeaderValue, request::Parts};
 
-use crate::api::http::error::{Code, HttpError};
+use crate::api::http::error::{Code, HttpError, Reason};
 use crate::api::http::failure::RequestScope;
 use crate::api::http::respond::REQUEST_ID;
 use crate::api::http::security::access::reading::Reading;
@@ -25,7 +25,7 @@ pub(crate) use crate::api::http::security::access::visible::Visible;
 use crate::api::http::security::permitted_events::PermittedEvents;
 use crate::api::http::security::protected::ProtectedService;
 use crate::api::http::security::rights::{Client, Keeps, denied};
-use crate::service::{Service, Writers, is_parked};
+use crate::service::{Denial, Service, Writers, is_parked};
 use crate::types::access::{Mode, Names, Operation, Resource, StoredToken};
 use crate::types::error::Invalid;
 use crate::types::name::{ContainerName, StreamName, TokenId};
@@ -289,7 +289,7 @@ impl Access {
     /// Refuses a request that changes something if the server is read-only.
     pub(crate) fn check_mode(&self, mode: Mode) -> Result<()> {
         if mode == Mode::Write && self.service.is_read_only() {
-            return Err(HttpError::read_only());
+            return Err(denied(Denial::ReadOnlyServer.to_string()).with_reason(Reason::ReadOnly));
         }
         Ok(())
     }
