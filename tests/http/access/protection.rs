@@ -74,7 +74,9 @@ async fn remove_all(client: &Client) -> Vec<Answer> {
         client
             .patch("/streams/s")
             .json(&json!({"delete_on_empty": {"min_age_secs": 60}})),
-        client.put(BASIN),
+        client
+            .put(BASIN)
+            .json(&json!({"config": {"default_stream_config": age(120)}})),
         client
             .patch(BASIN)
             .json(&json!({"default_stream_config": age(60)})),
@@ -135,8 +137,8 @@ async fn other_changes_are_allowed_and_keep_the_protection() {
         .send()
         .await
         .is(200);
-    // Both would return to the default of the basin.
-    client.put("/streams/s").send().await.is(403);
+    client.put("/streams/s").send().await.is(200);
+    // This would return to the default of the basin.
     client
         .patch("/streams/s")
         .json(&json!({"retention_policy": null}))

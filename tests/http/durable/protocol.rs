@@ -372,7 +372,7 @@ async fn producer_conflicts_return_the_expected_sequence_number_or_epoch() {
     gap.refused(409, "gap", "must be 8, got 9");
     let stale = by(client.add(&path, "x"), 0, 0).send().await;
     assert_eq!(stale.header("producer-epoch"), "1");
-    stale.refused(403, "stale_epoch", "newer epoch, 1");
+    stale.refused(403, "stale_epoch", "has begun epoch 1");
     by(client.add(&path, "x"), 2, 1)
         .send()
         .await

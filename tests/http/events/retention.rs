@@ -180,7 +180,7 @@ async fn a_change_of_retention_has_no_dry_run() {
 async fn a_plain_stream_gets_the_default_of_s2() {
     let client = server().await;
     client
-        .stream_with("s", json!({"retention_policy": infinite()}))
+        .stream_with("s", json!({"retention_policy": {"age": 60}}))
         .await;
     client.put("/streams/s").send().await.is(200);
     assert_eq!(retention(&client).await, json!({"age": WEEK_SECS}));

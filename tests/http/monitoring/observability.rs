@@ -149,12 +149,18 @@ async fn metrics_count_the_events_of_feeds_and_their_delay() {
 async fn the_log_has_requests_but_no_secrets() {
     let server = ServerOptions::on("memory:").start();
     let client = Client::with_basin_on(&server, &unique("logged")).await;
+    let cipher = json!({"stream_cipher": "aegis-256"});
+    let basin = client.patch(&format!("/basins/{}", client.basin));
+    basin.json(&cipher).send().await.is(200);
     client.stream("s").await;
     let append = client
         .post(&records("s"))
         .header("x-request-id", "find-me-17")
         .header("authorization", "Bearer very-secret-token")
-        .header("s2-encryption-key", "very-secret-key")
+        .header(
+            "s2-encryption-key",
+            "very+secret+key+very+secret+key+very+secreA=",
+        )
         .json(&json!({"records": [{"body": "very-secret-body"}]}));
     append.send().await.is(200);
     for _ in 0..200 {
@@ -173,6 +179,7 @@ async fn the_log_has_requests_but_no_secrets() {
         "{line}"
     );
     assert!(!log.contains("very-secret"), "{log}");
+    assert!(!log.contains("very+secret"), "{log}");
 }
 
 #[tokio::test]

@@ -134,8 +134,9 @@ async fn processes() -> [Process; 2] {
         .create_basin(json!({"create_stream_on_append": true}))
         .await;
     client.root("PUT", "/ds/test-basin").send().await.is(201);
+    let forever = json!({"retention_policy": {"infinite": {}}});
     for feed in ["/basins/test-basin/feed", "/buckets/test-basin/feed"] {
-        client.put(feed).json(&json!({})).send().await.is(200);
+        client.put(feed).json(&forever).send().await.is(200);
     }
     client
         .root("PUT", "/ds/test-basin/s")

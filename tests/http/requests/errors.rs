@@ -141,12 +141,6 @@ async fn an_invalid_header_is_refused_with_its_name() {
             "the message does not contain the key"
         );
     }
-    // A key for a stream without a cipher is ignored.
-    let append = client
-        .post(&records("s"))
-        .header("s2-encryption-key", "a2V5")
-        .json(&json!({"records": [{}]}));
-    append.send().await.is(200);
     for (path, body) in [
         ("/basins", json!({"basin": "some-other"})),
         ("/streams", json!({"stream": "t"})),

@@ -150,7 +150,7 @@ async fn errors_name_the_way_out() {
     let feed = |history: bool| {
         client
             .put(&format!("{basin}/feed"))
-            .json(&json!({"history": history}))
+            .json(&json!({"history": history, "retention_policy": {"infinite": {}}}))
     };
     let both = json!({"retention_policy": {"age": 1, "infinite": {}}});
     for (call, status, advice) in [
