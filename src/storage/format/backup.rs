@@ -479,7 +479,10 @@ impl fmt::Display for Subject {
         match self {
             Self::Container(name) => name.fmt(f),
             Self::Stream(container, name) => write!(f, "{container}, stream {name:?}"),
-            Self::Token(key) => write!(f, "token `{key}`"),
+            Self::Token(key) => match key::parse_token(key) {
+                Some(id) => write!(f, "token `{}`", id.as_str().escape_debug()),
+                None => write!(f, "token `{key}`"),
+            },
         }
     }
 }

@@ -322,7 +322,7 @@ async fn a_restore_leaves_out_the_tokens_that_the_newest_generation_lacks() {
     issue("reissued", "token-1.bin").await;
     source.append("s", &["a"]).await.expect("appended");
     let before = source.save().await;
-    tokio::time::sleep(DAY).await;
+    source.clock.advance_ms(DAY);
     cluster.store.delete(&revoked).await.expect("deleted");
     issue("reissued", "token-1-events.bin").await;
     source.save().await;
