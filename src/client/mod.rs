@@ -29,7 +29,7 @@ pub(crate) use connection::{Connection, Redirects, Response};
 pub(crate) use failure::Failure;
 pub(crate) use feed_setup::{FEED_NAME, FeedSteps, FoundBasin, FoundFeed, set_up_feed};
 pub(crate) use reader::RemoteReader;
-pub(crate) use request::{Request, encode, parameter, place_query, stream_path, subscription_path};
+pub(crate) use request::{Request, parameter, place_query, stream_path, subscription_path};
 pub(crate) use stream::RemoteStream;
 pub(crate) use subscriptions::{RemoteSubscription, ShownSubscription};
 pub(crate) use wait::{GATEWAY_TIMEOUT_MIN, WaitLimit};

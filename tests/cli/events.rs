@@ -201,6 +201,16 @@ async fn a_read_selects_events_across_pages_in_both_directions() {
 }
 
 #[tokio::test]
+async fn a_comma_in_a_filter_is_refused_and_a_query_finds_such_a_name() {
+    let (_server, _client, user) = start().await;
+    user.ok("append --type a,b --tag x,y", "");
+    for words in ["read --type a,b", "follow --tag x,y", "erase --tag x,y"] {
+        user.fails(words, "", "repeat the flag");
+    }
+    assert_eq!(user.positions(r#"read --query [{"types":["a,b"]}]"#), [0]);
+}
+
+#[tokio::test]
 async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_history() {
     let (_server, client, user) = start().await;
     assert_eq!(user.ok("read --after=-1", ""), "");

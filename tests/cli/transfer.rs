@@ -675,6 +675,8 @@ async fn an_export_refuses_queries_and_followers_that_cannot_work() {
     for (command, why) in [
         ("export chats --bucket --tag x", "have no headers"),
         ("export demo-basin --follow", "needs the name of a stream"),
+        ("export demo-basin --type a,b", "repeat the flag"),
+        ("export demo-basin --tag a,b", "repeat the flag"),
         ("export demo-basin --tag=", "--tag and --type: query"),
     ] {
         let output = folder.run(command, "");

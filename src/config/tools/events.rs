@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, value_parser};
 use serde_json::value::RawValue;
 
 use crate::client::Address;
-use crate::config::tools::transfer::{Cursor, parse_cursor};
+use crate::config::tools::transfer::{Cursor, parse_cursor, parse_filter};
 use crate::config::{Lookup, check::Checker};
 use crate::types::date::TimeBound;
 use crate::types::due::DueTime;
@@ -84,11 +84,11 @@ pub(crate) struct StreamArgs {
 #[derive(Debug, Args)]
 pub(crate) struct QueryArgs {
     /// Only events with this tag; repeat to require several tags
-    #[arg(long = "tag", value_name = "TAG")]
+    #[arg(long = "tag", value_name = "TAG", value_parser = parse_filter)]
     tags: Vec<String>,
 
     /// Only events of this type; repeat to allow several types
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_filter)]
     types: Vec<String>,
 
     /// Only events that match this query, instead of --tag and --type

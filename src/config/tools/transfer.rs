@@ -82,11 +82,11 @@ pub(crate) struct ExportArgs {
     prefix: Option<String>,
 
     /// Only events with this tag; repeat to require several tags
-    #[arg(long = "tag", value_name = "TAG")]
+    #[arg(long = "tag", value_name = "TAG", value_parser = parse_filter)]
     tags: Vec<String>,
 
     /// Only events of this type; repeat to allow several types
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_filter)]
     types: Vec<String>,
 
     /// Write the records of all streams in arrival order, as in a feed
@@ -297,6 +297,18 @@ pub(super) fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
     })?;
     let history = parts.next().map(str::parse).transpose()?;
     Ok(Cursor { position, history })
+}
+
+/// Parses a type or tag that selects events. Its writer may have meant a comma as a list, which would match nothing.
+pub(super) fn parse_filter(text: &str) -> Result<String, Invalid> {
+    if text.contains(',') {
+        return Err(Invalid(
+            "a comma does not separate names: repeat the flag for each name; \
+             to select a name that has a comma, use `leat events` with --query"
+                .to_owned(),
+        ));
+    }
+    Ok(text.to_owned())
 }
 
 fn file(path: PathBuf) -> Option<PathBuf> {
