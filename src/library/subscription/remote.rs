@@ -115,9 +115,10 @@ fn changes_to(found: &ShownSubscription, wanted: &Subscription) -> Map<String, V
         .filter(|headers| has_headers || !headers.is_empty());
     let query = (!is_same_query(&found.query, query)).then_some(query);
     // The API also shows `arrival` for a subscription that has not chosen it.
+    let may_stop = query.is_some() || *found.setting("stops_at_timers") == true;
     let when = options
         .when
-        .filter(|when| *when == When::Arrival && *found.setting("stops_at_timers") == true);
+        .filter(|when| *when == When::Arrival && may_stop);
     let given = [
         ("url", json!(options.url)),
         ("queue", json!(queue)),

@@ -268,6 +268,21 @@ async fn a_timer_comes_early_only_if_the_subscription_has_asked_for_that(side: S
 }
 
 #[apply(on_both_sides!)]
+async fn a_subscription_can_ask_for_early_timers_together_with_its_new_query(side: Side) {
+    let of_tag = to_webhook("paid").query(Query::tag("order:1"));
+    let (clock, shop, embedded) = subscribed_on(side, of_tag).await;
+    let (handler, received) = recorder(&embedded, |_, _| Ok(()));
+    let renewals = to_webhook("renewal-due").change_query().on_arrival();
+    shop.subscribe("work", renewals).await.unwrap();
+    let timer = ShopEvent::RenewalDue {
+        at: START_MS + DAY_MS,
+    };
+    shop.append([timer]).await.unwrap();
+    clock.deliver(&handler).await.unwrap();
+    assert_eq!(take_positions(&received), [0]);
+}
+
+#[apply(on_both_sides!)]
 async fn a_subscription_belongs_to_one_stream_and_ends_with_it(side: Side) {
     let leat = Leat::builder("memory:")
         .test_clock(&TestClock::new())
