@@ -3345,7 +3345,7 @@ components:
           type: [boolean, 'null']
           description: >-
             Required in the feed of a basin and in its parked events, where an erasure leaves the originals in their streams.
-            Any other stream of a basin refuses it
+            A stream that holds originals refuses it
     Erased:
       type: object
       required: [records, copies, searched, is_complete]

@@ -99,7 +99,7 @@ impl Erase {
     }
 
     /// Erases only copies, and leaves the originals in their streams. An erasure in a basin's feed or parked events needs this,
-    /// and any other stream refuses it.
+    /// and a stream that holds originals refuses it.
     #[must_use]
     pub fn copies_only(self) -> Self {
         Self {

@@ -15,7 +15,7 @@ use crate::helpers::backups::{
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::durable_streams::{at, fork_of, new};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::{container, weekly_feed};
+use crate::helpers::feeds::container;
 use crate::helpers::journals;
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::requests::{call, call_path, send};

@@ -452,4 +452,10 @@ async fn an_erasure_in_the_feed_must_say_that_it_reaches_only_copies() {
     assert!(copies(&client).await.is_empty());
     let original = page(&client, "").await;
     assert_eq!(original["events"][0]["data"], "street of ann");
+
+    // A deleted stream has only copies left.
+    post(&client, moved("2", "bob")).await.is(200);
+    client.delete("/streams/s").send().await.is(202);
+    let of_bob = json!({"query": [{"tags": ["bob"]}], "copies_only": true});
+    assert_eq!(counts(erase(&client, "s", of_bob).await), json!([0, 1]));
 }

@@ -508,7 +508,7 @@ fn check_reach(request: &Erase, name: &StreamName, version: &Manifest) -> Result
             "`{name}` holds only copies, so the streams would keep the data: erase in the streams, which reaches their copies, too, \
              or set `copies_only` to leave the originals"
         ),
-        (Form::Plain | Form::Encrypted, true) => format!(
+        (Form::Plain | Form::Encrypted, true) if version.header.is_live() => format!(
             "stream `{name}` holds the originals: leave out `copies_only` to erase them, or erase only their copies in the feed"
         ),
         _ => return Ok(()),
