@@ -656,11 +656,7 @@ impl Recorder {
             send(call("POST", "/v1/streams/reminders/events").json(&json!({"events": [event]})))
         };
         append(json!({"type": "opened", "data": 0})).await;
-        send(
-            call("PUT", HASTY)
-                .json(&json!({"url": url, "stream": "reminders", "query": [{"types": ["due"]}]})),
-        )
-        .await;
+        send(call("PUT", HASTY).json(&json!({"url": url, "stream": "reminders"}))).await;
         let due_at = Clock::system().now_ms() + DAY_MS;
         append(json!({"type": "due", "data": 1, "due_at": due_at})).await;
         eventually("the subscription has a warning", async || {

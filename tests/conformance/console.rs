@@ -79,7 +79,7 @@ fn the_console_shows_feeds() {
 #[test]
 fn the_console_shows_and_moves_subscriptions() {
     let (script, _closed) = script("subscriptions.mjs");
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 14);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 15);
 }
 
 #[test]

@@ -313,6 +313,8 @@ async fn a_function_without_a_queue_names_the_parameter() {
     );
     let api = (runtime, environment);
     call(&api, "PUT", "chats/wake", json!([])).await.is(201);
+    // A server has once used the store. Otherwise the function would refuse the subscription.
+    std::fs::write(folder.path().join("meta/place"), "file:///data").unwrap();
     let settings = json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "chats/wake"});
     call(&api, "PUT", SUBSCRIPTION, settings).await.is(201);
     eventually("a warning", async || {

@@ -1,11 +1,12 @@
-//! The lists of waiting timers and parked events, with more data than a load balancer takes in one response.
+//! Subscriptions at a function without a delivery queue: their creation, and lists with more data than a load balancer
+//! takes in one response.
 
 use std::ops::Range;
 
 use serde_json::{Value, json};
 
 use crate::function::{BASIN, Function, TIMEOUT, call};
-use crate::gateway_events::GATEWAYS;
+use crate::gateway_events::{Call, GATEWAYS, Gateway};
 use crate::gateway_server;
 use crate::support::client::Client;
 use crate::support::server::{ServerOptions, leat};
@@ -83,5 +84,59 @@ async fn all_parked_events_are_listed_through_every_gateway() {
             next = format!("{path}/parked?start_after={}", positions.last().unwrap());
         }
         assert_eq!(positions, [0, 1, 2], "{gateway:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_subscription_is_refused_until_a_server_has_used_the_store() {
+    let queue = "https://sqs.eu-west-1.amazonaws.com/111122223333/mail";
+    let function = Function::with_basin(&[("LEAT_SUBSCRIPTION_QUEUES", queue)]).await;
+    let send = async |call: Call| function.call(Gateway::Url, call).await;
+    let events = json!({"events": [{"type": "t"}]});
+    send(call("POST", "/streams/s/events").json(&events))
+        .await
+        .is(200);
+    send(Call::new("PUT", "/v1/stream/wake/pool").json(&json!([])))
+        .await
+        .is(201);
+    let of_basin = |name: &str, settings: Value| {
+        call("PUT", &format!("/basins/{BASIN}/subscriptions/{name}")).json(&settings)
+    };
+    let mail = || of_basin("mail", json!({"queue": queue, "stream": "s"}));
+    let timers = || {
+        of_basin(
+            "timers",
+            json!({"queue": queue, "stream": "s", "when": "due"}),
+        )
+    };
+    let wakes = || {
+        let settings =
+            json!({"type": "pull-wake", "pattern": "chats/*", "wake_stream": "wake/pool"});
+        Call::new("PUT", "/v1/stream/__ds/subscriptions/agents").json(&settings)
+    };
+    let webhook = of_basin("hook", json!({"url": "http://127.0.0.1/", "stream": "s"}));
+    for (request, status) in [
+        (mail(), 422),
+        (timers(), 422),
+        (webhook, 422),
+        (wakes(), 400),
+    ] {
+        let refusal = send(request).await.is(status).text();
+        assert!(refusal.contains("`Subscriptions=enabled`"), "{refusal}");
+    }
+    // A program in Rust delivers to its own handler.
+    let handler = json!({"url": "leat:handler", "stream": "s", "format": "events"});
+    send(of_basin("handler", handler)).await.is(201);
+
+    ServerOptions::on(&function.store()).start().kill_9();
+    for request in [mail(), timers(), wakes()] {
+        send(request).await.is(201);
+    }
+
+    let store = function.store();
+    let folder = store.strip_prefix("file://").unwrap();
+    std::fs::remove_file(format!("{folder}/meta/place")).unwrap();
+    for retry in [mail(), timers(), wakes()] {
+        send(retry).await.is(200);
     }
 }

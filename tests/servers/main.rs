@@ -29,6 +29,7 @@ use support::{bucket_policy, fault};
 
 mod access_tokens;
 mod concurrent_appends;
+mod copies;
 mod crashes;
 mod events;
 mod folder_journal;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::support::client::{Client, WITHIN, bodies, seq_nums};
 use crate::support::fault_proxy::FaultProxy;
 use crate::support::s3::{self, S3};
-use crate::support::server::{Server, ServerOptions};
+use crate::support::server::{Server, ServerOptions, leat};
 
 /// The basin of every test.
 pub(crate) const BASIN: &str = "test-basin";
@@ -68,7 +68,16 @@ impl SharedStore {
         listed.into_iter().map(|listed| listed.key).collect()
     }
 
-    fn open(&self) -> Arc<dyn Store> {
+    /// A command of the program on this store.
+    pub(crate) fn command(&self, name: &str) -> tokio::process::Command {
+        let mut command = tokio::process::Command::from(leat());
+        let variables = self.address.as_deref().map(s3::variables);
+        command.envs(variables.unwrap_or_default());
+        command.args([name, "--store", &self.url]);
+        command
+    }
+
+    pub(crate) fn open(&self) -> Arc<dyn Store> {
         let endpoint = format!("http://{}", self.address.as_ref().expect("a bucket"));
         let options = S3Options::at(&endpoint, "test", s3::SECRET_KEY);
         store::open(&self.url.parse().unwrap(), &options).unwrap()

@@ -171,7 +171,7 @@ await step("a deadline and a timer show when they are due, and offer no retry", 
   await dialog.getByLabel(/^Name/).fill("renewals")
   await dialog.getByLabel(/^Receiver/).fill(url)
   await dialog.getByLabel(/^Stream/).fill("plans")
-  await dialog.getByLabel(/^Timers/).check()
+  await dialog.getByLabel(/^Timers/).selectOption("due")
   await dialog.getByLabel("Begin with the oldest event").check()
   await press("Create", dialog)
   await page.locator(fact("Next due")).filter({ hasText: "2100-06-1" }).waitFor()
@@ -209,6 +209,19 @@ await step("the waiting timers are listed by their times, and their events show 
   await checkLayout()
   await go("#/basins/with-timers/streams/plans?type=ends")
   await shows('[data-seq="59"] .marks .badge', ["due 2099-01-01 09:02:00"])
+})
+
+await step("a subscription that has stopped at a timer can choose to get it at once", async () => {
+  const url = `http://127.0.0.1:${receiver.address().port}/`
+  const path = "/v1/basins/with-timers/subscriptions/undecided"
+  await ask("PUT", path, { url, stream: "plans", query: [{ types: ["renewal-due"] }], position: 0 })
+  await go("#/basins/with-timers/subscriptions")
+  const problem = page.getByText(/has not chosen `when`/)
+  await problem.waitFor()
+  await checkLayout()
+  await press("Send timers at once")
+  await problem.waitFor({ state: "detached" })
+  await ask("DELETE", path)
 })
 
 await step("a parked event is marked in its stream, in a query and in the feed", async () => {

@@ -10,7 +10,7 @@ use leat::store::Operation;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::id::Incarnation;
 use leat::types::record::Record;
-use leat::{AppendedBatch, NewEvent, Query, engine};
+use leat::{AppendedBatch, Declined, NewEvent, Query, engine};
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::backups::keeping;
@@ -288,6 +288,49 @@ async fn submission_of(numbers: &[u64]) -> Bytes {
         found.expect("listed").bytes
     };
     tokio::join!(store(&process, numbers.iter().copied()), look).1
+}
+
+#[apply(simulated_test!)]
+async fn of_two_due_times_with_one_id_that_meet_in_the_inbox_one_is_refused() {
+    const YEAR_2100_MS: u64 = 4_102_444_800_000;
+    let mut cluster = Cluster::new();
+    store(&keeping(&cluster).await, [0]).await;
+    cluster.options.conflicts_before_inbox = 0;
+    let processes = [cluster.process(), cluster.process()];
+    let append = async |index: usize, due_ms| {
+        let process = &processes[index];
+        process.faults.hold(Operation::Replace, "manifest/");
+        let events = vec![reading(1).with_due_at(due_ms)];
+        let stream = target("s");
+        let append = process
+            .service
+            .events()
+            .append_skipping_stored(&stream, events);
+        Box::pin(append).await.expect("answered")
+    };
+    let release = async {
+        sleep(SECOND).await;
+        let listed = processes[0].service_list("inbox/").await;
+        let submissions = listed.iter().filter(|listed| !listed.key.ends_with("hint"));
+        assert_eq!(submissions.count(), 2);
+        for process in &processes {
+            process.faults.release();
+        }
+    };
+    let (first, second, ()) = tokio::join!(
+        append(0, YEAR_2100_MS),
+        append(1, YEAR_2100_MS + 3_600_000),
+        release
+    );
+    let refusals: Vec<_> = [first, second]
+        .into_iter()
+        .filter_map(Result::err)
+        .collect();
+    assert!(
+        matches!(refusals[..], [Declined::IdInUseInBatch { .. }]),
+        "{refusals:?}"
+    );
+    assert_eq!(stored(&processes[0]).await, [0, 1]);
 }
 
 #[apply(simulated_test!)]

@@ -56,11 +56,23 @@ async fn a_batch_with_a_mistake_stores_nothing(side: Side) {
 }
 
 #[apply(on_both_sides!)]
-async fn a_skipped_timer_with_another_due_time_is_reported(side: Side) {
+async fn another_due_time_is_refused_while_a_skipped_timer_waits_and_reported_afterwards(
+    side: Side,
+) {
     let shop = side.new_shop().await;
     let timer = |hours: u64| payment(1).with_due_at(shop.now_ms() + hours * 3_600_000);
-    for (hours, is_other) in [(1, false), (1, false), (5, true)] {
-        let batch = shop.append_skipping_stored([timer(hours)]).await.unwrap();
+    for (event, is_other) in [
+        (timer(1), false),
+        (timer(1), false),
+        (payment(2).with_due_at(0), false),
+        (payment(2).with_due_at(shop.now_ms()), true),
+    ] {
+        let batch = shop.append_skipping_stored([event]).await.unwrap();
         assert_eq!(batch.summary.has_other_due_time, is_other);
     }
+    let refusal = shop.append_skipping_stored([timer(5)]).await.unwrap_err();
+    assert!(
+        refusal.to_string().contains("another `due_at`"),
+        "{refusal}"
+    );
 }

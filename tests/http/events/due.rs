@@ -45,7 +45,7 @@ async fn a_due_time_is_rounded_up_and_outlives_a_repeat_and_an_erasure() {
 }
 
 #[apply(simulated_test!)]
-async fn a_retry_keeps_the_first_due_time_and_warns_if_a_timer_may_be_lost() {
+async fn a_retry_keeps_the_first_due_time_and_a_waiting_timer_cannot_be_moved() {
     const HOUR_MS: u64 = 3_600_000;
     let client = server().await;
     let in_hours = |hours: u64| json!(Clock::system().now_ms() + hours * HOUR_MS);
@@ -65,20 +65,30 @@ async fn a_retry_keeps_the_first_due_time_and_warns_if_a_timer_may_be_lost() {
     tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
     let retry = append("a", in_hours(1)).await.is(200).json();
     assert_eq!(retry, json!({"first": 0, "last": 1}));
-    let expect_warning = async |id: &str, due_at: Value| {
-        let warning = append(id, due_at).await.is(200).json()["warning"].take();
-        let warning = warning.as_str().unwrap();
-        // The clients tell this warning from that about retention by the name of the field.
-        assert!(warning.contains("`due_at`") && warning.contains("the stored time stays"));
-    };
-    for other in [in_hours(0), in_hours(8), Value::Null] {
-        expect_warning("a", other).await;
+    for (id, due_at, position) in [
+        ("a", in_hours(0), 0),
+        ("a", in_hours(8), 0),
+        ("a", Value::Null, 0),
+        ("without", in_hours(1), 2),
+    ] {
+        let refusal = append(id, due_at).await.is(409).json();
+        assert_eq!(refusal["code"], "id_in_use");
+        assert_eq!(refusal["position"], position);
+        assert!(refusal["message"].to_string().contains("use a new id"));
     }
-    expect_warning("without", in_hours(1)).await;
 
     // The timer has fired, and the reaction that has set it is retried.
     tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
-    expect_warning("a", in_hours(1)).await;
+    for due_at in [in_hours(1), in_hours(24), Value::Null] {
+        let receipt = append("a", due_at).await.is(200).json();
+        let details = json!([{"code": "other_due_time", "position": 0}]);
+        assert_eq!(receipt["warning_details"], details);
+        assert!(
+            receipt["warning"]
+                .to_string()
+                .contains("the stored time stays")
+        );
+    }
     assert_eq!(append("a", first).await.is(200).json(), retry);
     assert_eq!(page(&client, "").await["events"], stored);
 }

@@ -143,22 +143,41 @@ async fn an_erased_event_does_not_come_back() {
 }
 
 #[apply(simulated_test!)]
-async fn a_skipped_timer_keeps_its_due_time_and_another_one_gets_a_warning() {
+async fn a_skipped_timer_keeps_its_due_time_and_cannot_be_moved_while_it_waits() {
     let client = server().await;
     let timer = |number, due_ms: u64| changed(number, "due_at", json!(due_ms));
     send(&client, [timer(0, DUE_MS)]).await.is(200);
     let retry = send(&client, [reading(1), timer(0, DUE_MS + 1_000)]).await;
     assert_eq!(retry.is(200).json().get("warning"), None);
-    for events in [
-        [reading(2), timer(0, DUE_MS + 3_600_000)],
-        [timer(3, DUE_MS), timer(3, DUE_MS + 3_600_000)],
+    let moved = |number| timer(number, DUE_MS + 3_600_000);
+    for (events, position) in [
+        ([reading(2), moved(0)], json!(0)),
+        ([timer(3, DUE_MS), moved(3)], Value::Null),
     ] {
-        let batch = send(&client, events).await.is(200).json();
-        let warning = batch["warning"].as_str().unwrap();
-        assert!(warning.starts_with("event 1 was skipped, but has another `due_at`"));
+        let refusal = send(&client, events).await.is(409).json();
+        assert_eq!(refusal["code"], "id_in_use");
+        assert_eq!(refusal["index"], 1);
+        assert_eq!(refusal["position"], position);
+        assert!(refusal["message"].to_string().contains("another `due_at`"));
     }
     let events = &page(&client, "").await["events"];
-    assert_eq!([&events[0]["due_at"], &events[3]["due_at"]], [DUE_MS; 2]);
+    assert_eq!(events[0]["due_at"], DUE_MS);
+    assert_eq!(events[2], Value::Null);
+}
+
+#[apply(simulated_test!)]
+async fn a_skipped_timer_that_has_fired_may_have_any_due_time_and_gets_a_warning() {
+    let client = server().await;
+    send(&client, [changed(0, "due_at", json!(0))])
+        .await
+        .is(200);
+    let events = [reading(1), changed(0, "due_at", json!(DUE_MS))];
+    let receipt = send(&client, events).await.is(200).json();
+    assert_eq!(receipt["skipped"], json!([1]));
+    let details = json!([{"code": "other_due_time", "position": 0, "index": 1}]);
+    assert_eq!(receipt["warning_details"], details);
+    let warning = receipt["warning"].as_str().unwrap();
+    assert!(warning.starts_with("event 1 was skipped, but has another `due_at`"));
 }
 
 #[apply(simulated_test!)]

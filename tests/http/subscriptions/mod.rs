@@ -5,6 +5,7 @@ mod blocked;
 mod changes;
 mod commits;
 mod delays;
+mod early_timers;
 mod erasure;
 mod events;
 mod failures;
@@ -27,6 +28,7 @@ mod swept_deletions;
 mod timer_list;
 mod timers;
 mod wakes;
+mod wrong_retention;
 
 use std::{sync::Arc, time::Duration};
 

@@ -96,7 +96,7 @@ impl Timers {
     }
 }
 
-fn flat(batches: Value) -> Vec<usize> {
+pub(super) fn flat(batches: Value) -> Vec<usize> {
     serde_json::from_value::<Vec<Vec<usize>>>(batches)
         .unwrap()
         .concat()
@@ -228,27 +228,6 @@ async fn a_server_looks_for_earlier_timers_of_other_processes_before_it_sends_on
     let append = other.post("/streams/a/events");
     append.json(&json!({"events": events})).send().await.is(200);
     assert_eq!(flat(timers.until(31, "ok").await), [2, 1, 0]);
-}
-
-#[apply(simulated_test!)]
-async fn a_subscription_without_when_warns_that_it_has_sent_a_timer_early() {
-    let timers = Timers::new().await;
-    let leat = &timers.leat;
-    let settings = json!({"url": "ok", "stream": "a"});
-    leat.of_basin("PUT", "s", settings).await.is(201);
-    timers.subscribe("timers", json!({"url": "due"})).await;
-    timers.append("t", &[-10]).await;
-    assert_eq!(timers.until(2, "ok").await, json!([[0]]));
-    assert_eq!(leat.show("s").await["warnings"], Value::Null);
-    timers.append("t", &[10, -10]).await;
-    assert_eq!(timers.until(20, "ok").await, json!([[1, 2]]));
-    let shown = leat.show("s").await;
-    let warning = shown["warnings"][0].as_str().unwrap();
-    assert!(warning.starts_with("event 1 is a timer"), "{warning}");
-    assert_eq!(shown["status"], "active");
-    assert_eq!(leat.show("timers").await["warnings"], Value::Null);
-    let shown = leat.change(json!({"query": [{"types": ["other"]}]})).await;
-    assert_eq!(shown["warnings"], Value::Null);
 }
 
 #[apply(simulated_test!)]
