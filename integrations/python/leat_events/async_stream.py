@@ -52,6 +52,7 @@ from .events.read import Batches, Following, Reader, check_tags
 from .events.routes import (
     DEFAULT_EXTRA_READS,
     ERASED_CHOICES,
+    FEED_NAME,
     LOST_CHOICES,
     Routes,
     condition_of,
@@ -145,6 +146,8 @@ class AsyncEventStream(Handlers):
         self._code_version = code_version
         # The views are keyed by process id, because a fork must not use the temporary tables of its parent.
         self._views_by_process: dict[int, Views] = {}
+        # The client of `$all` from which this one comes, whose views an erasure reaches, too.
+        self._feed: AsyncEventStream | None = None
 
     def for_stream(self, name: str) -> Self:
         """Returns a client for another stream of the basin. It sends no request, so call it whenever you need one.
@@ -165,6 +168,8 @@ class AsyncEventStream(Handlers):
         client._receiver = self._receiver.for_stream(client._routes)
         client._states = self._states.for_stream(client._routes)
         client._views_by_process = {}
+        feed = self if self._routes.name == FEED_NAME else self._feed
+        client._feed = None if name == FEED_NAME else feed
         return client
 
     def _new_runtime(self) -> Runtime:
@@ -649,7 +654,8 @@ class AsyncEventStream(Handlers):
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
         Name the `views` that have these events. The call brings them up to date, saves their copies, and drops the
-        tables of their other versions. A client from `for_stream` builds no view that it lacks, and warns instead.
+        tables of their other versions. A client from `for_stream` does that for its stream, and for `$all` if it comes
+        from there. It builds no view that both lack, and warns instead.
 
         A feed has only copies, so it refuses the call without `copies_only`. `for_stream(name).erase` reaches both the
         events and their copies.
@@ -675,7 +681,8 @@ class AsyncEventStream(Handlers):
             selection = {"positions": [check_whole_number(position, "A position") for position in positions]}
         else:
             raise TypeError("erase needs either a query or positions")
-        async with nullcontext() if views is None else self._views().erasing(views, dry_run=dry_run):
+        feed = self._feed._views() if views and self._feed else None
+        async with nullcontext() if views is None else self._views().erasing(views, feed, dry_run=dry_run):
             with explaining_denial(bound.items):
                 erasure = await self._routes.erase(selection | flags)
         types = Counter[str]()

@@ -594,7 +594,8 @@ class EventStream(Handlers):
         only counts.
 
         Name the `views` that have these events. The call brings them up to date, saves their copies, and drops the
-        tables of their other versions. A client from `for_stream` builds no view that it lacks, and warns instead.
+        tables of their other versions. A client from `for_stream` does that for its stream, and for `$all` if it comes
+        from there. It builds no view that both lack, and warns instead.
 
         A feed has only copies, so it refuses the call without `copies_only`. `for_stream(name).erase` reaches both the
         events and their copies.

@@ -199,6 +199,17 @@ class Additions(InMemory, WarningCase):
                     self.assertRegex(str(error), r"position 6 gets a random value.*data.lines.*\.id.*constant default")
         self.assert_warnings()
 
+    def test_a_coarse_clock_fails_the_read_in_which_it_moves_between_two_loads(self):
+        @dataclass
+        class Stamped:
+            at: int = field(default_factory=partial(next, iter([1, 1, 1, 2])))
+
+        self.stream.append([Event("stamped", data={})] * 2)
+        self.assertEqual(
+            self.assert_fails("bad_event", self.stream.read, event_type("stamped", Stamped).query()).position, 1
+        )
+        self.assert_warnings("each read can get another value")
+
     def test_a_value_that_equals_no_copy_of_itself_does_not_fail_a_read(self):
         class Measured(BaseModel):
             value: float

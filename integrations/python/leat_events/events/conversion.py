@@ -102,8 +102,8 @@ def changed_path(before: Any, after: Any, path: str, is_equal: Callable[[Any, An
 
 def may_be_equal(one: Any, other: Any) -> bool:
     """NaN, and an object of a class without `__eq__`, differ even from their own copy."""
-    kind: Any = type(one)
-    if kind is type(other) and kind.__eq__ is object.__eq__ and not isinstance(one, Enum):
+    has_own_equality = any("__eq__" in vars(base) for base in type(one).__mro__[:-1])
+    if type(one) is type(other) and not has_own_equality and not isinstance(one, Enum):
         return True
     return bool(one == other or (ne(one, one) and ne(other, other)))
 

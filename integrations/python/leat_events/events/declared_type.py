@@ -159,9 +159,11 @@ class Declared:
             fact = f"gets a random value or the time from the class {self.kind.__name__} in {path}"
             remedy = "Give that field a constant default, such as None, or fill it in an upcast"
             raise refusal("bad_event", event, f"{fact}, so each read would get another. {remedy}")
-        if len(self._steady_forms) < STEADY_FORMS_MAX:
+        if lacks_computed_scalar(instance, data if isinstance(data, dict) else ()):
+            # A coarse clock differs only in some pairs of loads, so each such event is tested.
+            self._warn_about_defaults(event)
+        elif len(self._steady_forms) < STEADY_FORMS_MAX:
             self._steady_forms.add(form)
-        self._warn_about_defaults(event, data, instance)
         return instance
 
     def _completed(self, given: Any, instance: Any) -> Any:
@@ -179,15 +181,13 @@ class Declared:
     def _varying_path(self, data: Any, instance: Any) -> str | None:
         return changed_path(instance, self._load(deepcopy(data)), "data")
 
-    def _warn_about_defaults(self, event: StoredEvent, data: Any, instance: Any) -> None:
+    def _warn_about_defaults(self, event: StoredEvent) -> None:
         """It only warns, because a factory whose two calls have agreed may well be constant."""
-        keys = data if isinstance(data, dict) else ()
-        with suppress(Exception):
-            if not self._has_warned_about_defaults and lacks_computed_scalar(instance, keys):
-                self._has_warned_about_defaults = True
-                fact = f"The event at position {event.position} lacks a field that {self.kind.__name__} computes"
-                remedy = "Give that field a constant default, such as None"
-                logging.getLogger("leat_events").warning("%s, so each read can get another value. %s", fact, remedy)
+        if not self._has_warned_about_defaults:
+            self._has_warned_about_defaults = True
+            fact = f"The event at position {event.position} lacks a field that {self.kind.__name__} computes"
+            remedy = "Give that field a constant default, such as None"
+            logging.getLogger("leat_events").warning("%s, so each read can get another value. %s", fact, remedy)
 
     def _version_of(self, event: StoredEvent) -> int:
         text = event.metadata.get(VERSION_KEY, "1")

@@ -74,7 +74,7 @@ def form_of(data: Any) -> Hashable:
 def lacks_computed_scalar(instance: Any, keys: Collection[str]) -> bool:
     """A text, number or date needs a factory only if it can vary. Two calls would not show that for `date.today`."""
     absent = (field for field in fields_of(type(instance)) if field.has_factory and field.is_absent(keys))
-    values = (getattr(instance, field.name) for field in absent)
+    values = (getattr(instance, field.name, None) for field in absent)
     return any(isinstance(value, str | int | float | date | time) and value for value in values)
 
 

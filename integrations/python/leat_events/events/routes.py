@@ -97,8 +97,6 @@ class Routes:
         self.extra_reads = extra_reads
         self.is_child = False
         """Whether these routes come from `for_stream`."""
-        self.root_name = name
-        """The stream of the client that the user has constructed."""
         self._is_ordinary = False
         self._warnings = warnings
         self._warned: set[str] = set()

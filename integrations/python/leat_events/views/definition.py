@@ -189,6 +189,12 @@ class Identity(NamedTuple):
         versions = [self.version, *spellings, *map(str, TRIED_VERSIONS)]
         return any(name.startswith(self._replace(version=version).of_version) for version in versions)
 
+    def shows_other_view(self, name: str) -> bool:
+        """Whether the name of some tables shows that they are of a view whose name only begins like this one."""
+        words = name.rsplit("_", 2)[0].removeprefix(self.of_stream).split("_")
+        views = {separator.join(words[:count]) for count in range(1, len(words) + 1) for separator in "_-.: "}
+        return any(self._replace(view=view).has_version_named(name) for view in views - {self.view})
+
 
 def identify(view: View[Any], routes: Routes, code_version: str) -> Identity:
     events = routes.bind(view.given_query)

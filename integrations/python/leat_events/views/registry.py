@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from ..common.turns import Turns
 from ..errors import LeatError
-from ..events.routes import FEED_NAME, Routes, log
+from ..events.routes import Routes, log
 from .binding import BoundView
 from .copies import Copies
 from .database import Client, Database, OutdatedError, is_passing
@@ -55,25 +55,26 @@ class Views:
         if not isinstance(view, View):
             raise TypeError(f"{method} needs a view of leat_events.sqlite or leat_events.postgres, but got {view!r}")
         check_outside_views(method)
-        api = self._routes.api
-        api.check_open(None)
+        self._routes.api.check_open(None)
         key = view.name, view.version
         opened = self._opened.get(key)
         if opened and opened.view.definition is view:
             return opened
         bound = BoundView(view, self._routes, self._code_version)
         if opened is None:
-            database = view.place.open(Client(api.runtime.is_async, bound.timeout, self._scratch))
-            opened = self._opened.setdefault(key, OpenView(self._routes, bound, database))
-        if opened.view.identity != bound.identity or opened.view.definition.place != view.place:
+            opened = self._opened.setdefault(key, self._open_anew(bound))
+        if not opened.is_of(bound):
             fact = f"This client has another view with the name {view.name!r} and the version {view.version}"
             remedy = "Define each view once, and give it a name of its own"
             raise ValueError(f"{fact}. {remedy}. For tenants, put the tenant into the name, and its tag into the query")
         return opened
 
     @asynccontextmanager
-    async def erasing(self, views: Sequence[View[Any]], *, dry_run: bool) -> AsyncIterator[None]:
-        """No view can keep events from being erased: erasing a bad event is one way to get a stopped view going."""
+    async def erasing(self, views: Sequence[View[Any]], feed: "Views | None", *, dry_run: bool) -> AsyncIterator[None]:
+        """No view can keep events from being erased: erasing a bad event is one way to get a stopped view going.
+
+        `feed` has the views of `$all`, whose copies of the events are erased, too.
+        """
         if not isinstance(views, Sequence):
             raise TypeError(f"The views of an erasure must be a list, but are {views!r}")
         checked = [(view, self.open(view, "erase")) for view in views]
@@ -83,14 +84,13 @@ class Views:
             with suppress(Exception):
                 await opened.before_erasure()
         yield
-        spared = {opened.real_identity().name for _, opened in affected}
+        # A token with a prefix cannot read the feed.
+        feed = None if self._routes.api.namespace else feed
+        targets = [(view, [opened, feed._peek(view)] if feed else [opened]) for view, opened in affected]
+        spared = {opened.real_identity().name for _, of_streams in targets for opened in of_streams}
         failures: list[LeatError] = []
-        for view, opened in affected:
-            failures += await opened.drop_other_versions(opened.real_identity(), spared)
-            try:
-                failures += await self._after_erasure(view, opened)
-            except Exception as error:  # noqa: BLE001 (the other views must still get the erasure)
-                failures += await self._judge_failure(opened, error)
+        for view, of_streams in targets:
+            failures += await self._after_erasure(view, of_streams, spared)
         if failures:
             for further in failures[1:]:
                 failures[0].add_note(str(further))
@@ -99,25 +99,44 @@ class Views:
     def close(self) -> None:
         self._scratch.close()
 
-    async def _after_erasure(self, view: View[Any], opened: "OpenView") -> list[LeatError]:
+    def _open_anew(self, bound: BoundView) -> "OpenView":
+        database = bound.definition.place.open(Client(self._routes.api.runtime.is_async, bound.timeout, self._scratch))
+        return OpenView(self._routes, bound, database)
+
+    def _peek(self, view: View[Any]) -> "OpenView":
+        """Like `open`, but it does not reserve the name, because the view may be one of another stream."""
+        bound = BoundView(view, self._routes, self._code_version)
+        opened = self._opened.get((view.name, view.version))
+        return opened if opened and opened.is_of(bound) else self._open_anew(bound)
+
+    async def _after_erasure(
+        self, view: View[Any], of_streams: Sequence["OpenView"], spared: Collection[str]
+    ) -> list[LeatError]:
         """A view does not know its stream, so a client from `for_stream` may have been given a view of the feed.
 
         Building that for one aggregate would leave personal data in tables that nobody reads, and that no later erasure
-        reaches.
+        reaches. So such a client updates only the tables that exist.
         """
-        # If the view had a copy, `before_erasure` has made tables of it.
-        if not self._routes.is_child or await opened.has_tables():
-            await opened.after_erasure(view)
-            return []
-        self._routes.warn_once(
-            f"no tables of {view.name}",
-            f"The events are erased, but the view {view.name!r} has neither tables nor a copy for the stream "
-            f"{self._routes.name!r}, so it is left to its next read. If it is a view of the feed, call select "
-            "on the feed before and after the erasure, which saves its new copy",
-        )
-        if self._routes.root_name != FEED_NAME or self._routes.api.namespace:
-            return []
-        return await opened.drop_other_versions(opened.view.identity._replace(stream=FEED_NAME), ())
+        failures: list[LeatError] = []
+        missing = 0
+        for opened in of_streams:
+            failures += await opened.drop_other_versions(spared)
+            try:
+                # If the view had a copy, `before_erasure` has made tables of it.
+                if not self._routes.is_child or await opened.has_tables():
+                    await opened.after_erasure(view)
+                else:
+                    missing += 1
+            except Exception as error:  # noqa: BLE001 (the other tables must still get the erasure)
+                failures += await self._judge_failure(opened, error)
+        if missing == len(of_streams):
+            self._routes.warn_once(
+                f"no tables of {view.name}",
+                f"The events are erased, but the view {view.name!r} has neither tables nor a copy for the stream "
+                f"{self._routes.name!r}, so it is left to its next read. If it is a view of the feed, call select "
+                "on the feed before the erasure, which then saves its new copy",
+            )
+        return failures
 
     async def _judge_failure(self, opened: "OpenView", error: Exception) -> list[LeatError]:
         """A view that fails after an erasure fails the call, unless its tables are known to lack the erased data."""
@@ -228,6 +247,9 @@ class OpenView:
                 await self._tables.create()
             await self._copies.load_if_later(found, status.checkpoint.end if status else 0)
 
+    def is_of(self, view: BoundView) -> bool:
+        return self.view.identity == view.identity and self.view.definition.place == view.definition.place
+
     def real_identity(self) -> Identity:
         """The identity for the stream that the token means. Leat must have answered a request of this client."""
         self._follow_namespace()
@@ -247,8 +269,8 @@ class OpenView:
         page = await self._pages.last()
         return status.checkpoint.mark == page.get("mark")
 
-    async def drop_other_versions(self, identity: Identity, spared: Collection[str]) -> list[LeatError]:
-        return await OtherVersions(self._routes, self.view, identity, self._database).drop(spared)
+    async def drop_other_versions(self, spared: Collection[str]) -> list[LeatError]:
+        return await OtherVersions(self._routes, self.view, self.identity, self._database).drop(spared)
 
     async def after_erasure(self, view: View[Any]) -> None:
         """Catches up, and replaces a copy that the erasure has ended."""

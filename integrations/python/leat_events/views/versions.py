@@ -51,6 +51,8 @@ class OtherVersions:
             is_own = checkpoint.owner == self._identity.owner
         else:
             is_own = self._identity.has_version_named(name)
+            if checkpoint and not is_own and not self._identity.shows_other_view(name):
+                self._warn_about_unknown(name)
         if is_own:
             await self._drop(name)
         # An earlier call can have ended between the drop and the scrub.
@@ -58,6 +60,11 @@ class OtherVersions:
             await self._scrub(name)
         if is_own:
             await self._database.remove(name)
+
+    def _warn_about_unknown(self, name: str) -> None:
+        fact = f"An earlier release has built {describe(self._database, name)}, and erase cannot tell for which view"
+        remedy = f"If it is a former version of {self._view.name!r}, it may still have erased data, so drop it"
+        self._routes.warn_once(f"owner of {name}", f"{fact}. {remedy}")
 
     async def _checkpoint_of(self, name: str) -> Checkpoint | None:
         async def work(transaction: Transaction) -> Checkpoint | None:

@@ -52,7 +52,7 @@ class Aggregates(ViewCase):
         with blocking_pool().connection() as db:
             return set(rows(db, f"SELECT nspname FROM pg_namespace WHERE strpos(nspname, '{self.people.name}') > 0"))
 
-    def test_an_erasure_does_not_build_the_view_of_the_feed_for_the_aggregate_and_warns(self) -> None:
+    def test_an_erasure_updates_the_view_of_the_feed_and_does_not_build_it_for_the_aggregate(self) -> None:
         self.names(self.people, self.feed)
         places = self.places()
         parcel = self.feed.for_stream("parcel")
@@ -61,12 +61,17 @@ class Aggregates(ViewCase):
         for query in (FIRST, SECOND):
             parcel.erase(query, views=[self.people])
         self.assertEqual(self.places(), places)
-        [warning] = self.warnings
-        self.assertRegex(warning, "neither tables nor a copy for the stream 'parcel'.*select on the feed before and")
-        self.assertEqual(self.names(self.people, self.feed), NAMES[2:])
-        # After the advised reads, a new process builds nothing.
+        self.assertEqual((len(self.erased), self.warnings), (2, []))
+        # A new process builds nothing.
         self.assertEqual(self.names(self.people, self.new_feed()), NAMES[2:])
         self.assertEqual(len(self.applied), len(NAMES))
+
+    def test_an_erasure_builds_no_view_that_the_aggregate_and_the_feed_lack_and_warns(self) -> None:
+        for query in (FIRST, SECOND):
+            self.feed.for_stream("parcel").erase(query, views=[self.people])
+        [warning] = self.warnings
+        self.assertRegex(warning, "neither tables nor a copy for the stream 'parcel'.*select on the feed before")
+        self.assertEqual((self.places(), self.applied), (set(), []))
 
     def test_an_erasure_reaches_the_view_of_the_aggregate_also_in_a_new_process(self) -> None:
         parcel = self.new_aggregate("parcel")

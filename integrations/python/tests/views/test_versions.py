@@ -112,16 +112,27 @@ class Versions(VersionsCase):
         self.assertRegex(*warnings, "left to its next read.*poison")
         self.assertFalse(self.has_ann(place))
 
-    def test_an_erasure_in_an_aggregate_drops_the_other_versions_of_a_view_of_the_feed(self) -> None:
+    def test_tables_without_an_owner_whose_name_proves_nothing_are_named_in_a_warning(self) -> None:
+        unknown = self.deploy_without_owner(self.view(version="Release A/7"))
+        self.deploy_without_owner(self.view("people-by-day"))
+        with recorded_warnings() as warnings:
+            self.stream.erase(ANN, views=[self.view(version=2)])
+        [warning], [place] = warnings, unknown.values()
+        self.assertIn(f"{place}, and erase cannot tell for which view", warning)
+        self.assertTrue(self.has_ann(unknown))
+
+    def test_an_erasure_in_an_aggregate_reaches_all_versions_for_it_and_for_the_feed(self) -> None:
         self.basin += "-feed"
-        feed, current = self.new_stream(name="$all"), self.view(version=2)
+        feed, named = self.new_stream(name="$all"), [self.view(version=2), self.view(version=3)]
         feed.set_up()
-        feed.for_stream("parcel").append(joined("Ann Example", "Bob"))
-        former = self.deploy(self.view(version=1), feed)
-        self.deploy(current, feed)
-        with recorded_warnings():
-            feed.for_stream("parcel").erase(ANN, views=[current])
-        self.assertEqual((self.has_ann(former), self.counts(current, feed)), (False, (2, 1)))
+        parcel = feed.for_stream("parcel")
+        parcel.append(joined("Ann Example", "Bob"))
+        places = [self.deploy(view, feed) for view in [self.view(version=1), *named]]
+        places += [self.deploy(view, parcel) for view in [self.view(version=1), named[0]]]
+        with recorded_warnings() as warnings:
+            parcel.erase(ANN, views=named)
+        self.assertEqual((list(map(self.has_ann, places)), warnings), ([False] * 5, []))
+        self.assertEqual([self.counts(view, feed) for view in named], [(2, 1), (2, 1)])
 
     @needs_leat
     def test_the_erasure_of_a_tenant_drops_only_its_own_tables(self) -> None:
