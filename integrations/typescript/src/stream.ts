@@ -613,8 +613,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   link(query: Query<E["type"]>, options?: LinkOptions): Promise<Link>;
   /**
    * Returns a link for the query of a model, together with its current state. In the browser, `watch` and `state` begin
-   * with that state if both models have the same `version`, or both clients the same `codeVersion`. The link can still
-   * read all events of the query.
+   * with that state if the model's `version` and the client's `codeVersion` are equal on both sides, and at least one
+   * is set. The link can still read all events of the query.
    *
    * @example
    * return Response.json(await bank.link(wallet("ann")));

@@ -9,7 +9,7 @@
 
 import { messageOf } from "../errors.js";
 import { retry } from "../http/retries.js";
-import { familyOf, readable } from "./definition.js";
+import { familyOf, readable, titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Place } from "./driver.js";
 import type { Parts } from "./parts.js";
@@ -23,15 +23,16 @@ const PLACE_END = /_[\da-f]{24}(\.sqlite)?$/;
 
 /** Tries all places that are not in `kept`, and then throws the first failure. */
 export async function dropOtherVersions<Db>(
-  { definition, tables }: Parts<Db>,
+  parts: Parts<Db>,
   identity: Identity,
   kept: readonly string[],
 ): Promise<void> {
+  const { definition, tables } = parts;
   const failures: Error[] = [];
   const places = await tables.place.neighbours(identity.prefix + readable(`${definition.name}_`), "erasure");
   for (const place of places.filter((other) => !kept.includes(locationOf(other)))) {
     try {
-      await dropIfOfView(place, definition, identity);
+      await dropIfOfView(place, parts, identity);
     } catch (cause) {
       failures.push(new Error(`Dropping ${locationOf(place)} has failed: ${messageOf(cause)}`, { cause }));
     } finally {
@@ -41,11 +42,20 @@ export async function dropOtherVersions<Db>(
   if (failures[0]) throw failures[0];
 }
 
-async function dropIfOfView<Db>(place: Place<Db>, definition: Definition<Db>, identity: Identity): Promise<void> {
+async function dropIfOfView<Db>(
+  place: Place<Db>,
+  { definition, warnings }: Parts<Db>,
+  identity: Identity,
+): Promise<void> {
   const build = await new Tables(place, definition, identity).buildId();
   if (build !== undefined) {
     const owner = OWNED_BUILD.exec(build)?.[1];
     const isOfView = owner === undefined ? hasNameOfView(place, definition, identity) : owner === identity.owner;
+    if (!isOfView && owner === undefined) {
+      const fact = `${titleOf(definition)} cannot tell whether ${locationOf(place)} is one of its former versions`;
+      const remedy = "If it is, drop it yourself, because it may have erased data.";
+      warnings.once(`owner of ${locationOf(place)}`, `${fact}, because a release before 0.2.0 has built it. ${remedy}`);
+    }
     if (!isOfView) return;
     await place.transaction("schema", (session) => session.drop());
   }

@@ -2,7 +2,7 @@
 
 import { shareClass, shared } from "../common/shared.js";
 import type { AnyEvent, ErasedEvent, EraseOptions, Erasure, Query, StoredEvent } from "../common/types.js";
-import { checkArray, checkOptions, LeatError, messageOf } from "../errors.js";
+import { checkArray, checkOptions, hasCode, LeatError, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { erase } from "../events/erase.js";
 import { FEED_NAME } from "../events/feed.js";
@@ -176,7 +176,8 @@ export class OpenViews {
       const noteFailure = (cause: unknown) => void failures.push(incompleteErasure(view.name, cause));
       // This must follow the erasure, or a process that runs another version could store the data again.
       await this.#dropOtherVersions(view, views, signal).catch(noteFailure);
-      await this.#afterErasure(view, views, signal).catch(noteFailure);
+      const hasFeedTables = this.#ofFeed && (await this.#ofFeed.#reachFeed(view, views, signal).catch(noteFailure));
+      await this.#afterErasure(view, { hasFeedTables: hasFeedTables === true, signal }).catch(noteFailure);
     }
     if (failures[0]) throw failures[0];
     return erasure;
@@ -202,25 +203,47 @@ export class OpenViews {
   }
 
   /**
+   * Brings the erasure in one of the basin's streams to the tables that a view has for the feed, and returns whether it
+   * has any. It builds none.
+   */
+  async #reachFeed<E extends AnyEvent>(
+    view: View<E, unknown>,
+    named: readonly View<E, unknown>[],
+    signal: AbortSignal | undefined,
+  ): Promise<boolean> {
+    const opened = this.open("erase", view);
+    try {
+      await opened.locate(signal);
+    } catch (error) {
+      // A program whose token may not read the feed has no view of it.
+      if (hasCode(error, "permission_denied")) return false;
+      throw error;
+    }
+    await this.#dropOtherVersions(view, named, signal);
+    if (!(await opened.hasTables(signal))) return false;
+    await this.#catchUp(view.name, opened, signal);
+    return true;
+  }
+
+  /**
    * A view does not know its stream, so a client from `forStream` may have been given a view of the feed. Building that
    * for one aggregate would leave personal data in tables that nobody reads, and that no later erasure reaches.
    */
   async #afterErasure<E extends AnyEvent>(
     view: View<E, unknown>,
-    named: readonly View<E, unknown>[],
-    signal: AbortSignal | undefined,
+    { hasFeedTables, signal }: { hasFeedTables: boolean; signal: AbortSignal | undefined },
   ): Promise<void> {
     const { isChild, options, warnings } = this.#client;
     const { name } = view;
     const opened = this.open("erase", view);
     // If the view had a copy, `beforeErasure` has made tables of it.
     if (!isChild || (await opened.hasTables(signal))) return this.#catchUp(name, opened, signal);
-    if (this.#ofFeed) await this.#ofFeed.#dropOtherVersions(view, named, signal);
+    if (hasFeedTables) return;
     warnings.once(
       `no tables of ${name}`,
       `The events are erased, but the view ${JSON.stringify(name)} has neither tables nor a copy for the stream ` +
         `${JSON.stringify(options.stream)}, so it is left to its next read. If it is a view of the feed, ` +
-        "call select on the feed before and after the erasure, which saves its new copy.",
+        "call select on the feed before the erasure, which then saves its new copy.",
     );
   }
 

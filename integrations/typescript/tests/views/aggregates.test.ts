@@ -46,17 +46,16 @@ async function setUpParcel(place: PlaceName, context: TestContext) {
 }
 
 inEachPlace((place) => {
-  test("an erasure in an aggregate does not build the view of the feed for it, and warns", async (context) => {
-    const { feed, openFeed, view, applied, warnings, addsPlace } = await setUpParcel(place, context);
+  test("an erasure in an aggregate reaches the view of the feed, and does not build it for the aggregate", async (context) => {
+    const { feed, openFeed, view, applied, erased, warnings, addsPlace } = await setUpParcel(place, context);
     await names(feed, view);
     const parcel = feed.forStream("parcel");
     await parcel.erase(ANN, { views: [view], dryRun: true });
     assert.deepEqual(warnings(), []);
     for (const query of [ANN, BOB]) assert.equal(await addsPlace(() => parcel.erase(query, { views: [view] })), false);
-    assert.equal(warnings().length, 1);
-    assert.match(warnings()[0]!, /neither tables nor a copy for the stream "parcel".*select on the feed before and/);
+    assert.deepEqual([erased.length, warnings()], [2, []]);
     assert.deepEqual(await names(feed, view), ["cy"]);
-    // After the advised reads, a new process builds nothing.
+    // A new process builds nothing.
     assert.deepEqual(await names(openFeed(), view), ["cy"]);
     assert.deepEqual(applied, ["ann", "bob", "cy"]);
   });
@@ -84,6 +83,17 @@ inEachPlace((place) => {
     assert.equal(await addsPlace(erasing), false);
     assert.deepEqual(applied, []);
     assert.equal(warnings().length, 1);
+    assert.match(warnings()[0]!, /neither tables nor a copy for the stream "parcel".*select on the feed before/);
+  });
+
+  test("an erasure in an aggregate reaches its view although the token may not read the feed", async (context) => {
+    const { openFeed, view, erased, warnings } = await setUpParcel(place, context);
+    const withoutFeed: Hook = async (url, forward) =>
+      url.pathname.includes("%24all") ? Response.json({ code: "permission_denied" }, { status: 403 }) : forward();
+    const parcel = openFeed(withoutFeed).forStream("parcel");
+    await names(parcel, view);
+    await parcel.erase(ANN, { views: [view] });
+    assert.deepEqual([erased, warnings()], [[0], []]);
   });
 
   testOfLeat("an erasure in an aggregate finds the tables of a token with a prefix", async (context) => {

@@ -73,18 +73,24 @@ inEachPlace(
       assert.deepEqual([await names(running, view), applied], [["bob"], ["bob"]]);
     });
 
-    test("the tables of release 0.1.15 are recognised by their name", async () => {
+    test("the tables of release 0.1.15 are recognised by their name, or else named in a warning", async (context) => {
+      const warn = context.mock.method(console, "warn", () => {});
       const { client, open, view, define, add } = await setUpView(place, { version: 3 });
       await add(NAME);
       const locations: string[] = [];
-      for (const changes of [{ version: 1 }, { version: "2.1" }, { name: "people_1" }]) {
+      for (const changes of [{ version: 1 }, { version: "2.1" }, { name: "people_1" }, { version: "V2" }]) {
         const location = await build(open(), define(changes));
         const checkpoint = JSON.stringify({ id: randomUUID(), position: 0, history: null, mark: null });
         await run(location, `UPDATE leat_view SET checkpoint = '${checkpoint}'`);
         locations.push(location);
       }
       await client.erase(ANN, { views: [view] });
-      assert.deepEqual(await Promise.all(locations.map(hasTables)), [false, false, true]);
+      assert.deepEqual(await Promise.all(locations.map(hasTables)), [false, false, true, true]);
+      const warnings = warn.mock.calls.map((call) => String(call.arguments[0])).join();
+      assert.deepEqual(
+        locations.map((location) => warnings.includes(location)),
+        [false, false, true, true],
+      );
     });
 
     test("an erasure fails while a reader holds other tables, and the next call finishes it", async () => {
@@ -108,14 +114,15 @@ inEachPlace(
       assert.equal(await hasTables(location), false);
     });
 
-    test("an erasure in an aggregate drops the other versions of the feed's view", async (context) => {
-      context.mock.method(console, "warn", () => {});
-      const { open, view, define } = await setUpView(place, { version: 2 });
+    test("an erasure in an aggregate drops the other versions of the feed's view, and reaches the current one", async () => {
+      const { open, view, define, erased } = await setUpView(place, { version: 2 });
       const feed = open(undefined, { basin: `test-${randomUUID().slice(0, 8)}`, stream: "$all" });
       await feed.setUp();
       await feed.forStream("parcel").append([{ type: "joined", tags: ["name:ann"], data: NAME }]);
       const locations = [await build(feed, define({ version: 1 })), await build(feed, view)];
+      await build(feed.forStream("parcel"), view);
       await feed.forStream("parcel").erase(ANN, { views: [view] });
+      assert.equal(erased.length, 2);
       assert.deepEqual(await Promise.all(locations.map(hasTables)), [false, true]);
       await feed.close();
     });
