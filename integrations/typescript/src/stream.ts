@@ -589,8 +589,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * dropped.
    *
    * On a feed, it needs `copiesOnly`, because the streams keep the data. `forStream(name).erase` reaches both the
-   * stream and the feed. That call builds no view: it warns about one that has neither tables nor a copy for this
-   * stream.
+   * stream and the feed, and the tables that the views have for either. It builds no view, and warns about one that has
+   * no tables.
    *
    * @example
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);
