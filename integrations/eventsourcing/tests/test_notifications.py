@@ -127,7 +127,7 @@ class Notifications(LeatCase):
         return self.new_factory().application_recorder()
 
     def test_a_feed_without_bodies_has_the_events_that_were_not_deleted(self):
-        recorder = self.recorder_with_feed({"bodies": False})
+        recorder = self.recorder_with_feed({"bodies": False, "retention_policy": {"infinite": {}}})
         save(recorder, "a", 1, "deleted")
         save(recorder, "b", 1, "kept")
         call("DELETE", f"streams/Test%2Fa?basin={self.basin}")
