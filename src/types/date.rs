@@ -15,11 +15,7 @@ impl TimeBound {
     /// Parses a time, a number of milliseconds, or a day, which means its start in UTC.
     pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
         let text = text.trim();
-        if let Some(date) = date_in_digits(text) {
-            return Err(Invalid(format!(
-                "a number counts as milliseconds since 1970, but this one looks like a date: write {date}"
-            )));
-        }
+        check_is_no_date_in_digits(text)?;
         let number = text.parse().ok();
         let ms = number
             .or_else(|| date_ms(text))
@@ -27,6 +23,15 @@ impl TimeBound {
             .ok_or_else(|| Invalid(why_no_time(text).to_owned()))?;
         Ok(Self { ms })
     }
+}
+
+/// Refuses digits that spell a date where a number means milliseconds.
+pub(crate) fn check_is_no_date_in_digits(text: &str) -> Result<(), Invalid> {
+    date_in_digits(text).map_or(Ok(()), |date| {
+        Err(Invalid(format!(
+            "a number counts as milliseconds since 1970, but this one looks like a date: write {date}"
+        )))
+    })
 }
 
 fn why_no_time(text: &str) -> &'static str {

@@ -234,6 +234,8 @@ async fn a_read_takes_times_as_dates_or_milliseconds_and_can_demand_the_whole_hi
     assert_eq!(user.positions(day), [0, 1, 2, 3]);
     user.fails("read --from-time 20260101", "", "write 2026-01-01");
     user.fails("read --until 2026", "", "write 2026-01-01");
+    let timer = "append --type t --due-at 202601311200";
+    user.fails(timer, "", "write 2026-01-31T12:00:00Z");
     for flag in ["--from-time", "--until"] {
         user.fails(&format!("read {flag} 202601"), "", "write 2026-01-01");
     }

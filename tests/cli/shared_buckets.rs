@@ -97,7 +97,7 @@ async fn public_access_is_blocked_only_if_the_bucket_has_nothing_but_the_store()
         let ran = run().await;
         ran.ends(1, "problems to fix: 1");
         let line = ran.step("public access");
-        let command = "aws s3api put-public-access-block --bucket leat ";
+        let command = "aws s3api put-public-access-block --bucket leat --endpoint-url http://";
         assert!(line.contains(key) && line.contains(command), "{line}");
         assert_eq!(
             s3(&server, "GET", "leat?publicAccessBlock", "").await.0,

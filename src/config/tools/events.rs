@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use crate::client::Address;
 use crate::config::tools::transfer::{Cursor, parse_cursor, parse_filter};
 use crate::config::{Lookup, check::Checker};
-use crate::types::date::TimeBound;
+use crate::types::date::{TimeBound, check_is_no_date_in_digits};
 use crate::types::due::DueTime;
 use crate::types::name::{BasinName, StreamName};
 use crate::types::query::{Query, QueryItem};
@@ -152,7 +152,7 @@ pub(crate) struct AppendArgs {
     pub(crate) data: Option<Data>,
 
     /// Due time of a timer, such as 2030-01-31T12:00:00Z, or in milliseconds since 1970
-    #[arg(long, value_name = "TIME", value_parser = DueTime::parse, requires = "event_type")]
+    #[arg(long, value_name = "TIME", value_parser = parse_due_time, requires = "event_type")]
     pub(crate) due_at: Option<DueTime>,
 
     /// Version of the data, which clients use for upcasting. Required if the newest events of the type have a version
@@ -278,6 +278,12 @@ fn parse_after(text: &str) -> Result<After, Invalid> {
         "-1" => Ok(After::Start),
         _ => parse_cursor(text).map(After::Cursor),
     }
+}
+
+fn parse_due_time(text: &str) -> Result<DueTime, Invalid> {
+    let due_time = DueTime::parse(text)?;
+    check_is_no_date_in_digits(text)?;
+    Ok(due_time)
 }
 
 fn parse_query(text: &str) -> Result<Query, Invalid> {

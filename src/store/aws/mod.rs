@@ -6,12 +6,14 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `cli` | parts of the commands that messages print |
 //! | `credentials` | caches and renews credentials |
 //! | `partition` | domains of the regions of AWS |
 //! | `profile_check`, `profile_keys` | mistakes in AWS profiles, and the rotation of their keys |
 //! | `proxied_credentials` | temporary credentials in a network with a proxy |
 //! | `role_credentials` | names STS in the errors of a role's credentials |
 
+pub(crate) mod cli;
 pub(super) mod credentials;
 pub(crate) mod partition;
 pub(super) mod profile_check;

@@ -14,6 +14,7 @@ use aws_sdk_s3::types::BucketVersioningStatus;
 use http::HeaderMap;
 use percent_encoding::percent_decode_str;
 
+use crate::store::aws::cli::bucket_options;
 use crate::store::s3::{S3Options, settings::settings_config};
 use crate::store::{ProbeError, Source};
 use crate::types::error::describe;
@@ -27,10 +28,10 @@ tokio::task_local! {
 pub(crate) enum UnsafeBucket {
     #[error(
         "the bucket `{bucket}` has versioning, so old versions would keep erased and deleted records, and S3 answers 503 \
-         for objects with very many versions: use another bucket, or run `aws s3api put-bucket-versioning --bucket \
-         {bucket} --versioning-configuration Status=Suspended` and delete the old versions of Leat's objects"
+         for objects with very many versions: use another bucket, or run `aws s3api put-bucket-versioning \
+         {cli_options} --versioning-configuration Status=Suspended` and delete the old versions of Leat's objects"
     )]
-    Versioning { bucket: String },
+    Versioning { bucket: String, cli_options: String },
     #[error(
         "the lifecycle rule `{rule}` of the bucket `{bucket}` deletes Leat's objects, so streams would lose data: limit \
          the rule to other prefixes, or use another prefix or bucket for Leat"
@@ -84,12 +85,16 @@ impl Hazards {
         if !self.has_version_id {
             return Ok(());
         }
+        let versioning = UnsafeBucket::Versioning {
+            cli_options: bucket_options(&bucket, options.endpoint.as_deref()),
+            bucket: bucket.clone(),
+        };
         if options.is_aws() {
-            return Err(UnsafeBucket::Versioning { bucket });
+            return Err(versioning);
         }
         // Other stores may name a version without keeping any.
         match Box::pin(has_versioning(&bucket, options)).await {
-            Ok(true) => return Err(UnsafeBucket::Versioning { bucket }),
+            Ok(true) => return Err(versioning),
             Ok(false) => {}
             Err(error) => tracing::info!(
                 bucket,
@@ -139,9 +144,13 @@ mod tests {
     #[tokio::test]
     async fn on_aws_a_version_id_other_than_null_shows_versioning() {
         let bucket = "logs".to_owned();
+        let cli_options = "--bucket logs".to_owned();
         assert_eq!(
             check_on_aws("x-amz-version-id", "3HL4kqtJlcpXroDTDmJ").await,
-            Err(UnsafeBucket::Versioning { bucket })
+            Err(UnsafeBucket::Versioning {
+                bucket,
+                cli_options
+            })
         );
         assert_eq!(check_on_aws("x-amz-version-id", "null").await, Ok(()));
     }

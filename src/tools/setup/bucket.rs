@@ -203,10 +203,10 @@ impl Bucket {
             return Err(Failure::Other(format!(
                 "public access is not blocked, and blocking it would also affect other objects, such as `{}`: use \
                  another bucket, or, if nothing in this one must be public, run `aws s3api put-public-access-block \
-                 --bucket {} --public-access-block-configuration \
+                 {} --public-access-block-configuration \
                  BlockPublicAcls=true,IgnorePublicAcls=true,BlockPublicPolicy=true,RestrictPublicBuckets=true`",
                 key.escape_debug(),
-                self.client.target.bucket,
+                self.client.target.cli_options(),
             )));
         }
         if self.dry_run {

@@ -78,7 +78,7 @@ impl Setup {
         }
     }
 
-    /// Creates the bucket of the express store if it does not exist.
+    /// Creates the bucket of the express store if it does not exist. After a failed step, it only plans that.
     pub async fn express_bucket(&mut self, url: &StoreUrl) -> io::Result<()> {
         let Some(target) = target(url, None).await else {
             return Ok(());
@@ -87,7 +87,7 @@ impl Setup {
             Ok(client) => {
                 Bucket {
                     client,
-                    dry_run: self.dry_run,
+                    dry_run: self.dry_run || !self.report.is_ok(),
                 }
                 .set_up_express(&mut self.report)
                 .await

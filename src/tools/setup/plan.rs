@@ -5,7 +5,7 @@
 //! lose records without any warning.
 
 use crate::storage::key::{self, DataClass};
-use crate::store::aws::partition::Partition;
+use crate::store::aws::{cli::bucket_options, partition::Partition};
 use crate::tools::setup::rule::{Action, ArchiveTier, Form, Loss, Rule, overlap};
 use crate::types::error::Invalid;
 
@@ -241,15 +241,20 @@ impl Target {
         })
     }
 
+    /// The options by which a printed `aws s3api` command finds the bucket.
+    pub(crate) fn cli_options(&self) -> String {
+        bucket_options(&self.bucket, self.endpoint.as_deref())
+    }
+
     /// Problems that the user must fix before Leat uses the bucket.
     pub(crate) fn problems(&self, state: &State) -> Vec<Problem> {
         let mut problems = Vec::new();
         if state.versioning == Versioning::Enabled {
             let description = format!(
                 "versioning is enabled, so each append would leave an old version of the same object, and S3 answers 503 \
-                 for objects with very many versions: suspend it with `aws s3api put-bucket-versioning --bucket {} \
+                 for objects with very many versions: suspend it with `aws s3api put-bucket-versioning {} \
                  --versioning-configuration Status=Suspended`",
-                self.bucket
+                self.cli_options()
             );
             problems.push(Problem {
                 step: "versioning",

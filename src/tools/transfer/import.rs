@@ -220,7 +220,7 @@ impl Import<'_> {
         };
         let can_be_queried = stream.cipher.is_none();
         // A stream that the import has just created has no timestamp, and no events to compare with.
-        let has_earlier_events = stream.header.has_events() && target.tail.timestamp > 0;
+        let has_earlier_events = target.tail.timestamp > 0;
         if let Some(start_at @ 1..) = self.config.start_at
             && can_be_queried
             && has_earlier_events

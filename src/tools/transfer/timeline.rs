@@ -81,7 +81,7 @@ impl Timeline {
         let last = rfc3339(self.last_ms);
         let why = if self.timestamping.mode == TimestampingMode::Arrival {
             format!(
-                "`timestamp` ({date}) would be replaced, because the stream uses the arrival time: import into another stream"
+                "`timestamp` ({date}) would be replaced, because the stream uses the arrival time: import into a stream with the timestamping mode `client-prefer`"
             )
         } else if given > self.last_ms {
             format!(
