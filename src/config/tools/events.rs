@@ -155,8 +155,8 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_due_time, requires = "event_type")]
     pub(crate) due_at: Option<DueTime>,
 
-    /// Version of the data, which clients use for upcasting. Required if the newest events of the type have a version
-    /// above 1 [default: 1]
+    /// Version of the data, which clients use for upcasting. Required if the stream's newest events of the type have a
+    /// version above 1 [default: 1]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     pub(crate) event_version: Option<u32>,
 

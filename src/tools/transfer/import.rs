@@ -12,7 +12,7 @@
 //! unless the import is `--unordered`. Overlapping commits would be faster, but an interruption could then leave a
 //! later line without an earlier one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
@@ -83,6 +83,7 @@ pub(crate) async fn run(
             progress,
             notice: Once::new(),
             to_index: Mutex::default(),
+            starts: Mutex::default(),
         };
         while !part.is_empty() {
             Box::pin(import.part(part)).await?;
@@ -104,6 +105,8 @@ struct Import<'a> {
     /// Says that keeping the order takes time.
     notice: Once,
     to_index: Mutex<BTreeSet<StreamName>>,
+    /// Position of the input's first line in each stream of a basin.
+    starts: Mutex<BTreeMap<StreamName, u64>>,
 }
 
 /// A stream that is being imported.
@@ -209,6 +212,12 @@ impl Import<'_> {
     ) -> Result<(), Failure> {
         let stream = &target.version.doc;
         let name = &target.stream.identity.name;
+        let start_of_part = all.first().map_or(0, |entry| entry.seq_num);
+        let start = *self
+            .starts
+            .lock()
+            .entry(name.clone())
+            .or_insert(start_of_part);
         let has_default_retention = stream.header.has_default_retention();
         // Plain records can have a type, too. A stream of those keeps its retention, as with the S2 API.
         let has_plain_records = has_default_retention && target.tail.seq_num > 0;
@@ -220,13 +229,10 @@ impl Import<'_> {
         };
         let can_be_queried = stream.cipher.is_none();
         // A stream that the import has just created has no timestamp, and no events to compare with.
-        let has_earlier_events = target.tail.timestamp > 0;
-        if let Some(start_at @ 1..) = self.config.start_at
-            && can_be_queried
-            && has_earlier_events
-        {
+        let has_earlier_events = start > 0 && target.tail.timestamp > 0;
+        if can_be_queried && has_earlier_events {
             let stream = StreamRef::new(basin.clone(), name.clone());
-            check_versions(self.service, &stream, start_at, new).await?;
+            check_versions(self.service, &stream, start, new).await?;
         }
         let transfer = self.service.transfer();
         let prepared = transfer.prepare_for_events(basin, &target.stream).await;

@@ -13,12 +13,12 @@ use crate::types::event_version::{SAMPLE_EVENTS, VERSION, is_named};
 use crate::types::query::{QueryItem, Source};
 use crate::types::record::Header;
 
-/// Checks new lines that are numbered from `start_at` on. Lines that keep their own positions need no check: they come
-/// from an export, which has kept their versions.
+/// Compares new lines with the events before `start`, the position of the input's first line. The input's own lines do not
+/// count, so an import that is continued has the same result as one that was not interrupted.
 pub(super) async fn check_versions(
     service: &Service,
     stream: &StreamRef,
-    start_at: u64,
+    start: u64,
     entries: &[Entry],
 ) -> Result<(), Failure> {
     let mut first_lines = BTreeMap::new();
@@ -33,7 +33,7 @@ pub(super) async fn check_versions(
         }
     }
     for (event_type, line) in first_lines {
-        let newest = newest_version(service, stream, event_type, start_at).await;
+        let newest = newest_version(service, stream, event_type, start).await;
         if let Some(version @ 2..) = newest.map_err(|error| Failure(line, explain(&error)))? {
             let why = format!(
                 "the newest events of type {event_type:?} have the version {version}, but readers take one without a version \

@@ -378,6 +378,8 @@ fn the_versions_of_its_own_lines_do_not_stop_an_import_that_is_continued() {
     folder.ok(import, &lines([new, old.clone()]));
     let later = "import demo-basin s --start-at 3";
     folder.fails(later, &lines([old]), "have the version 2");
+    let numbered = lines([json!({"seq_num": 3, "type": "billed", "data": 2})]);
+    folder.fails("import demo-basin s", &numbered, "have the version 2");
 }
 
 #[tokio::test]

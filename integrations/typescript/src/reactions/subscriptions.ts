@@ -103,8 +103,8 @@ export class Subscriptions {
       const fact = `The subscription ${JSON.stringify(name)} has ${fixed}, which cannot be changed.`;
       throw new LeatError("other_subscription", `${fact} ${remedy}${loss}`, { position: found.position });
     }
-    if (hasOtherQuery(found, options) && !options.changeQuery) throw otherQuery(name, found, options);
     checkRemovals(name, found, options);
+    if (hasOtherQuery(found, options) && !options.changeQuery) throw otherQuery(name, found, options);
     // Resuming would let a trial restore call the real receivers, and would overrule an operator.
     if (found.status === "paused") {
       console.warn(
@@ -200,7 +200,7 @@ function checkRemovals(name: string, found: Shown, { delayMs, query }: Subscribe
     throw refusal(`has a delay of ${found.delay_ms} ms, and this call has no delayMs. ${remedy}`);
   }
   if (query === undefined && !matchesEverything(found.query ?? [])) {
-    const remedy = "Pass the query in each call. To get all events, pass query: [].";
+    const remedy = "Pass the query in each call. To get all events, pass query: [] and changeQuery: true.";
     throw refusal(`has the query ${JSON.stringify(found.query)}, and this call has none. ${remedy}`);
   }
 }

@@ -144,7 +144,7 @@ fn wrong_host(host: &str) -> HttpError {
     let host = echo(host);
     let why = format!(
         "this server has no root token and accepts requests for `localhost` only, not for `{host}`, to keep out web \
-         pages; start it with `--host {host}` or with a root token"
+         pages; start it with a root token, or with `--host {host}` if all who can reach that name may use the server"
     );
     HttpError::new(Code::MisdirectedRequest, why)
 }
