@@ -60,7 +60,7 @@ impl Shop {
         Self::with(json!({}), settings).await
     }
 
-    async fn with(stream_config: Value, feed_settings: Value) -> Self {
+    async fn with(stream_config: Value, mut feed_settings: Value) -> Self {
         let folder = Folder::new();
         let server = ServerOptions::on_folder(&folder.0.path().join("leat-data"))
             .variables(&[("LEAT_ROOT_TOKEN".to_owned(), TOKEN.to_owned())])
@@ -70,6 +70,7 @@ impl Shop {
         let config =
             json!({"create_stream_on_append": true, "default_stream_config": stream_config});
         client.create_basin(config).await;
+        feed_settings["retention_policy"] = json!({"age": 604_800});
         let feed = client.put("/basins/demo-basin/feed").json(&feed_settings);
         feed.send().await.is(200);
         let mut shop = Self {

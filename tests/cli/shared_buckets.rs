@@ -62,7 +62,8 @@ async fn a_listing_that_fails_or_is_cut_off_allows_no_change() {
     for fault in [
         Fault::Answer(403),
         Fault::Answer(501),
-        Fault::AnswerBody("<ListBucketResult>"),
+        // A success whose body is no listing.
+        Fault::Answer(200),
     ] {
         let server = bucket_with(&["inbox/mail.eml"]).await;
         let before = state(&server, "leat").await;

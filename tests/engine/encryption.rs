@@ -73,10 +73,12 @@ async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_
             .create_stream(&basin(), &name("s"), Default::default(), None)
             .await
             .expect("created");
-        let ack = append(&a, batch(vec![record(b"x")]))
-            .await
-            .expect("appended");
-        assert_eq!(ack.start.seq_num, 0);
+        let mut first = append(&a, batch(vec![record(b"x")])).await;
+        if cipher.is_none() {
+            assert!(matches!(first, Err(Error::Invalid(_))), "{first:?}");
+            first = a.append("s", &["x"]).await;
+        }
+        assert_eq!(first.expect("appended").start.seq_num, 0);
         assert_eq!(bodies(&b).await, ["x"]);
         let without_key = b.append("s", &["y"]).await;
         match cipher {

@@ -28,7 +28,7 @@ fn status_with(fault: Outage, method: &str, path: &str, body: &Value) -> u16 {
         let server = Server::open(&bucket, Process::Function, None, Auth::Open);
         server.create_streams(1).await;
         let feed = format!("basins/{BASIN}/feed");
-        let history = json!({"history": true}).to_string();
+        let history = json!({"history": true, "retention_policy": {"age": 604_800}}).to_string();
         assert_eq!(server.request("PUT", &feed, history).await.0, 200);
         sleep(Duration::from_secs(60)).await;
 

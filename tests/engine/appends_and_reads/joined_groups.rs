@@ -7,6 +7,7 @@ use leat::service::durable::Append;
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::store::Operation;
 use leat::types::durable::Producer;
+use leat::types::feed::FeedConfig;
 use s2_api::v1::stream::proto::AppendInput;
 use tokio::time::sleep;
 
@@ -20,7 +21,7 @@ use crate::helpers::fake_store::latencies::OF_COSTS;
 use crate::helpers::fast_sessions::{
     FAST, INPUT_BYTES, cluster, grown, input, session, start, try_session, try_session_of,
 };
-use crate::helpers::feeds::{container, weekly_feed};
+use crate::helpers::feeds::container;
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::sweeps;
 
@@ -181,7 +182,7 @@ async fn a_full_window_loses_nothing_beside_the_work_of_another_process() {
         if let OtherWork::Feed = work {
             let enabled = process
                 .service
-                .enable_feed(&container(), &weekly_feed())
+                .enable_feed(&container(), &FeedConfig::default())
                 .await;
             enabled.expect("enabled");
         }

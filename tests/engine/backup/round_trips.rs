@@ -5,6 +5,7 @@ use std::time::Duration;
 use leat::backup::{Copies, Expired, Mode, Restored, Selection};
 use leat::service::s2::StreamRef;
 use leat::store::Operation::{Get, GetRange};
+use leat::types::feed::FeedConfig;
 use leat::types::name::BasinName;
 use leat::types::time::monotonic;
 
@@ -12,7 +13,6 @@ use crate::helpers::backups::{for_good, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, ROUND_TRIP, basin, batch, distant, name, record};
 use crate::helpers::erasure::{note, odd};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::weekly_feed;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::objects::inspector;
 use crate::helpers::requests::call;
@@ -116,7 +116,7 @@ async fn basins_and_their_feeds_are_not_taken_one_by_one() {
         let tenant = create_tenant(&writer, number).await;
         writer
             .service
-            .enable_feed(&(&tenant).into(), &weekly_feed())
+            .enable_feed(&(&tenant).into(), &FeedConfig::default())
             .await
             .expect("enabled");
     }

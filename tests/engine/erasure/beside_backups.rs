@@ -3,11 +3,11 @@
 use futures::FutureExt;
 use leat::backup::Copies;
 use leat::backup::Mode;
+use leat::types::feed::FeedConfig;
 
 use crate::helpers::backups::{delete_basin, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin};
 use crate::helpers::erasure::{clean_up, delete, delete_and_erase, fill, secrets, secrets_in};
-use crate::helpers::feeds::weekly_feed;
 
 /// A saved store in which only the row of the feed has the secret 0, beside so many other rows that their pack is worth sharing.
 async fn with_saved_copy() -> (Cluster, Process) {
@@ -15,7 +15,7 @@ async fn with_saved_copy() -> (Cluster, Process) {
     let process = keeping(&cluster).await;
     process
         .service
-        .enable_feed(&(&basin()).into(), &weekly_feed())
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
     fill(&process, &[20]).await;

@@ -7,6 +7,7 @@ use futures::FutureExt;
 use leat::repair::Repairer;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::store::Operation;
+use leat::types::feed::FeedConfig;
 use leat::types::id::ObjectId;
 use leat::{Erase, Record};
 
@@ -155,7 +156,7 @@ async fn erasing_a_placeholder_destroys_nothing_that_is_left_of_its_record() {
     let process = keeping(&cluster).await;
     process
         .service
-        .enable_feed(&(&basin()).into(), &weekly_feed())
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
     // Without terms, the record has the fingerprint of its placeholder.

@@ -20,7 +20,6 @@ use crate::helpers::erasure::{
     secret, secrets,
 };
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::weekly_feed;
 use crate::helpers::objects::{lose, manifest_key};
 use crate::helpers::repair::repair;
 use crate::helpers::requests::read;
@@ -34,7 +33,7 @@ async fn with_shortened_feed() -> (Cluster, Process) {
     let process = keeping(&cluster).await;
     let config = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(5 * 86_400)),
-        ..weekly_feed()
+        ..FeedConfig::default()
     };
     let container = (&basin()).into();
     let enabled = process.service.enable_feed(&container, &config).await;
@@ -238,7 +237,7 @@ async fn an_event_lost_matches_every_query_until_it_is_erased_by_its_position() 
     let cluster = small();
     let process = keeping(&cluster).await;
     let container = (&basin()).into();
-    let config = weekly_feed();
+    let config = FeedConfig::default();
     let enabled = process.service.enable_feed(&container, &config).await;
     enabled.expect("enabled");
     fill(&process, &[1_100]).await;

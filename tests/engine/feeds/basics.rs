@@ -24,7 +24,7 @@ fn with_history() -> FeedConfig {
     FeedConfig {
         history: true,
         retention_policy: Some(RetentionPolicy::Infinite),
-        ..weekly_feed()
+        ..FeedConfig::default()
     }
 }
 
@@ -81,7 +81,7 @@ async fn a_bucket_has_json_events_with_forks_closes_and_deletions() {
         .unwrap();
     process
         .service
-        .enable_feed(&bucket, &leat::FeedConfig::default())
+        .enable_feed(&bucket, &FeedConfig::default())
         .await
         .unwrap();
     let json = Creation {
@@ -242,7 +242,7 @@ async fn history_leaves_out_a_stream_that_has_expired() {
     cluster.clock.advance_ms(10_000);
     let config = FeedConfig {
         history: true,
-        ..weekly_feed()
+        ..FeedConfig::default()
     };
     let feed = process
         .service
@@ -277,7 +277,7 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
             .unwrap();
         let config = FeedConfig {
             retention_policy: Some(RetentionPolicy::Age(100)),
-            ..weekly_feed()
+            ..FeedConfig::default()
         };
         process
             .service
@@ -350,7 +350,7 @@ async fn events_outlive_their_records_until_the_retention_of_the_feed_ends() {
     let cluster = Cluster::timed();
     let config = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(60 * 86_400)),
-        ..weekly_feed()
+        ..FeedConfig::default()
     };
     let process = with_feed(&cluster, &config).await;
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
@@ -383,7 +383,7 @@ async fn a_feed_keeps_its_events_for_years_if_its_basin_keeps_records_that_long(
         .unwrap();
     let feed = process
         .service
-        .enable_feed(&container(), &weekly_feed())
+        .enable_feed(&container(), &FeedConfig::default())
         .await
         .unwrap();
     assert_eq!(

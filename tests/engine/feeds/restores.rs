@@ -195,7 +195,7 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_shows_a_delete
     let bucket = ContainerName::Bucket(at("source").bucket);
     source
         .service
-        .enable_feed(&bucket, &leat::FeedConfig::default())
+        .enable_feed(&bucket, &FeedConfig::default())
         .await
         .expect("enabled");
     source

@@ -34,7 +34,7 @@ async fn owner(cluster: &Cluster) -> Process {
 fn for_a_day() -> FeedConfig {
     FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(86_400)),
-        ..weekly_feed()
+        ..FeedConfig::default()
     }
 }
 

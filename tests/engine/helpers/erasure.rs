@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 use leat::service::Error;
 use leat::store::{Operation, Store, list_all};
+use leat::types::feed::FeedConfig;
 use leat::{Erase, Erased, Query, Record};
 
 use crate::helpers::backups::{DAY, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::weekly_feed;
 use crate::helpers::objects::manifest_key;
 
 /// Content that [`secrets_in`] finds.
@@ -70,7 +70,7 @@ pub(crate) async fn with_feed() -> (Cluster, Process) {
     let process = keeping(&cluster).await;
     process
         .service
-        .enable_feed(&(&basin()).into(), &weekly_feed())
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
     fill(&process, &[1_100, 1_100, 20, 20]).await;

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use leat::types::feed::FeedConfig;
 use leat::{EventKind, FeedEvent, FeedInfo};
 use serde_json::Value;
 
 use crate::helpers::cluster::{Process, name};
-use crate::helpers::feeds::{container, weekly_feed};
+use crate::helpers::feeds::container;
 use crate::helpers::requests::call_path;
 
 pub(crate) async fn enable(process: &Process) -> FeedInfo {
     process
         .service
-        .enable_feed(&container(), &weekly_feed())
+        .enable_feed(&container(), &FeedConfig::default())
         .await
         .expect("enabled")
 }

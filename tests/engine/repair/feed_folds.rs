@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::helpers::backups::{DAY, delete_basin, keeping, restore, sweep_all, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::feed_folds::{accept, assert_refused, fold, stream};
-use crate::helpers::feeds::{container, weekly_feed};
+use crate::helpers::feeds::container;
 use crate::helpers::objects::lose;
 use crate::helpers::repair::{Harm, body, harm, heal, manifest_of, repair, small};
 use crate::helpers::requests::{call, call_path};
@@ -195,7 +195,7 @@ async fn expired_events_do_not_return_and_a_subscription_that_missed_them_begins
     .await;
     let config = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(3 * DAY / 1_000)),
-        ..weekly_feed()
+        ..FeedConfig::default()
     };
     process
         .service

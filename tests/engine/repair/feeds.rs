@@ -6,7 +6,7 @@ use leat::{FeedConfig, FeedInfo, RetentionPolicy};
 use crate::helpers::backups::{DAY, keeping, sweep_all};
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::feed_folds::{accept, assert_refused};
-use crate::helpers::feeds::{container, weekly_feed};
+use crate::helpers::feeds::container;
 use crate::helpers::journals;
 use crate::helpers::repair::{
     Harm, assert_loss, body, drill, harm, keys, manifest_of, repair, small,
@@ -70,7 +70,7 @@ async fn a_feed_with_expired_events_goes_on_after_the_loss_of_its_checkpoint() {
     let (cluster, _) = with_feed().await;
     let brief = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(60)),
-        ..weekly_feed()
+        ..FeedConfig::default()
     };
     cluster
         .process()

@@ -3,12 +3,12 @@
 use leat::Erase;
 use leat::storage::format::index::Page;
 use leat::storage::key;
+use leat::types::feed::FeedConfig;
 use leat::types::id::ObjectId;
 
 use crate::helpers::backups::{keeping, small};
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin};
 use crate::helpers::erasure::{erase, fill, lose_manifest};
-use crate::helpers::feeds::weekly_feed;
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
 use crate::helpers::repair::{
     Harm, assert_loss, assert_stream, body, copy, copy_keys, edit, harm, keys, manifest_of, repair,
@@ -220,7 +220,7 @@ async fn the_positions_of_a_feed_are_never_guessed() {
     let process = keeping(&cluster).await;
     process
         .service
-        .enable_feed(&(&basin()).into(), &weekly_feed())
+        .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
     for seq_num in 0..8 {

@@ -328,7 +328,7 @@ async fn a_parameter_that_json_loses_is_refused_by_each_kind_of_model() {
             Ok(())
         });
         let untyped = leat::Model::new("since-3", Query::all(), Since { start }, |since, _| {
-            since.start = 0
+            since.start = 0;
         });
         for error in [
             shop.state(&typed)

@@ -48,7 +48,7 @@ pub(super) struct Stream {
     /// Epoch, number and time of the last append of each producer.
     producers: [Option<(u64, u64, u64)>; PRODUCERS],
     /// The content of the append with which each producer began its epoch.
-    first_appends: [Content; PRODUCERS],
+    first_appends: Box<[Content; PRODUCERS]>,
     /// It was used at this time or later.
     used_ms: u64,
     /// It has a fork at least until this time.

@@ -178,7 +178,7 @@ async fn a_reference_fails_a_model_or_read_unless_its_variant_has_no_data(side: 
         assert_eq!(feed.state(&EventModel::capacity(item, 3)).await.unwrap(), 2);
     }
     let bytes = Model::new("bytes", QueryItem::of_type("Any"), 0, |bytes, event| {
-        *bytes += event.data.len()
+        *bytes += event.data.len();
     });
     let error = feed.untyped().state(&bytes).await.unwrap_err();
     assert!(error.to_string().contains("only a reference"), "{error}");
