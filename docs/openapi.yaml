@@ -2983,7 +2983,7 @@ components:
           description: >-
             Tells apart errors with the same code. `read_only`: the server runs with `--read-only`. `query_not_permitted`: the query
             may match events that the token or link may not read. `malformed_history`: Leat cannot have issued this `history`.
-            Later versions can have more reasons
+            The errors of Durable Streams have none. Later versions can have more reasons
     WarningDetails:
       type: array
       description: The content of `warning`, for programs. It is present exactly if `warning` is

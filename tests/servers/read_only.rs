@@ -173,13 +173,14 @@ async fn every_operation_reads_or_is_refused_and_none_writes_to_a_store_that_wou
             let answer = send(&reader, method, &path, valid_body(operation, &wake)).await;
             let is_read =
                 matches!(method, "GET" | "HEAD") || matches!(id, "queryEvents" | "createLink");
+            let is_durable = path.starts_with("/ds/") || path.starts_with("/v1/stream/");
             let is_right = if is_read {
                 answer.status < 400
             } else {
                 refused += 1;
                 answer.status == 403
                     && answer.json()["code"] == "permission_denied"
-                    && answer.json()["reason"] == "read_only"
+                    && (answer.json()["reason"] == "read_only") != is_durable
                     && answer.text().contains("`--read-only`")
             };
             if !is_right || !answer.headers.contains_key("leat-read-only") {
