@@ -15,6 +15,7 @@ const INHERITED: Mark = 1;
 pub(super) const UNSEEN: Mark = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::large_enum_variant, reason = "nearly all states are live")]
 pub(super) enum State {
     /// The name is reserved while the deleted stream has forks: at least until this time.
     Absent {
@@ -48,7 +49,7 @@ pub(super) struct Stream {
     /// Epoch, number and time of the last append of each producer.
     producers: [Option<(u64, u64, u64)>; PRODUCERS],
     /// The content of the append with which each producer began its epoch.
-    first_appends: Box<[Content; PRODUCERS]>,
+    first_appends: [Content; PRODUCERS],
     /// It was used at this time or later.
     used_ms: u64,
     /// It has a fork at least until this time.
