@@ -163,6 +163,10 @@ test("another query is refused with the position, from which a new subscription 
   await stream.append(added(1));
   await assert.rejects(stream.subscribe("a", { url }), {
     code: "other_subscription",
+    message: /this call has none. Pass the query in each call/,
+  });
+  await assert.rejects(stream.subscribe("a", { url, query: [] }), {
+    code: "other_subscription",
     position: 1,
     message: /has the query .*from: 1/,
   });
