@@ -15,6 +15,7 @@ from transform import transform
 RELEASE = ROOT / "tests/compatibility/templates/a63531e8.yaml"
 CHANGED_SINCE_RELEASE = {
     "ApiErrorsAlarm",
+    "BackupRole",
     "FailuresAlarm",
     "InternalFailures",
     "InternalFailuresAlarm",
