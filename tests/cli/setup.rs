@@ -261,9 +261,12 @@ async fn a_versioned_bucket_is_refused_until_versioning_is_suspended() {
     let refused = setup("s3://versioned-bucket/leat", &[], &server.variables()).await;
     refused.ends(1, "the store is not set up; problems to fix: 1");
     let line = refused.step("versioning");
-    let command = "put-bucket-versioning --bucket versioned-bucket --versioning-configuration Status=Suspended";
+    let command = format!(
+        "put-bucket-versioning --bucket versioned-bucket --endpoint-url http://{} --versioning-configuration Status=Suspended",
+        server.address
+    );
     assert!(
-        line.starts_with("FAILED") && line.contains("503") && line.contains(command),
+        line.starts_with("FAILED") && line.contains("503") && line.contains(&command),
         "{line}"
     );
     assert!(
