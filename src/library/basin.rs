@@ -44,7 +44,7 @@ impl Basin {
         Ok(Stream::new(self.leat.clone(), target))
     }
 
-    /// Enables the feed of the basin, or changes its retention. A new feed needs a `retention_policy`, unless the basin has one.
+    /// Enables the feed of the basin, or changes its retention. A new feed needs a `retention_policy`, unless the basin has a default retention.
     ///
     /// With many streams, it can fail with [`Error::Unavailable`](crate::Error::Unavailable) before it is done. The next call continues.
     pub async fn enable_feed(&self, config: &FeedConfig) -> Result<Feed> {

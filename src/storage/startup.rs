@@ -132,8 +132,8 @@ pub async fn open(
     open_in(None, store, endpoint, mode, clock).await
 }
 
-/// Like [`open`], with the name and connection settings of the store's bucket, if it has one. The probe then also checks
-/// that bucket for [`Hazards`].
+/// Like [`open`]. If the store is in a bucket, this takes the bucket's name and connection settings, and the probe also
+/// checks that bucket for [`Hazards`].
 pub(crate) async fn open_in(
     bucket: Option<(&str, &S3Options)>,
     store: &dyn Store,

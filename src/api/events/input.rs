@@ -326,7 +326,7 @@ impl TryFrom<GivenCondition> for Condition {
     }
 }
 
-/// Parses the `history` of a request, if it has one.
+/// Parses the optional `history` of a request.
 pub(super) fn to_history(text: Option<&str>) -> Result<Option<History>> {
     text.map(str::parse).transpose().map_err(|Invalid(why)| {
         HttpError::new(Code::Invalid, why)

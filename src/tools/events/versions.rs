@@ -23,8 +23,8 @@ struct Event {
     metadata: BTreeMap<String, String>,
 }
 
-/// The highest version among the newest events of a type, or 1 if none has one. Returns `None` if the server refuses
-/// the read, since the token may permit only appends.
+/// The highest version among the newest events of a type, or 1 if they have no version. Returns `None` if the server
+/// refuses the read, since the token may permit only appends.
 pub(super) async fn newest_version(
     client: &Client<'_>,
     event_type: &str,

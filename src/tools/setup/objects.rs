@@ -12,7 +12,7 @@ use crate::types::id::{Incarnation, ObjectId};
 /// A character that sorts after all characters in the keys of a store.
 const AFTER_KEYS: char = '~';
 
-/// A key below `prefix` that is not one of the store, if the first page of the listing has one.
+/// Searches the first page of the listing below `prefix` for a key that does not belong to the store.
 pub(super) async fn foreign_below(client: &Client, prefix: &str) -> Result<Option<String>> {
     let page = client.list(prefix, None).await?;
     let mut keys = page.keys.into_iter();

@@ -201,8 +201,8 @@ impl Import<'_> {
         })
     }
 
-    /// Checks the versions of the `new` lines, and makes their stream a stream of events if `all` its lines have any.
-    /// That comes before the first append, so that the events of an interrupted import do not expire either.
+    /// Checks the versions of the `new` lines, and makes their stream a stream of events if any line in `all` is an event.
+    /// The stream changes before the first append, so that the events of an interrupted import do not expire either.
     async fn prepare_events(
         &self,
         basin: &BasinName,
