@@ -105,7 +105,7 @@ power-failure *args:
     cargo build --release
     python3 -m benches.server.power_failure "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
-# Compare the public Rust items with those of each release, or list those of a new one with `freeze NAME`; needs Python
+# Compare the public Rust items with those of the last release, or list those of a new one with `freeze`; needs Python
 [group('check everything')]
 public-api *args='check':
     .ci/public_api.py {{args}}

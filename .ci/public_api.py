@@ -1,26 +1,22 @@
 #!/usr/bin/env python3
-"""Compares the public Rust items of the crate, also the hidden ones, with those of each release.
+"""Compares the Rust items that the documentation shows with those of the last release. Hidden items promise nothing.
 
-    public_api.py check          fails if a released item is missing or has changed, or a new one would freeze internals
-    public_api.py freeze NAME    adds the items of a release to tests/compatibility/api/released
-
-That file has each fact once, in a paragraph whose first line names the releases that have it.
+    public_api.py check     fails if a released item is missing or has changed, or if a new type could not grow
+    public_api.py freeze    replaces tests/compatibility/api/released by the items of this commit
 
 A listing has one fact on each line. An item with several paths is described under one of them, and each other path has
-a `use` line. The crate is listed once for each release, with the paths of that release, so an item may move if its old
-path remains. `?Name` is a type that appears in a signature but has no public path.
+a `use` line. The crate is listed with the paths of the release, so an item may move if its old
+path remains. A fact that names a type without a documented path is left out.
 
 A line `exhaustive` names all variants, fields or required trait items where a further one would break programs.
 The values of constants are not compared, nor whether the future of an `async fn` is `Send`.
 
-A new public item must appear in the documentation, and a new public struct or enum must be able to grow. The file
-`additions` beside the listings has the exceptions from these two rules, with their reasons.
+The file `exceptions` beside the listing has the accepted differences, with their reasons.
 """
 
 import argparse
 import json
 import os
-import re
 import subprocess
 import sys
 from collections import defaultdict
@@ -51,7 +47,7 @@ def enclosed(start: str, parts: Iterable[str], end: str) -> str:
 
 
 def is_hidden(item: Json) -> bool:
-    """Whether the item itself has `#[doc(hidden)]`."""
+    """Whether the item itself has `#[doc(hidden)]`. Without hidden modules, rustdoc would drop re-exports, too."""
     return {"other": "#[doc(hidden)]"} in item["attrs"]
 
 
@@ -63,7 +59,6 @@ class Crate:
         self.origins: dict[int, Json] = {int(key): origin for key, origin in document["paths"].items()}
         self.paths: dict[int, list[str]] = defaultdict(list)
         self.add_paths("", [document["root"]])
-        self.documented_paths = set(self.find_documented_paths("", [document["root"]]))
 
     def is_local(self, item_id: int) -> bool:
         return bool((self.origins.get(item_id) or self.items.get(item_id, {})).get("crate_id", 0) == 0)
@@ -77,55 +72,23 @@ class Crate:
             if self.kind(item_id) == "module" and item_id not in modules:
                 self.add_paths(f"{prefix}{name}::", [*modules, item_id])
 
-    def find_documented_paths(self, prefix: str, modules: list[int]) -> Iterator[str]:
-        """The paths that pass no hidden module, re-export or item."""
-        for name, item_id in self.exports(modules[-1], with_hidden=False):
-            yield prefix + name
-            if self.kind(item_id) == "module" and item_id not in modules:
-                yield from self.find_documented_paths(f"{prefix}{name}::", [*modules, item_id])
-
-    def exports(self, parent: int, *, with_hidden: bool = True) -> set[tuple[str, int]]:
+    def exports(self, parent: int) -> set[tuple[str, int]]:
         """The names in a module or an enum. An item hides one of the same name and kind that a glob imports."""
         _, content = tagged(self.items[parent]["inner"])
         named: set[tuple[str, int]] = set()
         globbed: set[tuple[str, int]] = set()
         for item_id in content.get("items", content.get("variants")):
             kind, inner = tagged(self.items[item_id]["inner"])
-            if not with_hidden and is_hidden(self.items[item_id]):
+            if is_hidden(self.items[item_id]):
                 continue
             if kind == "use" and inner["is_glob"]:
-                globbed |= self.exports(inner["id"], with_hidden=with_hidden) if inner["id"] in self.items else set()
+                globbed |= self.exports(inner["id"]) if inner["id"] in self.items else set()
             elif kind == "use":
-                if with_hidden or inner["id"] not in self.items or not is_hidden(self.items[inner["id"]]):
-                    named.add((inner["name"], inner["id"]))
+                named.add((inner["name"], inner["id"]))
             elif kind != "impl" and not (kind == "module" and inner["is_stripped"]):
                 named.add((self.items[item_id]["name"], item_id))
         taken = {(name, self.kind(item_id)) for name, item_id in named}
         return named | {(name, item_id) for name, item_id in globbed if (name, self.kind(item_id)) not in taken}
-
-    def members(self, item: Json) -> Iterator[tuple[Json, bool]]:
-        """The public fields, variants, trait items and inherent items of an item, and whether each is hidden in it."""
-        kind, inner = tagged(item["inner"])
-        ids: list[int | None] = []
-        if kind in ("struct", "variant"):
-            shape, content = tagged(inner["kind"])
-            if content:
-                ids = content if shape == "tuple" else content["fields"]
-        elif kind == "enum":
-            ids = inner["variants"]
-        elif kind == "trait":
-            ids = inner["items"]
-        for member in self.find(ids):
-            yield member, is_hidden(member)
-        for block in self.find(inner.get("impls", [])):
-            impl = block["inner"]["impl"]
-            if impl["trait"] is None:
-                for member in self.find(impl["items"]):
-                    yield member, is_hidden(block) or is_hidden(member)
-
-    def find(self, ids: list[int | None]) -> list[Json]:
-        """The items with these ids, without the private ones."""
-        return [self.items[item_id] for item_id in ids if item_id in self.items]
 
 
 class Syntax:
@@ -149,11 +112,10 @@ class Syntax:
             if first in ("core", "alloc", "std"):
                 return f"{inner[0]}::{last}" if last in ("Error", "Result") and inner[0] != "result" else str(last)
             return f"{first.removesuffix('_core')}::{last}"
-        if item_id not in self.crate.items:
+        if item_id not in self.crate.items or not self.crate.paths.get(item_id):
             return PRIVATE
         self.named.add(item_id)
-        names = sorted(self.crate.paths.get(item_id, []), key=lambda path: (path.count("::"), path))
-        names.append(f"?{self.crate.items[item_id]['name']}")
+        names = sorted(self.crate.paths[item_id], key=lambda path: (path.count("::"), path))
         return next((name for name in names if f"{self.keyword(item_id)} {name}" in self.released), names[0])
 
     def path(self, path: Json) -> str:
@@ -331,7 +293,8 @@ class Listing(Syntax):
         members = [self.crate.items[member] for member in impl["items"] if member in self.crate.items]
         if impl["trait"] is None:
             for member in members:
-                yield from self.item(f"{owner}::{member['name']}", member, generics)
+                if not is_hidden(member):
+                    yield from self.item(f"{owner}::{member['name']}", member, generics)
         elif (trait := self.path(impl["trait"])) not in UNSTABLE_TRAITS:
             yield f"impl {owner}{generics} : {trait}"
             for member in members:
@@ -363,124 +326,31 @@ def parse_listing(text: str) -> set[str]:
     return lines
 
 
-def write_releases(listings: Path, releases: dict[str, set[str]]) -> None:
-    """Writes each fact once, below the names of the releases that have it."""
-    paragraphs = defaultdict(set)
-    for line in {line for lines in releases.values() for line in lines}:
-        names = " ".join(name for name in sorted(releases) if line in releases[name])
-        paragraphs[names].add(line)
-    texts = [f"# {names}\n{format_listing(paragraphs[names])}" for names in sorted(paragraphs, key=by_age)]
-    (listings / "released").write_text("\n".join(texts))
-
-
-def by_age(names: str) -> tuple[int, str]:
-    """Sorts the facts that most releases have first, so that a new release moves few paragraphs."""
-    return -len(names.split()), names
-
-
-def read_releases(listings: Path) -> dict[str, set[str]]:
-    """Reads the facts of each release."""
-    releases: dict[str, set[str]] = defaultdict(set)
-    for paragraph in (listings / "released").read_text().split("\n\n"):
-        names, _, lines = paragraph.partition("\n")
-        for name in names.removeprefix("#").split():
-            releases[name] |= parse_listing(lines)
-    return releases
-
-
 def subject(line: str) -> str:
     """The keyword and the name of the item that a line describes."""
     return " ".join(line.split()[:2])
 
 
-def name_in(line: str) -> str:
-    """The name of the item that a line describes, without generic arguments."""
-    line = line.replace("->", "")
-    while (shorter := re.sub("<[^<>]*>", "", line)) != line:
-        line = shorter
-    return line.split()[1]
+def differences(crate: Crate, released: set[str]) -> set[str]:
+    """A line with `-` for each released fact that the crate lacks, and with `+` for each new type that cannot grow."""
+    subjects = set(map(subject, released))
+    current = Listing(crate, subjects).lines()
+    types = {line.split()[1] for line in current if line.startswith(("struct ", "enum "))}
+    exhaustive = {f"exhaustive {name}" for name in types} & set(map(subject, current))
+    return {f"- {line}" for line in released - current} | {f"+ {line}" for line in exhaustive - subjects}
 
 
-class Additions:
-    """Finds what no release has, and what the next one would freeze without need."""
-
-    def __init__(self, crate: Crate, released: set[str]) -> None:
-        self.crate = crate
-        self.released_names = set(map(name_in, released))
-        self.released_exhaustive = {name_in(line) for line in released if line.startswith("exhaustive ")}
-        self.listing = Listing(crate, set(map(subject, released)))
-        self.exhaustive = {name_in(line) for line in self.listing.lines() if line.startswith("exhaustive ")}
-
-    def lines(self) -> set[str]:
-        """One line `hidden NAME` or `exhaustive NAME` for each violation."""
-        all_paths = {path for paths in self.crate.paths.values() for path in paths}
-        hidden = all_paths - self.crate.documented_paths
-        exhaustive = set()
-        for item_id in list(self.listing.named):
-            name = self.listing.name(item_id)
-            is_documented = not self.crate.documented_paths.isdisjoint(self.crate.paths.get(item_id, []))
-            hidden.update(self.hidden_names(name, self.crate.items[item_id], is_documented=is_documented))
-            if self.crate.kind(item_id) in ("struct", "enum") and name in self.exhaustive:
-                exhaustive.add(name)
-        lines = {f"hidden {name}" for name in hidden - self.released_names}
-        return lines | {f"exhaustive {name}" for name in exhaustive - self.released_exhaustive}
-
-    def hidden_names(self, name: str, item: Json, *, is_documented: bool) -> Iterator[str]:
-        """The names of an item and its members, as far as the documentation lacks them."""
-        if not is_documented:
-            yield name
-        for member, is_member_hidden in self.crate.members(item):
-            separator = "." if "struct_field" in member["inner"] else "::"
-            is_member_documented = is_documented and not is_member_hidden
-            yield from self.hidden_names(name + separator + member["name"], member, is_documented=is_member_documented)
-
-
-def read_additions(path: Path) -> set[str]:
-    """Reads the lines that have a reason: a comment above them, in the same paragraph."""
-    lines: set[str] = set()
-    for paragraph in path.read_text().strip().split("\n\n"):
-        if paragraph.startswith("# "):
-            lines.update(line for line in paragraph.splitlines() if not line.startswith("#"))
-    return lines
-
-
-def check_additions(crate: Crate, listings: Path) -> bool:
-    """Prints each new item that is hidden or exhaustive. Returns whether all of them have a reason."""
-    released = {line for lines in read_releases(listings).values() for line in lines}
-    found = Additions(crate, released).lines()
-    accepted = read_additions(listings / "additions")
-    refused = sorted(found - accepted)
-    print(f"new items: {len(refused)} refused, {len(found & accepted)} with a reason")
-    for line in refused:
-        print(f"+ {line}")
-    if refused:
-        print(
-            "Make a hidden item `pub(crate)`, or export it where it is documented. "
-            "Mark an exhaustive type `#[non_exhaustive]`."
-        )
-        print(f"If that is not possible, copy its line to {listings / 'additions'}, below a comment with the reason.")
-    for line in sorted(accepted - found):
-        print(f"remove this line from {listings / 'additions'}, because it is not refused: {line}")
-    return found == accepted
-
-
-def check_releases(crate: Crate, listings: Path) -> bool:
-    """Prints each released line that the crate lacks. Returns whether all of them are exceptions."""
+def check(crate: Crate, listings: Path) -> bool:
+    """Prints each difference from the release. Returns whether all of them are exceptions."""
+    released = parse_listing((listings / "released").read_text())
     exceptions = parse_listing((listings / "exceptions").read_text())
-    all_missing = set()
-    for name, released in read_releases(listings).items():
-        current = Listing(crate, set(map(subject, released))).lines()
-        missing = released - current
-        all_missing |= missing
-        broken = sorted(missing - exceptions)
-        print(f"{name}: {len(released)} facts, {len(broken)} broken, {len(missing & exceptions)} excepted")
-        for line in broken:
-            print(f"- {line}")
-            for changed in sorted(new for new in current - released if subject(new) == subject(line)):
-                print(f"+ {changed}")
-    for line in sorted(exceptions - all_missing):
-        print(f"remove this line from {listings / 'exceptions'}, because it is not broken: {line}")
-    return all_missing == exceptions
+    found = differences(crate, released)
+    print(f"{len(released)} facts, {len(found - exceptions)} differences, {len(found & exceptions)} exceptions")
+    for line in sorted(found - exceptions):
+        print(line)
+    for line in sorted(exceptions - found):
+        print(f"remove this line from {listings / 'exceptions'}, because it is no difference: {line}")
+    return found == exceptions
 
 
 def run_rustdoc() -> Path:
@@ -494,20 +364,13 @@ def run_rustdoc() -> Path:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--json", type=Path, help="read this output of rustdoc instead of running it")
-    parser.add_argument("--listings", type=Path, default=LISTINGS, help="folder with the listings of the releases")
-    commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("check")
-    commands.add_parser("freeze").add_argument("name")
+    parser.add_argument("--listings", type=Path, default=LISTINGS, help="folder with the listing and its exceptions")
+    parser.add_argument("command", choices=["check", "freeze"])
     arguments = parser.parse_args()
     crate = Crate(json.loads((arguments.json or run_rustdoc()).read_bytes()))
     if arguments.command == "freeze":
-        releases = read_releases(arguments.listings)
-        releases[arguments.name] = Listing(crate, set()).lines()
-        write_releases(arguments.listings, releases)
-        return
-    keeps_releases = check_releases(crate, arguments.listings)
-    has_valid_additions = check_additions(crate, arguments.listings)
-    if not (keeps_releases and has_valid_additions):
+        (arguments.listings / "released").write_text(format_listing(Listing(crate, set()).lines()))
+    elif not check(crate, arguments.listings):
         sys.exit("The public items break a rule. See 'The public items of a release' in tests/README.md.")
 
 

@@ -74,7 +74,7 @@ info:
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
     | 409 | `unknown_mark` | the stream does not know what was erased since the mark in `since`; read all events again |
-    | 409 | `events_gone` | events that the read asks for, or that the condition must check, were trimmed or have expired |
+    | 409 | `events_gone` | events that the read asks for, or that the condition must check, were trimmed or have expired. Check the stream's retention. If they should have been kept, `leat repair --untrim POSITION BASIN STREAM` can bring them back (see docs/repair.md). A read after `oldest` minus 1 leaves out the missing events |
     | 412 | `condition_failed` | an event matches the condition; read and decide again |
     | 421 | `misdirected_request` | the request is for another host |
     | 422 | `invalid` | a value is outside its limits, or values contradict each other |
@@ -703,7 +703,7 @@ paths:
         `before`, or after `wait` without a match.
 
         - A read with `after=-1` gets 409 `events_gone` if `oldest` is above 0, also in an incomplete feed. Backwards, only the page that
-          reaches the start fails. Its pages have -1 where `head` or `next` would be `null`. Releases before 0.1.11 refuse -1 with 400.
+          reaches the start fails. Its pages have -1 where `head` or `next` would be `null`.
         - An `after` beyond the end of the stream gets 409 `beyond_end`. The exception is a read that has a `limit`, and none of
           `history`, `since` and `wait`: it gets an empty page.
         - The ranges in `erased` can include events of other queries, even for a token that is limited to a query. Each server-sent event
@@ -750,7 +750,7 @@ paths:
             Only events with this timestamp or a later one, in milliseconds since 1970. It acts like `after` with the position before the
             first such event, and the higher of both counts. It gets 409 `events_gone` if the stream has lost its start, keeps no
             earlier event, and has had an event since that time; add `after` to read the events that are kept.
-            It is refused wherever `until` is. Releases before 0.1.12 refuse it with 400
+            It is refused wherever `until` is
           schema: { $ref: '#/components/schemas/Number' }
         - name: until
           in: query
@@ -892,7 +892,7 @@ paths:
         The `query` in the body replaces the parameters `query`, `tag`, `type` and `stream`. All else is as in `GET …/events`.
 
         With `reads` in its place, the answer has the first page of each read. Their fields mean what the parameters mean. The URL
-        then takes only `basin`, `link`, `max_age_ms` and the filter of a feed. Releases before 0.1.7 refuse `reads` with 400.
+        then takes only `basin`, `link`, `max_age_ms` and the filter of a feed.
       tags: [Events]
       security: [{ token: [] }, { link: [] }]
       parameters: *event_read_parameters
@@ -1151,7 +1151,7 @@ paths:
         | 504 | The event takes too long, and comes again alone. That counts towards parking only if it was the first of its call. |
 
         A value that is no position in the batch acknowledges nothing. The header `leat-attempt` of a call numbers the attempts at its
-        first event, except those lost in a crash. Releases before 0.1.7 do not send it, and ignore `leat-next`.
+        first event, except those lost in a crash.
 
         **Parking.** The answer 422 with the header `leat-refused: <position>` parks that event at once. Attempts do not count towards
         `park_after` while the receiver is unavailable. No answer, or the status 403, 404, 408, 502, 504 or 520 to 530, can mean an
@@ -1174,7 +1174,7 @@ paths:
         - The stream or feed needs infinite retention. While a finite one hides a waiting timer, the subscription fails.
         - A trim removes waiting timers, which `last_error` reports.
         - In a feed, only `query` selects timers, and `prefix` and `types` are refused. The timers of a deleted stream still come, and
-          the order holds only among those that the feed has collected. Releases before 0.1.13 refuse timers of a feed.
+          the order holds only among those that the feed has collected.
         - Batches have `"when":"due"` and the format `events`. Their positions do not rise, and `leat-next` counts in the order of the
           batch.
         - A new subscription or query also gets the timers that already wait. `position` 0 adds the past ones.
@@ -2981,7 +2981,8 @@ components:
         reason:
           type: string
           description: >-
-            Tells apart errors with the same code. `read_only`: the server runs with `--read-only`. `query_not_permitted`: the query
+            Tells apart errors with the same code. `read_only`: the server runs with `--read-only`. `read_only_feed`: the request
+            would change a feed. `protected`: the basin has deletion protection. `query_not_permitted`: the query
             may match events that the token or link may not read. `malformed_history`: Leat cannot have issued this `history`.
             The errors of Durable Streams have none. Later versions can have more reasons
     WarningDetails:
@@ -3314,7 +3315,7 @@ components:
                 # A value with several types has no `type` in this file, because generators make broken classes for it.
                 description: |
                   The time of a timer, before the year 2200: an integer of milliseconds since 1970, or a string in RFC 3339 with a zone.
-                  A number that looks like seconds is refused. It counts as two tags. Releases before 0.1.7 refuse the field.
+                  A number that looks like seconds is refused. It counts as two tags.
 
                   A retry with the same `id` keeps the stored time. Another time gets a `warning`, unless the stored timer still waits
                   and a later "now" explains the difference.
@@ -3330,7 +3331,7 @@ components:
           type: [boolean, 'null']
           description: >-
             Leaves out the events whose `id` the stream or this request already has. If such an event has another type, tags or data,
-            the request gets 409 `id_in_use`. It cannot be combined with a `condition`. Releases before 0.1.12 refuse the field
+            the request gets 409 `id_in_use`. It cannot be combined with a `condition`
     Erase:
       type: object
       description: It has either `positions` or a `query`

@@ -11,20 +11,10 @@ from assemble import ROOT, packaged_template
 from samtranslator.yaml_helper import yaml_parse
 from transform import transform
 
-# An update of this release's stack with the defaults changes no resource, apart from those that are named here.
-RELEASE = ROOT / "tests/compatibility/templates/a63531e8.yaml"
-CHANGED_SINCE_RELEASE = {
-    "ApiErrorsAlarm",
-    "BackupRole",
-    "FailuresAlarm",
-    "InternalFailures",
-    "InternalFailuresAlarm",
-    "LoggedFailures",
-    "LoggedFailuresAlarm",
-    "LostEvents",
-    "LostEventsAlarm",
-    "ThrottlesAlarm",
-}
+# The folder has one file, the template of the last release.
+[RELEASE] = (ROOT / "tests/compatibility/templates").glob("*.yaml")
+# An update of that release's stack changes no other resources.
+CHANGED_SINCE_RELEASE = {"BackupRole"}
 # The templates that create roles, and the number of their roles.
 ROLES = {
     "template.yaml": 6,
@@ -80,11 +70,8 @@ class Templates(unittest.TestCase):
                 for name, nested in properties_of("AWS::CloudFormation::Stack", template).items():
                     self.assertEqual(nested["Parameters"].get("PermissionsBoundary"), BOUNDARY, name)
 
-    def test_an_update_with_the_defaults_changes_no_resource_of_the_release(self) -> None:
+    def test_an_update_of_the_last_release_changes_only_the_expected_resources(self) -> None:
         released, current = transformed(RELEASE), transformed(ROOT / "template.yaml")
-        # CloudFormation leaves out a property whose value is AWS::NoValue.
-        for role in properties_of("AWS::IAM::Role", current).values():
-            self.assertEqual(role.pop("PermissionsBoundary"), BOUNDARY_IF_SET)
         before, after = released["Resources"], current["Resources"]
         changed = {name for name in before | after if before.get(name) != after.get(name)}
         self.assertEqual(changed, CHANGED_SINCE_RELEASE)

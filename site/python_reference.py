@@ -10,7 +10,7 @@ import griffe
 
 CLIENT = Path(__file__).resolve().parent.parent / "integrations/python"
 # Programs import the items of these modules from `leat_events` itself, or not at all.
-INNER = {"async_stream", "connections", "deliveries", "errors", "event_types", "handlers", "stream", "transport"}
+INNER = {"async_stream", "errors", "stream", "transport"}
 
 
 class ExamplesAsCode(griffe.Extension):  # type: ignore[misc, unused-ignore]

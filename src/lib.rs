@@ -96,6 +96,10 @@
 //! server, and [connect](typed::EventStream::connect) with a URL and an access token. The same models and commands work
 //! then. Browsers and programs in other languages need the server, too. Both can share a store.
 //!
+//! # Stability
+//!
+//! Only the items that this documentation shows are the API. Hidden modules and items promise nothing, and can change in any release.
+//!
 //! # Features
 //!
 //! The default feature `jemalloc` is the allocator of the server. An application turns it off with
@@ -105,8 +109,8 @@
 // The futures of a sweep are nested so deeply that proving them `Send` can exceed the default.
 #![recursion_limit = "256"]
 
-// The modules are the layers in ARCHITECTURE.md. Users do not need them, so they are hidden, but not from Clippy, which would
-// no longer demand their documentation.
+// The modules are the layers in ARCHITECTURE.md. They are public only for the program, the integration tests and the benchmarks.
+// They are hidden, but not from Clippy, which would no longer demand their documentation.
 
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod api;
@@ -115,7 +119,6 @@ pub mod backup;
 mod client;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod commands;
-mod compat;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod config;
 #[cfg_attr(not(clippy), doc(hidden))]
@@ -123,7 +126,8 @@ pub mod engine;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod lambda;
 mod library;
-mod runtime;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod runtime;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod serve;
 #[cfg_attr(not(clippy), doc(hidden))]
@@ -136,22 +140,21 @@ pub mod store;
 pub mod sweeper;
 #[cfg(test)]
 mod tests;
-mod tools;
+#[cfg_attr(not(clippy), doc(hidden))]
+pub mod tools;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod types;
 
-#[doc(hidden)]
-pub use crate::compat::root::*;
 pub use library::{
-    AppendError, Basin, Builder, CommandInput, Feed, FeedError, Leat, Matches, Model, OpenError,
-    ReadStream, Records, Stream, reactions, testing, typed,
+    AppendError, Basin, Builder, CommandInput, DenialReason, Error, Feed, FeedError, Leat, Matches,
+    Model, OpenError, ReadStream, Records, Result, Stream, reactions, testing, typed,
 };
 #[doc(inline)]
-pub use service::{Error, Result, Source};
+pub use service::Source;
 #[doc(inline)]
 pub use types::{
     config::{
-        BasinConfig, RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer,
+        BasinConfig, RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, Timestamping,
         TimestampingMode,
     },
     encryption::Cipher,
@@ -165,12 +168,8 @@ pub use types::{
     id::Incarnation,
     name::StreamName,
     query::{Query, QueryItem},
-    record::{AppendAck, Command, Header, Record, SequencedRecord, StreamPosition},
+    record::{AppendAck, Command, FencingToken, Header, Record, SequencedRecord, StreamPosition},
 };
-
-// At the root, these names suggest the events of an application.
-#[doc(hidden)]
-pub use feed::{Event, EventKind, Events};
 
 /// The changes that a [`Feed`] reports, such as an appended record or a deleted stream.
 ///

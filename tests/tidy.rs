@@ -379,6 +379,12 @@ fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
             "src/store/mod.rs:2",
             "not records",
         ),
+        (
+            "src/storage/cas/x.rs",
+            "use crate::storage::header_fields::feed_role::FeedRole;\n",
+            "src/storage/cas/x.rs:2",
+            "commit ids",
+        ),
         ("src/helpers.rs", "", "src/helpers.rs:1", "LAYERS"),
     ] {
         breaks(&rules::check_layers(&source(path, code)), place, why);
@@ -394,10 +400,13 @@ fn imports_of_higher_layers_and_forbidden_imports_are_violations() {
 fn an_import_of_a_higher_folder_of_the_append_path_is_a_violation() {
     let check = |file: &str, code: &str| {
         let table = "//! | `writer` | a |\n//! | `commit` | b |\n";
-        rules::check_append_folders(&[
-            source("src/engine/append/mod.rs", table),
-            source(&format!("src/engine/append/{file}"), code),
-        ])
+        rules::check_order(
+            &[
+                source("src/engine/append/mod.rs", table),
+                source(&format!("src/engine/append/{file}"), code),
+            ],
+            "engine::append",
+        )
     };
     for code in [
         "use crate::engine::append::writer::Writer;",
@@ -409,39 +418,6 @@ fn an_import_of_a_higher_folder_of_the_append_path_is_a_violation() {
     breaks(&check("x.rs", ""), "src/engine/append/x.rs:1", "table");
     let down = "use crate::engine::{Shared, append::commit::C};\nuse super::Writer;";
     assert_eq!(check("writer/x.rs", down), Vec::<String>::new());
-}
-
-#[test]
-fn a_module_may_offer_its_released_items_from_compat() {
-    let tree = [
-        source("src/types/name.rs", "pub use crate::compat::name::*;\n"),
-        source("src/compat/mod.rs", "pub(crate) mod name;\n"),
-        source(
-            "src/compat/name.rs",
-            "use crate::types::name::StreamName;\n",
-        ),
-    ];
-    assert_eq!(rules::check(&tree), Vec::<String>::new());
-}
-
-#[test]
-fn any_other_use_of_compat_is_a_violation() {
-    for code in [
-        "use crate::compat::store::*;",
-        "pub(crate) use crate::compat::store::*;",
-        "pub use crate::compat::store::AwsClient;",
-        "pub use crate::compat::*;",
-        "pub use crate::{compat::store::*, types::T};",
-        "fn f() { crate::compat::store::g(); }",
-    ] {
-        for path in ["src/store/mod.rs", "src/lib.rs"] {
-            breaks(
-                &rules::check_layers(&source(path, code)),
-                &format!("{path}:2"),
-                "use of `compat`",
-            );
-        }
-    }
 }
 
 #[test]

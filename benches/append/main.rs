@@ -152,6 +152,7 @@ async fn measure(name: &'static str, store: Arc<dyn Store>, time: Duration) -> R
     };
     process
         .service
+        .basins()
         .ensure_basin(&target("").basin, basin)
         .await
         .expect("a basin");
@@ -190,6 +191,7 @@ async fn measure_single(process: &Process, time: Duration) -> (Latencies, Latenc
     for _ in 0..WARM_UP_APPENDS {
         process
             .service
+            .records()
             .append(&stream, batch(&content, 1))
             .await
             .expect("appended");
@@ -205,6 +207,7 @@ async fn measure_single(process: &Process, time: Duration) -> (Latencies, Latenc
         let started = monotonic();
         process
             .service
+            .records()
             .append(&stream, input)
             .await
             .expect("appended");
@@ -259,6 +262,7 @@ async fn measure_load(
     let content = body();
     process
         .service
+        .records()
         .append(&stream, batch(&content, 1))
         .await
         .expect("created");
@@ -279,6 +283,7 @@ async fn measure_load(
                     let started = monotonic();
                     process
                         .service
+                        .records()
                         .append(&stream, input)
                         .await
                         .expect("appended");
@@ -321,11 +326,12 @@ async fn measure_read(process: &Process, stream: &str) -> Flow {
     let started = monotonic();
     let mut session = process
         .service
+        .records()
         .read_session(&target(stream), request)
         .await
         .expect("readable");
     let mut records = 0;
-    while let Some(event) = session.next().await {
+    while let Some(event) = session.next_event().await {
         if let ReadEvent::Batch(batch) = event.expect("readable") {
             records += batch.records.len();
         }

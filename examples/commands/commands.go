@@ -1,4 +1,4 @@
-// Runs commands on a stream of Leat 0.1.11 or newer.
+// Runs commands on a stream of Leat.
 // Copy this file into the folder of the client that docs/other-languages.md generates.
 
 package leat

@@ -53,17 +53,19 @@ pub(crate) use crate::api::http::forward::HintClient;
 use crate::api::http::forward::{HINTS_PATH, READ_BACK_PATH};
 use crate::api::http::gateway;
 pub(crate) use crate::api::http::gateway::DecodedPath;
-pub use crate::api::http::gateway::{GatewayLimits, MalformedRequest, sleep_until};
+pub use crate::api::http::gateway::GatewayLimits;
+pub(crate) use crate::api::http::gateway::{MalformedRequest, sleep_until};
 pub(crate) use crate::api::http::request::memory::Window;
 use crate::api::http::request::uri::echo;
 use crate::api::http::respond::REQUEST_ID;
-pub use crate::api::http::response::streamed::Streamed;
+pub(crate) use crate::api::http::response::streamed::Streamed;
 pub(crate) use crate::api::http::response::throttle::Throttle;
 use crate::api::http::security::access::Access;
 pub use crate::api::http::security::auth::Auth;
 pub(crate) use crate::api::http::security::auth::{Renewal, is_read};
+pub(crate) use crate::api::http::security::browser::Allowed;
+pub use crate::api::http::security::browser::BrowserAccess;
 pub(crate) use crate::api::http::security::browser::TrustedProxy;
-pub use crate::api::http::security::browser::{Allowed, BrowserAccess};
 use crate::api::http::security::namespace::NAMESPACE;
 pub use crate::api::http::security::root_token::RootToken;
 pub(crate) use crate::api::http::security::root_token::{TokenSource, TokenText, Tokens};
@@ -151,7 +153,7 @@ fn is_public(path: &str) -> bool {
 
 /// Returns the error that replaces a response which is too large for its gateway.
 #[must_use]
-pub fn response_too_large(bytes: usize, bytes_max: usize) -> Response {
+pub(crate) fn response_too_large(bytes: usize, bytes_max: usize) -> Response {
     gateway::response_too_large(bytes, bytes_max).into_response()
 }
 

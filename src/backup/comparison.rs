@@ -26,7 +26,7 @@ use crate::storage::format::subscription::Subscription;
 use crate::storage::format::{durable_state::Stage, identity::Identity, manifest::Manifest};
 use crate::store::Store;
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::{access::IssuedToken, time::rfc3339};
+use crate::types::{access::StoredToken, time::rfc3339};
 
 /// Rows that are held in memory and compared together.
 const ROWS_AT_ONCE: usize = 4 * STREAMS_AT_ONCE;
@@ -272,7 +272,7 @@ impl Comparer<'_> {
     }
 
     async fn compare_token(&self, row: &Row) -> Result<Difference> {
-        let saved = IssuedToken::decode(&row.document());
+        let saved = StoredToken::decode(&row.document());
         let token = saved.map_err(|why| Error::damaged(&row.key, why))?.token;
         if token.has_expired(self.now_ms()) || self.store().get(&row.key).await?.is_some() {
             return Ok(Difference::None);

@@ -23,10 +23,11 @@ use crate::engine::{Engine, ManifestVersion};
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, FoundStream};
 use crate::storage;
-use crate::storage::cas::header::{Document, DocumentHeader};
+use crate::storage::cas::header::Document;
 use crate::storage::damage::lost_stream::LostStream;
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
+use crate::storage::{frame, header::DocumentHeader};
 use crate::types::{durable::Unusable, id::ObjectId};
 
 /// How many versions of a stream are tried if the sweeper keeps replacing their chunks.
@@ -178,7 +179,7 @@ impl Copier {
                     let row = row?;
                     // A visit of the sweeper changes only the number of the version, which is no reason for a new row.
                     if let Some(previous) = previous
-                        && previous.document == row.document
+                        && frame::have_same_payload(&previous.document, &row.document)
                         && previous.runs == row.runs
                     {
                         return Ok(Some(previous.clone()));
@@ -203,7 +204,7 @@ impl Copier {
         at_ms: u64,
         copied: &mut ChunkRuns,
     ) -> Result<Row> {
-        if version.header.min_writer > version.header.writer() {
+        if version.header.min_writer > frame::WRITER_MAX {
             let key = storage::key::manifest(&version.hash);
             let min_writer = version.header.min_writer;
             return Err(storage::Error::NewerFormat { key, min_writer }.into());

@@ -23,7 +23,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::header_fields::feed_role::parked_name;
 use crate::storage::key;
 use crate::store::{Store, list_all};
-use crate::types::name::ContainerName;
+use crate::types::name::{ContainerName, StreamName};
 
 /// Erasures by their keys in a store.
 #[derive(Debug, Default)]
@@ -201,6 +201,17 @@ impl Erasures {
             .filter(|(key, erasure)| is_later(key, erasure))
             .filter_map(|(_, erasure)| Rule::for_saved(erasure, saved, &header))
             .collect()
+    }
+
+    /// Why the copies of a stream's records in its feed may still have erased content.
+    pub(super) fn obstacle(&self, stream: &StreamName) -> Option<&'static str> {
+        let is_own = |key: &&String| key::may_be_erasure_of(key, stream);
+        if self.damaged.iter().any(|key| is_own(&key)) {
+            return Some("the record of an erasure in it is damaged: run `leat repair` first");
+        }
+        let mut own = self.stored.iter().filter(is_own);
+        own.any(|key| self.all.get(key).is_some_and(|it| it.finished_ms.is_none()))
+            .then_some("an erasure in it is not finished: repeat its request first, or wait for the sweeper")
     }
 
     /// Keys of all erasures that were found, including the damaged ones.

@@ -18,11 +18,11 @@ use crate::engine::{ManifestVersion, Stream};
 use crate::service::feed::{FormerFeed, Predecessor, UncollectedChanges};
 use crate::service::walk::Container;
 use crate::service::{DurableError, ServiceError};
-use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row};
 use crate::storage::format::feed::backlog::SavedBacklog;
 use crate::storage::format::feed::position::{is_complete, with_completeness};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::{
     Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name,
 };

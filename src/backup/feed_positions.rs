@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::subscription::Subscription;
+use crate::storage::header::DocumentHeader;
 use crate::types::id::Incarnation;
 
 /// A feed that replaces the saved one.

@@ -5,7 +5,9 @@
 //! restored.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use crate::backup::{feed_copies::BasinFeed, later_records::LaterRecords};
 use crate::storage::format::durable_state::StreamId;
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::rule::Rule;
@@ -27,6 +29,8 @@ pub(super) struct Job {
     /// Whether the generation reports damage that may concern this stream.
     pub(super) has_damage: bool,
     pub(super) saved: Manifest,
+    /// The earliest time at which the row can have been saved.
+    pub(super) saved_ms: u64,
     /// The keys of the stream's chunks in the backup.
     pub(super) chunks: HashMap<ObjectId, String>,
     /// What must be erased again, because it was erased after the stream was saved.
@@ -37,6 +41,10 @@ pub(super) struct Job {
     pub(super) shown: Option<FeedCoverage>,
     /// Whether the stream appears in a feed that the target store had before the restore.
     pub(super) joins_existing_feed: bool,
+    /// The feed that may have later records of the stream, unless the restore ignores it.
+    pub(super) feed: Option<Arc<BasinFeed>>,
+    /// Why the copies in that feed may have erased content.
+    pub(super) erasure_obstacle: Option<&'static str>,
 }
 
 impl Job {
@@ -62,7 +70,9 @@ pub(super) enum Outcome {
         id: Option<StreamId>,
         /// Describes what has expired.
         expired: Option<String>,
-        /// Describes what is damaged in the backup.
+        /// What the feed has had of the stream after the backup.
+        later: Box<LaterRecords>,
+        /// Describes what is damaged in the backup, or missing for another reason.
         losses: Vec<String>,
         /// Whether the store still has chunks of a lost stream of this name, which a repair could salvage.
         has_remains: bool,

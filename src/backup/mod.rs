@@ -22,6 +22,11 @@
 //! | `marker` | the marker of an unfinished restore |
 //! | `pass`, `opening` | a pass of a restore over the rows of a generation, and the creation of its basins and buckets |
 //! | `job`, `restorer` | one stream to restore, and its restore |
+//! | `restored_content` | what has expired of a stream since the backup |
+//! | `feed_restore`, `later_records` | complete a restored stream with the records that its feed has got after the backup |
+//! | `feed_copies`, `new_chunk` | read records from a feed, and collect them into chunks |
+//! | `predecessors`, `undone_erasures` | find the earlier streams and the erasures that a restore must name |
+//! | `untrim/` | makes trimmed or expired records readable again |
 //! | `takeover` | stops the appends to a lost stream before it is restored |
 //! | `feed`, `feed_positions`, `subscriptions` | restore the feed and the subscriptions of a basin or bucket |
 //! | `erasures` | finds the erasures whose records a generation may still have |
@@ -44,17 +49,23 @@ mod erased_rows;
 mod erasures;
 mod feed;
 mod feed_backlog;
+mod feed_copies;
 mod feed_positions;
+mod feed_restore;
 mod job;
+mod later_records;
 mod loss;
 mod marker;
+mod new_chunk;
 mod opening;
 mod ownership;
 mod pass;
+mod predecessors;
 mod prune;
 mod report;
 mod rescue;
 mod restore;
+mod restored_content;
 mod restorer;
 mod run;
 mod save;
@@ -67,26 +78,30 @@ mod subscriptions;
 mod table;
 mod takeover;
 mod tokens;
+mod undone_erasures;
+mod untrim;
 mod unused;
 mod verify;
 
 use std::sync::Arc;
 
 pub(crate) use comparison::{Comparison, Lack, LackingStream};
+pub use feed_restore::FeedUse;
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
 pub(crate) use rescue::Rescue;
 pub use restore::Restore;
-pub use restorer::Expired;
+pub use restored_content::Expired;
 pub use save::Copies;
 pub(crate) use saved_stream::{SavedStream, SavedVersion};
 pub(crate) use schedule::Schedule;
 pub use selection::Selection;
+pub use untrim::{Gaps, Untrim, Untrimmed};
 
 use crate::backup::archive::Archive;
 use crate::engine::Engine;
 use crate::service::Service;
 use crate::storage::{frame::Damaged, placement, startup::PROBE_TIMEOUT};
-use crate::store::{self, ProbeError, Store, probe_with_workarounds};
+use crate::store::{self, ProbeError, Store, probe};
 use crate::types::{id::random_hex, name::ContainerName, time::Deadline};
 use crate::{engine, storage};
 
@@ -102,7 +117,7 @@ pub enum Error {
     Storage(#[from] engine::Error),
     /// A basin, bucket or stream could not be created.
     #[error(transparent)]
-    Creation(store::Source),
+    Creation(store::BoxedError),
 }
 
 /// Result of a backup or restore.
@@ -194,7 +209,7 @@ impl Backup {
         let mut probed = self.clone();
         let store = probed.archive.store;
         let deadline = Deadline::after(PROBE_TIMEOUT);
-        let (_, quirks) = probe_with_workarounds(&*store, &random_hex(), deadline).await?;
+        let (_, quirks) = probe(&*store, &random_hex(), deadline).await?;
         probed.archive.store = quirks.work_around(store);
         Ok(probed)
     }

@@ -4,12 +4,14 @@
 //! `pass.rs` restores its streams.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 
 use crate::backup::erasures::Erasures;
 use crate::backup::feed::shown_by_feed;
 use crate::backup::{Error, Mode, Result, restorer::Restorer, table::container_in};
+use crate::backup::{feed_copies::BasinFeed, feed_restore::FeedUse};
 use crate::runtime::concurrent::{ITEMS_AT_ONCE, each};
 use crate::service::walk::Container;
 use crate::storage::cas::header::State;
@@ -30,6 +32,8 @@ pub(super) struct OpenedContainer {
     pub(super) found: Option<Incarnation>,
     /// Whether readers of its feed may have seen the saved records.
     pub(super) shown: Option<FeedCoverage>,
+    /// The feed from which its streams get their later records.
+    pub(super) feed: Option<Arc<BasinFeed>>,
 }
 
 /// The erasures that the backup has for each basin and bucket among these sorted rows.
@@ -119,7 +123,12 @@ async fn open(
         }
         (_, Some(saved)) => restorer.restore_container(saved).await?,
     };
+    let feed = record
+        .as_ref()
+        .filter(|_| restorer.feed_use != FeedUse::Ignore)
+        .and_then(|record| BasinFeed::of(restorer.target.engine(), record));
     Ok(OpenedContainer {
+        feed: feed.map(Arc::new),
         name,
         record,
         erasures,

@@ -20,6 +20,7 @@ use crate::backup::opening::{OpenedContainer, load_erasures, open_all, open_one}
 use crate::backup::restorer::Restorer;
 use crate::backup::subscriptions::SavedSubscriptions;
 use crate::backup::table::manifest_in;
+use crate::backup::undone_erasures;
 use crate::backup::{Error, Mode, Restored, Result};
 use crate::runtime::concurrent::{each, each_by_weight};
 use crate::runtime::task::spawned;
@@ -82,6 +83,12 @@ impl Pass {
         self.report
             .problems
             .add(format!("{}: {why}", Subject::describe(key)));
+    }
+
+    pub(super) fn note_predecessors(&mut self, descriptions: Vec<String>) {
+        for description in descriptions {
+            self.report.predecessors.add(description);
+        }
     }
 
     /// Restores the next rows, or notes them for [`Self::finish`].
@@ -152,6 +159,10 @@ impl Pass {
             self.restorer.is_saved_store && Some(former.container) != container.found
         });
         let form = Form::of(&saved);
+        if self.has_one_stream {
+            let start = saved.log.last_trim();
+            self.report.saved_records = Some(start..saved.log.next_seq_num);
+        }
         let job = Job {
             identity: record.map(|record| record.identity(name)),
             container: container.name.clone(),
@@ -164,6 +175,13 @@ impl Pass {
             shown: container.shown,
             // No feed shows the copies in another feed, or those of parked events.
             joins_existing_feed: record.and_then(existing_feed).is_some() && !form.has_copies(),
+            feed: container.feed.clone().filter(|_| !form.has_copies()),
+            erasure_obstacle: container.erasures.obstacle(name),
+            saved_ms: if generation.may_have_older_row(&row.key) {
+                saved.log.last_arrival_ms
+            } else {
+                generation.began_ms()
+            },
             key: row.key,
             saved,
         };
@@ -231,8 +249,7 @@ impl Pass {
         Ok(self.container.insert(Arc::new(container)).clone())
     }
 
-    /// Reports the erasures that began in spite of the restore marker: just before it was written, or in an earlier
-    /// release of Leat, which ignores it. This pass has not applied them.
+    /// Reports the erasures that began just before the restore marker was written. This pass has not applied them.
     async fn report_missed_erasures(&mut self) -> Result<()> {
         let store = &**self.restorer.target.engine().store();
         let mut lists = each(&self.known_erasures, |(name, known)| async move {
@@ -250,6 +267,12 @@ impl Pass {
     }
 
     async fn start(&mut self, job: Job) -> Result<()> {
+        if self.restorer.undoes_erasures {
+            for erasure in Box::pin(undone_erasures::list(&self.restorer.archive, &job)).await? {
+                let stream = Subject::describe(&job.key);
+                self.report.undone.push(format!("{stream}: {erasure}"));
+            }
+        }
         let restorer = self.restorer.clone();
         let task = spawned(async move {
             let outcome = restorer.restore(&job).await;
@@ -278,11 +301,16 @@ impl Pass {
             Ok(Outcome::Restored {
                 id,
                 expired,
+                later,
                 losses,
                 has_remains,
             }) => {
                 self.report.streams += 1;
-                self.report.bytes += job.saved.metered_bytes();
+                self.report.bytes += job.saved.metered_bytes() + later.supplied.metered_bytes;
+                for line in later.describe() {
+                    let stream = Subject::describe(key);
+                    self.report.after_backup.add(format!("{stream}: {line}"));
+                }
                 if let Some(what) = expired {
                     self.report
                         .expired
@@ -294,7 +322,7 @@ impl Pass {
                 if !job.erasures.is_empty() {
                     self.report.erased.add(Subject::describe(key));
                 }
-                if job.joins_existing_feed {
+                if job.joins_existing_feed && job.feed.is_none() {
                     self.report.in_existing_feeds.add(Subject::describe(key));
                 }
                 if has_remains {

@@ -3,25 +3,27 @@
 //! Damage and skipped streams do not end a command. They are collected here as [`Findings`], so callers must look at a
 //! report even if the call succeeded. The field names are the JSON output, on which scripts rely.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use serde::Serialize;
 
 use crate::storage::format::backup::{Generation, Subject};
 use crate::storage::ranges::saturating_sum;
-use crate::types::display::{count, size};
+use crate::types::display::{count, records, size};
 use crate::types::time::rfc3339;
 
 /// Number of findings that are described.
 const DESCRIBED_MAX: usize = 100;
 /// Introduces the damage of a generation.
 pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair --from BACKUP`. \
-    If that does not bring a stream back, export its newer records, delete it and run `leat restore`, with --at for a generation \
+    If that does not bring a stream back, follow \"Replace a stream\" in docs/repair.md, with --at for a generation \
     that is named here. `leat backup --accept-losses` gives the records up";
-/// Introduces the streams that a restore brings back into an existing feed.
-const EXISTING_FEED_ADVICE: &str = "These streams return into an existing feed. It keeps any events that they got after \
-    the backup, so its views then differ from the streams, and importing those events makes the feed count them twice. \
-    To avoid both, let nothing append to the streams, and follow \"Restore a stream of a feed\" in docs/repair.md";
+/// Introduces the streams that a restore brings back without reading their feed.
+const EXISTING_FEED_ADVICE: &str = "These streams return as they were saved. Their feed keeps any events that they got \
+    after the backup, so its views can differ from the streams";
+/// Introduces the streams whose names an earlier stream has had.
+const PREDECESSOR_ADVICE: &str = "The backup also has an earlier stream under each of these names. To get it back, follow \
+    \"A stream that was created again\" in docs/repair.md";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -78,7 +80,7 @@ pub struct Summary {
     /// be restored.
     pub finished_at: Option<String>,
     /// What the generation covers: `store`, or one basin or bucket.
-    pub scope: String,
+    pub(crate) scope: String,
     /// Number of streams.
     pub streams: u64,
     /// Metered size of the saved records.
@@ -159,7 +161,7 @@ pub struct Generations {
     /// Oldest first.
     pub generations: Vec<Summary>,
     /// Generations that cannot be read.
-    pub problems: Findings,
+    pub(crate) problems: Findings,
 }
 
 impl fmt::Display for Generations {
@@ -203,9 +205,9 @@ pub struct Verified {
     /// Number of complete generations.
     pub generations: u64,
     /// Number of intact packs and chunks.
-    pub objects: u64,
+    pub(crate) objects: u64,
     /// Total size of the intact packs and chunks.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Objects that are damaged or missing, for each generation that names them.
     pub problems: Findings,
 }
@@ -241,11 +243,11 @@ pub struct Pruned {
     /// Number of removed packs and chunks.
     pub objects: u64,
     /// Total size of the removed packs and chunks.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The generation from which ages were counted instead of from now, because the clock is far ahead of it.
-    pub age_counted_from: Option<String>,
+    pub(crate) age_counted_from: Option<String>,
     /// Whether nothing was changed.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
 }
 
 impl fmt::Display for Pruned {
@@ -295,7 +297,13 @@ pub struct Restored {
     pub subscriptions: u64,
     /// Whether the restored subscriptions may have passed events whose effects in other basins or buckets were not saved.
     pub(crate) may_lack_effects: bool,
-    /// Streams that return into an existing feed, which keeps any events that they got after the backup.
+    /// If one stream was selected, the positions of its saved records.
+    pub saved_records: Option<Range<u64>>,
+    /// What streams have got from their feeds, and how they differ from those.
+    pub(crate) after_backup: Findings,
+    /// Streams whose names an earlier stream has in an earlier generation.
+    pub(crate) predecessors: Findings,
+    /// Streams that return into an existing feed without any records that they got after the backup.
     pub(crate) in_existing_feeds: Findings,
     /// Feeds whose positions differ from those of the saved feed, so that their readers must start over.
     pub changed_feeds: Findings,
@@ -311,6 +319,8 @@ pub struct Restored {
     pub erased: Findings,
     /// Whether the erased records of the streams in `erased` were brought back.
     pub undoes_erasures: bool,
+    /// Each erasure that is undone, with its time and its positions.
+    pub(crate) undone: Vec<String>,
     /// Basins and buckets in which copies were erased later in the feed only. Their feed copies the restored records again.
     pub erased_in_feeds: Findings,
     /// Restored streams beside which the store still has chunks of the lost ones.
@@ -367,6 +377,17 @@ impl fmt::Display for Restored {
             }
         }
         writeln!(f, ".")?;
+        match &self.saved_records {
+            Some(saved) if !saved.is_empty() => {
+                writeln!(f, "The generation has {}.", records(saved))?;
+            }
+            Some(saved) => writeln!(
+                f,
+                "The generation has no records, and ends before position {}.",
+                saved.end
+            )?,
+            None => {}
+        }
         if self.existing > 0 {
             writeln!(
                 f,
@@ -382,7 +403,8 @@ impl fmt::Display for Restored {
         } else if self.is_empty() && self.problems.count == 0 {
             writeln!(
                 f,
-                "Streams that exist are never changed. A stream that is still missing may be in another generation: `leat generations` lists the times for --at."
+                "Streams that exist are never changed. A stream that is still missing may be in another generation: `leat generations` lists the times for --at.\n\
+                 After a wrong trim or retention, use `leat repair --untrim`."
             )?;
         }
         self.write_findings(f)
@@ -400,6 +422,8 @@ impl Restored {
                 self.generation
             )?;
         }
+        self.after_backup.write_below(f, "After the backup")?;
+        self.predecessors.write_below(f, PREDECESSOR_ADVICE)?;
         self.in_existing_feeds
             .write_below(f, EXISTING_FEED_ADVICE)?;
         self.changed_feeds
@@ -408,9 +432,10 @@ impl Restored {
         let title = if self.keeps_expired {
             "Expired, and kept without a time limit"
         } else if self.dry_run {
-            "Expired, and removed at once; --keep-expired keeps them"
+            "Expired, so no read returns them, and sweeps remove them after a day; --keep-expired keeps them"
         } else {
-            "Expired and removed; to get them, delete the stream and restore it with --keep-expired"
+            "Expired, so no read returns them, and sweeps remove them after a day; to keep them, follow \
+             \"Replace a stream\" in docs/repair.md with --keep-expired"
         };
         self.expired.write_below(f, title)?;
         let title = if self.undoes_erasures {
@@ -421,6 +446,15 @@ impl Restored {
             "Records of these streams were erased after the backup, and are erased again"
         };
         self.erased.write_below(f, title)?;
+        if !self.undone.is_empty() {
+            writeln!(
+                f,
+                "--undo-erasures undoes all of these erasures in a stream that it restores, so repeat those that were right:"
+            )?;
+        }
+        for erasure in &self.undone {
+            writeln!(f, "  {erasure}")?;
+        }
         self.erased_in_feeds.write_below(
             f,
             "Copies that were erased only in these feeds come back with their streams; repeat those erasures",

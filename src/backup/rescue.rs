@@ -102,23 +102,14 @@ impl Rescue {
         stream: &Manifest,
         history: Option<History>,
     ) -> Result<Option<SavedStream>> {
-        let Some(identity) = &stream.identity else {
+        if stream.identity.is_none() {
             return Ok(None);
-        };
+        }
         let open = self.open(container).await;
-        let load = || Box::pin(self.load_tables(container, open.opened_ms));
+        let load = || Box::pin(self.load_tables(container));
         let mut versions = Vec::new();
         for table in open.tables.get_or_try_init(load).await? {
-            let incarnation = stream.header.incarnation;
-            let row = table.find_row(container, &identity.name, incarnation);
-            // A stream that a repair has listed again has another time of creation. It may have been deleted.
-            if let Some(row) = Box::pin(row).await?
-                && let Ok(saved) = row.manifest()
-                && saved.header.incarnation == incarnation
-                && saved.created_at_ms == stream.created_at_ms
-            {
-                versions.push(table.version(&row, saved, &identity.name));
-            }
+            versions.extend(table.find_version(container, stream).await?);
         }
         // An older note must not overrule the backup, because the note of a later history may be missing.
         let saved_ms = versions.iter().map(|version| version.saved_ms).max();
@@ -197,64 +188,21 @@ impl Rescue {
         open.clone()
     }
 
-    async fn write_marker(&self, name: &ContainerName, now_ms: u64) -> Result<()> {
-        let store = self.target.store();
-        let key = RestoreMarker::key_of_streams(name);
-        let found = store.get(&key).await?;
-        // The marker of a running restore stays that restore's, so that the end of the repair does not remove it.
-        let generation = found
-            .map(|object| RestoreMarker::decode(&object.bytes, object.last_modified_ms))
-            .filter(|marker| marker.is_recent(now_ms))
-            .map_or_else(|| REPAIR.to_owned(), |marker| marker.generation);
-        let marker = RestoreMarker {
-            generation,
-            written_ms: now_ms,
-        };
-        put_marker(&**store, &key, &marker).await
-    }
-
-    async fn load_tables(&self, name: &ContainerName, now_ms: u64) -> Result<Vec<Table>> {
+    async fn load_tables(&self, name: &ContainerName) -> Result<Vec<Table>> {
         let row_key = Subject::Container(name.clone()).key();
         let generations = Box::pin(self.searched_generations(Some(&row_key)));
-        let in_store = Box::pin(self.load_erasures_under_marker(name, now_ms));
-        let (generations, (stored, unreadable)) = try_join(generations, in_store).await?;
+        let in_store = Box::pin(async {
+            if self.mode == Mode::Apply {
+                write_marker(&self.target, name).await?;
+            }
+            StoredErasures::load(&self.target, name).await
+        });
+        let (generations, stored) = try_join(generations, in_store).await?;
         let mut tables = Vec::new();
         for rows in generations {
-            let mut erasures = Erasures::new(rows.row(&row_key).await?.as_ref());
-            let later = Box::pin(rows.later_erasures(name, &self.containers)).await?;
-            erasures.all.extend(later.all.clone());
-            erasures.all.extend(stored.all.clone());
-            let mut unreadable = unreadable.clone();
-            unreadable.retain(|(key, _)| !erasures.all.keys().any(|known| key.contains(known)));
-            tables.push(Table {
-                rows,
-                by_incarnation: OnceCell::new(),
-                erasures,
-                unreadable,
-            });
+            tables.push(Table::load(rows, name, &self.containers, &stored).await?);
         }
         Ok(tables)
-    }
-
-    /// Keeps further erasures from beginning, unless this is a dry run. Returns those that the store has, and the keys
-    /// and dates of the damaged ones.
-    async fn load_erasures_under_marker(
-        &self,
-        name: &ContainerName,
-        now_ms: u64,
-    ) -> Result<(Erasures, Vec<(String, u64)>)> {
-        if self.mode == Mode::Apply {
-            self.write_marker(name, now_ms).await?;
-        }
-        let store = &**self.target.store();
-        let stored = Erasures::default().with_stored(store, name).await?;
-        let damaged = stored.damaged.iter().map(|key| (key.clone(), u64::MAX));
-        let mut unreadable: Vec<_> = damaged.collect();
-        // A repair sets a destroyed record aside before it removes it, so one of the two listings has it.
-        for listed in list_all(store, format!("{SET_ASIDE}{}", key::erasures(name, None))).await? {
-            unreadable.push((listed.key, listed.last_modified_ms));
-        }
-        Ok((stored, unreadable))
     }
 
     /// The generations that are searched for the basin or bucket with this row key, or else for any, newest first.
@@ -297,7 +245,104 @@ impl Rescue {
     }
 }
 
+/// Writes the marker that keeps further erasures from beginning in a basin or bucket.
+pub(super) async fn write_marker(target: &Engine, name: &ContainerName) -> Result<()> {
+    let store = target.store();
+    let now_ms = target.clock().now_ms();
+    let key = RestoreMarker::key_of_streams(name);
+    let found = store.get(&key).await?;
+    // The marker of a running restore stays that restore's, so that the end of the repair does not remove it.
+    let generation = found
+        .map(|object| RestoreMarker::decode(&object.bytes, object.last_modified_ms))
+        .filter(|marker| marker.is_recent(now_ms))
+        .map_or_else(|| REPAIR.to_owned(), |marker| marker.generation);
+    let marker = RestoreMarker {
+        generation,
+        written_ms: now_ms,
+    };
+    put_marker(&**store, &key, &marker).await
+}
+
+/// The erasures that the store has of a basin or bucket.
+pub(super) struct StoredErasures {
+    pub(super) erasures: Erasures,
+    /// The erasures that cannot be read: the keys and dates of their damaged records.
+    unreadable: Vec<(String, u64)>,
+}
+
+impl StoredErasures {
+    pub(super) async fn load(target: &Engine, name: &ContainerName) -> Result<Self> {
+        let store = &**target.store();
+        let erasures = Erasures::default().with_stored(store, name).await?;
+        let damaged = erasures.damaged.iter().map(|key| (key.clone(), u64::MAX));
+        let mut unreadable: Vec<_> = damaged.collect();
+        // A repair sets a destroyed record aside before it removes it, so one of the two listings has it.
+        for listed in list_all(store, format!("{SET_ASIDE}{}", key::erasures(name, None))).await? {
+            unreadable.push((listed.key, listed.last_modified_ms));
+        }
+        Ok(Self {
+            erasures,
+            unreadable,
+        })
+    }
+}
+
+/// What one generation has of the incarnation that `stream` describes, with the erasures since then.
+pub(super) async fn saved_version(
+    rows: Arc<SavedRows>,
+    container: &ContainerName,
+    stream: &Manifest,
+    stored: &StoredErasures,
+) -> Result<Option<SavedVersion>> {
+    let table = Table::load(rows, container, std::slice::from_ref(container), stored).await?;
+    table.find_version(container, stream).await
+}
+
 impl Table {
+    /// Loads the erasures that apply to the rows of one of the `containers`.
+    async fn load(
+        rows: Arc<SavedRows>,
+        name: &ContainerName,
+        containers: &[ContainerName],
+        stored: &StoredErasures,
+    ) -> Result<Self> {
+        let row_key = Subject::Container(name.clone()).key();
+        let mut erasures = Erasures::new(rows.row(&row_key).await?.as_ref());
+        let later = Box::pin(rows.later_erasures(name, containers)).await?;
+        erasures.all.extend(later.all.clone());
+        erasures.all.extend(stored.erasures.all.clone());
+        let mut unreadable = stored.unreadable.clone();
+        unreadable.retain(|(key, _)| !erasures.all.keys().any(|known| key.contains(known)));
+        Ok(Self {
+            rows,
+            by_incarnation: OnceCell::new(),
+            erasures,
+            unreadable,
+        })
+    }
+
+    /// The saved version of the incarnation that `stream` describes.
+    async fn find_version(
+        &self,
+        container: &ContainerName,
+        stream: &Manifest,
+    ) -> Result<Option<SavedVersion>> {
+        let Some(identity) = &stream.identity else {
+            return Ok(None);
+        };
+        let incarnation = stream.header.incarnation;
+        let row = self.find_row(container, &identity.name, incarnation);
+        // A stream that a repair has listed again has another time of creation. It may have been deleted.
+        if let Some(row) = Box::pin(row).await?
+            && let Ok(saved) = row.manifest()
+            && saved.header.incarnation == incarnation
+            && saved.created_at_ms == stream.created_at_ms
+        {
+            return Ok(Some(self.version(&row, saved, &identity.name)));
+        }
+        Ok(None)
+    }
+
     fn generation(&self) -> &Generation {
         &self.rows.generation
     }

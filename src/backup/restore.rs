@@ -15,12 +15,13 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::backup::candidates::{Candidates, is_in_time};
 use crate::backup::marker::Marker;
-use crate::backup::restorer::{Expired, Restorer};
 use crate::backup::save::{load_record, source_id};
 use crate::backup::scan::newest_first;
 use crate::backup::table::{load_row, load_section, section_of};
 use crate::backup::tokens::{TokenRestore, Tokens};
 use crate::backup::{Error, Mode, Restored, Result, Selection, archive::Archive, pass::Pass};
+use crate::backup::{feed_restore::FeedUse, predecessors};
+use crate::backup::{restored_content::Expired, restorer::Restorer};
 use crate::runtime::concurrent::each;
 use crate::runtime::progress::Progress;
 use crate::service::Service;
@@ -39,6 +40,7 @@ pub struct Restore {
     /// Whether an interrupted restore has chosen the generation.
     is_continued: bool,
     undoes_erasures: bool,
+    feed_use: FeedUse,
 }
 
 impl Restore {
@@ -77,6 +79,7 @@ impl Restore {
             generation,
             is_continued,
             undoes_erasures: false,
+            feed_use: FeedUse::default(),
         })
     }
 
@@ -95,6 +98,12 @@ impl Restore {
             undoes_erasures: true,
             ..self
         }
+    }
+
+    /// Sets what happens to the records that a stream has got after the generation, if its basin still has its feed.
+    #[must_use]
+    pub fn with_feed_use(self, feed_use: FeedUse) -> Self {
+        Self { feed_use, ..self }
     }
 
     /// Restores what the store lacks.
@@ -203,6 +212,7 @@ impl Restore {
             expired,
             mode,
             undoes_erasures: self.undoes_erasures,
+            feed_use: self.feed_use,
             takeover: Default::default(),
             progress: archive.progress(|| Progress::show(activity, "streams")),
         };
@@ -217,6 +227,11 @@ impl Restore {
             let row =
                 load_row(archive, generation, &Subject::Container(name.clone()).key()).await?;
             pass.open_for_one_stream(name, row).await?;
+        }
+        let mut earlier_keys = Vec::new();
+        if *selection != Selection::Store {
+            earlier_keys = archive.generations().await?;
+            earlier_keys.retain(|key| *key < generation.key());
         }
         let first = section_of(&generation.sections, &selection.key());
         for section in generation.sections.iter().skip(first) {
@@ -233,6 +248,8 @@ impl Restore {
                 rows => {
                     let mut rows = rows?;
                     rows.retain(|key, _| selection.contains(generation, key));
+                    let earlier = predecessors::find(archive, &earlier_keys, selection, &rows);
+                    pass.note_predecessors(Box::pin(earlier).await?);
                     let step = Box::pin(pass.rows(generation, rows.into_values().collect()));
                     marker.renew_during(generation, step).await?;
                 }

@@ -6,35 +6,40 @@
 //!
 //! The chunks are then uploaded under a new incarnation. On the way, records that were erased after the backup are
 //! erased again (I-38), and records that are damaged in the backup become placeholders, so that later records keep
-//! their sequence numbers.
+//! their sequence numbers. If the basin still has its feed, the records after the backup follow (`feed_restore.rs`).
 //!
 //! One conditional write of the manifest makes the stream visible, so a crash never leaves half a stream. If another
 //! writer takes the name first, the attempt starts over and finds that writer's stream.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
+use crate::backup::feed_restore::{FeedSearch, FeedUse, LaterChunks, search_feed};
 use crate::backup::job::{Job, Outcome};
+use crate::backup::later_records::LaterRecords;
+use crate::backup::restored_content::{
+    Expired, content, describe_expired, has_outlived, with_later_settings,
+};
 use crate::backup::takeover::{Takeover, Vacancy};
 use crate::backup::{Error, Mode, Result, loss::StreamState, loss::flatten};
-use crate::engine::{self, Stream};
+use crate::engine::{self, ManifestVersion, Stream};
 use crate::runtime::cpu;
 use crate::runtime::progress::Progress;
 use crate::service::walk::Container;
-use crate::service::{Restoration, Service};
+use crate::service::{Restoration, RestoredContent, Service};
 use crate::storage::cas::header::State;
 use crate::storage::format::chunk::has_unnamed_records;
-use crate::storage::format::durable_state::{ForkSource, Stage, StreamId};
+use crate::storage::format::durable_state::{ForkSource, StreamId};
 use crate::storage::format::erasures::rule::{ChunkEraser, RewrittenChunk};
-use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
+use crate::storage::format::expiry::Removable;
 use crate::storage::format::placeholder::{RebuiltChunk, move_tail, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
+use crate::storage::header_fields::feed_role::FeedCoverage;
 use crate::store::{Trouble, watched};
-use crate::types::display::{duration, records};
-use crate::types::{config::RetentionPolicy, durable::Lifetime};
+use crate::types::{display::records, time::rfc3339};
 use crate::types::{error::describe, id::Incarnation, id::ObjectId};
 
 const ATTEMPTS_MAX: usize = 4;
@@ -44,21 +49,19 @@ const THROTTLED_ATTEMPTS_MAX: usize = 32;
 const CHECKS_AT_ONCE: usize = 8;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What happens to records and streams that have expired since the backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expired {
-    /// Expired records and streams are removed, as they would have been in the store.
-    Remove,
-    /// The affected streams are restored with unlimited retention and lifetime.
-    Keep,
-}
-
 /// What takes the place of a chunk that is damaged, or has erased records.
 struct ChunkReplacement {
     /// Id of the chunk in the backup.
     saved: ObjectId,
     /// The new chunk, or `None` for a snapshot or producer page that is lost.
     chunk: Option<Ref>,
+    losses: Vec<String>,
+}
+
+/// A stream that an attempt has committed.
+struct Created {
+    manifest: Manifest,
+    /// Describes what is damaged in the backup.
     losses: Vec<String>,
 }
 
@@ -73,6 +76,7 @@ pub(super) struct Restorer {
     pub(super) expired: Expired,
     /// Whether erased records are brought back.
     pub(super) undoes_erasures: bool,
+    pub(super) feed_use: FeedUse,
     pub(super) mode: Mode,
     pub(super) takeover: Takeover,
     pub(super) progress: Progress,
@@ -117,17 +121,15 @@ impl Restorer {
     /// Makes one attempt to restore a stream. Returns `None` if a concurrent change calls for another attempt.
     async fn try_restore(&self, job: &Job) -> Result<Option<Outcome>> {
         let now_ms = self.target.engine().clock().now_ms();
-        let expired = describe_expired(&job.saved, now_ms);
-        let restored = |id, losses, has_remains| {
-            Ok(Some(Outcome::Restored {
-                id,
-                expired: expired.clone(),
-                losses,
-                has_remains,
-            }))
-        };
         let Some(identity) = &job.identity else {
-            return restored(None, Vec::new(), false);
+            let later = LaterRecords::default();
+            return Ok(Some(Outcome::Restored {
+                id: None,
+                expired: describe_expired(&job.saved, &later, now_ms),
+                later: Box::new(later),
+                losses: Vec::new(),
+                has_remains: false,
+            }));
         };
         let stream = self.target.engine().stream(identity);
         let mut found = stream.reload().await?;
@@ -170,60 +172,167 @@ impl Restorer {
                 );
             }
         };
-        if self.mode == Mode::DryRun {
-            return restored(None, Vec::new(), has_remains);
+        let (search, later) = match Box::pin(search_feed(job, &identity.name, current, now_ms))
+            .await
+        {
+            Err(error) if error.is_damage() => {
+                return blocked(&format!(
+                    "the feed may have later records of it, and cannot be read: run `leat repair` first, or add --no-feed ({})",
+                    describe(&error)
+                ));
+            }
+            searched => searched?,
+        };
+        if let Some(why) = self.why_refused(job, &later) {
+            return blocked(&why);
         }
+        let mut id = None;
+        let mut losses = Vec::new();
+        if self.mode == Mode::Apply {
+            let may_be_lost = current.is_none_or(|it| it.header.was_lost_since(&job.saved.header));
+            let source = search.as_ref().map(|search| (search, &later));
+            let Some(created) = Box::pin(self.create(job, &stream, found, source)).await? else {
+                return Ok(None);
+            };
+            losses = created.losses;
+            if let Some(search) = search.filter(|_| may_be_lost) {
+                let again = search.check_again(&self.target, &created.manifest, &later);
+                losses.extend(Box::pin(again).await.unwrap_or_else(|error| {
+                    let error = describe(&error);
+                    Some(format!(
+                        "restored, but the feed may have further records of it: {error}"
+                    ))
+                }));
+            }
+            id = Some(self.link(job, &stream, &created.manifest).await?);
+        }
+        Ok(Some(Outcome::Restored {
+            id,
+            expired: describe_expired(&with_later_settings(job, &later), &later, now_ms),
+            later: Box::new(later),
+            losses,
+            has_remains,
+        }))
+    }
 
-        let treatment = expired.is_some().then_some(self.expired);
-        let mut content = content(job.saved.clone(), treatment, now_ms);
-        // Erasing adds headers, which could overflow the inline tail. So its records move to a chunk first.
+    /// Why a stream is not restored, given what its feed has had of it after the backup.
+    fn why_refused(&self, job: &Job, later: &LaterRecords) -> Option<String> {
+        if let Some(difference) = &later.difference
+            && self.feed_use == FeedUse::Complete
+        {
+            return Some(format!(
+                "it would differ from the feed, which {difference}; --accept-difference restores it without them"
+            ));
+        }
+        let needs_copies = !later.supplied.positions.is_empty();
+        let obstacle = job.erasure_obstacle.filter(|_| needs_copies)?;
+        Some(obstacle.to_owned())
+    }
+
+    /// Uploads the records of a stream, and commits it over the `found` tombstone. Returns `None` if a concurrent change calls
+    /// for another attempt.
+    async fn create(
+        &self,
+        job: &Job,
+        stream: &Stream,
+        found: Option<Arc<ManifestVersion>>,
+        feed: Option<(&FeedSearch<'_>, &LaterRecords)>,
+    ) -> Result<Option<Created>> {
+        let now_ms = self.target.engine().clock().now_ms();
+        let feed = feed.filter(|(_, later)| !later.supplied.positions.is_empty());
+        let none = LaterRecords::default();
+        let later = feed.map_or(&none, |(_, later)| later);
+        let saved = with_later_settings(job, later);
+        let treatment = describe_expired(&saved, later, now_ms).map(|_| self.expired);
+        let mut content = content(saved, treatment, now_ms);
+        // Erasing adds headers, which could overflow the inline tail, and no chunk can follow it. So its records move to a
+        // chunk first.
         let mut tail = None;
-        if self.erases_in(job) && !content.tail.0.is_empty() {
+        if (self.erases_in(job) || feed.is_some()) && !content.tail.0.is_empty() {
             tail = Some(move_tail(&mut content).map_err(|why| Error::damaged(&job.key, why))?);
         }
-        let shown = job.shown_before(current);
-        let begun = Restoration::begin(
-            self.target.restore(),
-            &job.container,
-            &stream,
-            found,
-            &content,
-        )
-        .await;
+        let shown = job
+            .shown_before(found.as_ref().map(|found| &found.doc))
+            .or(feed.map(|_| FeedCoverage::Unknown));
+        let planned = RestoredContent {
+            saved: &content,
+            later_bytes: later.supplied.metered_bytes,
+        };
+        let restore = self.target.restore();
+        let begun = Restoration::begin(restore, &job.container, stream, found, planned).await;
         let Some(mut restoration) = begun.map_err(Error::Creation)? else {
             return Ok(None);
         };
-        if let Some(shown) = shown {
-            restoration.note_repeats(shown);
-        }
-        let chunks: Vec<_> = backup::chunks(&content).collect();
-        let copies = stream::iter(chunks)
-            .map(|chunk| self.copy_chunk(job, &restoration, chunk, tail.as_ref()));
-        let mended = copies
-            .buffered(CHUNKS_AT_ONCE)
-            .try_filter_map(|mended| ready(Ok(mended)))
-            .try_collect();
-        let mended: Vec<ChunkReplacement> = match mended.await {
-            Ok(mended) => mended,
+        let uploads = async {
+            let losses = self
+                .copy_saved(job, &mut restoration, &content, tail.as_ref())
+                .await?;
+            if let Some((search, later)) = feed {
+                Box::pin(self.copy_later(job, &mut restoration, search.chunks(later))).await?;
+            }
+            Ok(losses)
+        };
+        let losses = match Box::pin(uploads).await {
+            Ok(losses) => losses,
             Err(error) => {
                 restoration.abandon().await;
                 return Err(error);
             }
         };
+        // The feed has shown the later records, too, so this must follow their upload.
+        if let Some(shown) = shown {
+            restoration.note_repeats(shown);
+        }
+        let committed = restoration.commit().await?;
+        Ok(committed.map(|manifest| Created { manifest, losses }))
+    }
+
+    /// Uploads the chunks of the saved `content`. Returns what is damaged in the backup.
+    async fn copy_saved(
+        &self,
+        job: &Job,
+        restoration: &mut Restoration<'_>,
+        content: &Manifest,
+        tail: Option<&(Ref, Bytes)>,
+    ) -> Result<Vec<String>> {
+        let chunks: Vec<_> = backup::chunks(content).collect();
+        let pending = &*restoration;
+        let copies = stream::iter(chunks).map(|chunk| self.copy_chunk(job, pending, chunk, tail));
+        let mended: Vec<ChunkReplacement> = copies
+            .buffered(CHUNKS_AT_ONCE)
+            .try_filter_map(|mended| ready(Ok(mended)))
+            .try_collect()
+            .await?;
         let replacements = mended
             .iter()
             .map(|mended| (mended.saved, mended.chunk))
             .collect();
         replace_objects(restoration.manifest_mut(), &replacements);
-        let Some(manifest) = restoration.commit().await? else {
-            return Ok(None);
-        };
-        let losses = mended
-            .into_iter()
-            .flat_map(|mended| mended.losses)
-            .collect();
-        let id = self.link(job, &stream, &manifest).await?;
-        restored(Some(id), losses, has_remains)
+        Ok(mended.into_iter().flat_map(|it| it.losses).collect())
+    }
+
+    /// Uploads the records that the feed supplies, and appends them to the manifest.
+    async fn copy_later(
+        &self,
+        job: &Job,
+        restoration: &mut Restoration<'_>,
+        mut later: LaterChunks,
+    ) -> Result<()> {
+        let limits = self.target.engine().options().manifest_limits;
+        loop {
+            let manifest = restoration.manifest_mut();
+            let first = manifest.log.next_seq_num;
+            let records = later.next(&mut manifest.log, &limits).await?;
+            let Some(RebuiltChunk { chunk, bytes, .. }) = records.encode(manifest, first) else {
+                return Ok(());
+            };
+            let incarnation = manifest.header.incarnation;
+            let chunk = self
+                .put_chunk(job, restoration, chunk, bytes, incarnation)
+                .await?;
+            restoration.manifest_mut().push_chunk(chunk);
+            self.progress.add_bytes(chunk.chunk_bytes());
+        }
     }
 
     /// Stops the appends to the stream that the store may have lost. `current` is the manifest of its name, which is not live.
@@ -289,7 +398,7 @@ impl Restorer {
             |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
         let why = format!(
             "it exists, but {why}: `leat repair --from BACKUP` puts back what it has lost, and keeps its newer records; \
-             if that does not help, export its newer records, delete it, and restore it with --at"
+             if that does not help, see \"Replace a stream\" in docs/repair.md"
         );
         let reloaded = stream.reload().await?;
         if reloaded.is_some_and(|now| is_unswept(&now.doc)) {
@@ -558,77 +667,13 @@ fn why_blocked(saved: &Manifest, live: &Manifest) -> Option<String> {
     let saved_end = saved.log.next_seq_num;
     let end = live.log.next_seq_num;
     if live.created_at_ms != saved.created_at_ms {
-        Some("another stream has its name".to_owned())
+        Some(format!(
+            "another stream has its name, created at {}: to get the earlier stream back, see \"A stream that was created again\" in docs/repair.md",
+            rfc3339(live.created_at_ms)
+        ))
     } else if stage(live) > stage(saved) {
         Some("the deleted stream keeps its name while it has forks".to_owned())
     } else {
         (end < saved_end).then(|| format!("it exists, with the tail {end} instead of {saved_end}"))
     }
-}
-
-/// Whether the lifetime of a Durable Stream that was in use is over.
-fn has_outlived(stream: &Manifest, now_ms: u64) -> bool {
-    let durable = stream.log.durable.as_deref();
-    durable.is_some_and(|durable| durable.stage == Stage::Ready && durable.has_expired(now_ms))
-}
-
-/// Describes what a saved stream's retention and lifetime remove at `now_ms`, if anything.
-fn describe_expired(saved: &Manifest, now_ms: u64) -> Option<String> {
-    if has_outlived(saved, now_ms) {
-        return Some("the whole stream, because its lifetime is over".to_owned());
-    }
-    if is_empty_for_too_long(saved, now_ms) {
-        return Some("the whole stream, because it is deleted when it is empty".to_owned());
-    }
-    let secs = saved.config.retention_policy.age_secs()?;
-    let before_ms = now_ms.saturating_sub(secs.saturating_mul(1_000));
-    let chunks = saved
-        .levels
-        .iter()
-        .flatten()
-        .map(|chunk| (chunk.count, chunk.first_arrival_ms, chunk.last_arrival_ms));
-    let inline = saved
-        .tail
-        .0
-        .iter()
-        .map(|commit| (commit.count, commit.arrival_ms, commit.arrival_ms));
-    let first = saved.log.last_trim();
-    let mut end = saved.first_held();
-    let mut to = "to";
-    for (count, first_ms, last_ms) in chunks.chain(inline) {
-        if first_ms >= before_ms {
-            break;
-        }
-        end += count;
-        to = if last_ms < before_ms {
-            "to"
-        } else {
-            "to at most"
-        };
-    }
-    (end > first).then(|| {
-        format!(
-            "records {first} {to} {}, which are older than {}",
-            end - 1,
-            duration(secs)
-        )
-    })
-}
-
-/// The stream as it is restored. `expired` is `None` if nothing has expired.
-fn content(mut saved: Manifest, expired: Option<Expired>, now_ms: u64) -> Manifest {
-    let keeps = expired == Some(Expired::Keep);
-    if keeps {
-        saved.config.retention_policy = RetentionPolicy::Infinite;
-        saved.config.delete_on_empty_min_age_secs = 0;
-    }
-    if let Some(durable) = &mut saved.log.durable {
-        // Each fork adds itself when it is restored.
-        durable.forks.clear();
-        if keeps {
-            durable.lifetime = Lifetime::Unlimited;
-        }
-    }
-    Removable::new(&saved, now_ms).remove_saved(&mut saved);
-    saved
 }

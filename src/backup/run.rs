@@ -32,9 +32,9 @@ use crate::service::walk::{
 };
 use crate::storage::format::backup::{DAMAGE_MAX, Damage, Generation, Row, Subject};
 use crate::storage::format::subscription::Subscription;
-use crate::storage::{self, cas::header::Document, key};
+use crate::storage::{self, cas::header::Document, frame, key};
 use crate::types::name::{ContainerName, StreamName};
-use crate::types::{access::IssuedToken, error::describe, time::rfc3339};
+use crate::types::{access::StoredToken, error::describe, time::rfc3339};
 
 /// The row of a basin, bucket or token, or `None` if it does not exist.
 type RowResult = Result<Option<Row>>;
@@ -234,7 +234,7 @@ impl Run {
                 }
                 // A newer release wrote this subscription. A copy would lack the settings that this release does not
                 // know.
-                Ok(Some(doc)) if doc.header.min_writer > doc.writer() => {
+                Ok(Some(doc)) if doc.header.min_writer > frame::WRITER_MAX => {
                     let key = Subscription::key(&entry.document());
                     let min_writer = doc.header.min_writer;
                     return Err(storage::Error::NewerFormat { key, min_writer }.into());
@@ -528,7 +528,7 @@ impl Run {
         while let Some((found, key)) = tokens.try_next().await? {
             let row = found.map_err(Error::from).and_then(|found| {
                 let Some(object) = found else { return Ok(None) };
-                IssuedToken::decode(&object.bytes).map_err(|why| Error::damaged(&key, why))?;
+                StoredToken::decode(&object.bytes).map_err(|why| Error::damaged(&key, why))?;
                 Ok(Some(Row::new(key.clone(), &object.bytes)))
             });
             if let Some(row) = self.or_earlier(&key, row).await? {

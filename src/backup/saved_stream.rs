@@ -38,6 +38,18 @@ impl SavedVersion {
         !self.eraser.rules.is_empty()
     }
 
+    /// Reads what is left of a chunk, without applying the later erasures.
+    pub(super) async fn load(&self, archive: &Archive, chunk: &Ref) -> Result<Vec<Slot>> {
+        let Some(key) = self.keys.get(&chunk.id) else {
+            return Ok(Vec::new());
+        };
+        let incarnation = self.manifest.header.incarnation;
+        let (slots, _memory) = archive
+            .salvage_chunk(&*archive.store, key, *chunk, incarnation)
+            .await?;
+        Ok(bounded(slots, chunk))
+    }
+
     /// Applies the later erasures to some records, which begin at the sequence number `first`.
     pub(crate) fn erase(&self, first: u64, mut slots: Vec<Slot>) -> Vec<Slot> {
         for (seq_num, slot) in (first..).zip(&mut slots) {
@@ -123,9 +135,9 @@ impl SavedStream {
             if !is_whole(&slots, lost)
                 && let Some(saved) = backup::chunks(&version.manifest).find(is_copy)
             {
-                let mut found = self
+                let mut found = version
                     .load(
-                        version,
+                        &self.archive,
                         &Ref {
                             id: saved.id,
                             ..*lost
@@ -160,7 +172,11 @@ impl SavedStream {
                 let mut wanted = chunk.base_seq.max(found.seq_nums.start)
                     ..chunk.end_seq().min(found.seq_nums.end);
                 if wanted.any(|at| found.lacks(saved, at)) {
-                    found.add(version, chunk.base_seq, self.load(version, chunk).await?);
+                    found.add(
+                        version,
+                        chunk.base_seq,
+                        version.load(&self.archive, chunk).await?,
+                    );
                 }
             }
             let mut first = saved.tail_base();
@@ -179,18 +195,6 @@ impl SavedStream {
             }
         }
         Ok(found.slots)
-    }
-
-    async fn load(&self, version: &SavedVersion, chunk: &Ref) -> Result<Vec<Slot>> {
-        let Some(key) = version.keys.get(&chunk.id) else {
-            return Ok(Vec::new());
-        };
-        let archive = &self.archive;
-        let incarnation = version.manifest.header.incarnation;
-        let (slots, _memory) = archive
-            .salvage_chunk(&*archive.store, key, *chunk, incarnation)
-            .await?;
-        Ok(bounded(slots, chunk))
     }
 }
 

@@ -18,8 +18,8 @@ use serde_json::value::RawValue;
 use tower::ServiceExt;
 
 use crate::client::{address::Address, failure::Failure, request::Request};
+use crate::runtime::backoff::Backoff;
 use crate::runtime::{crypto::install_tls_provider, freeze::RenewableClient, task::spawned};
-use crate::storage::cas::backoff::Backoff;
 use crate::types::error::Invalid;
 use crate::types::event::History;
 use crate::types::time::{Clock, Deadline, http_date_ms, monotonic};

@@ -111,9 +111,14 @@ impl Failure {
         &self.body.message
     }
 
+    /// The field `reason` of Leat's error, which tells apart errors with the same code.
+    pub(crate) fn reason_code(&self) -> Option<&str> {
+        self.body.reason.as_deref()
+    }
+
     /// Whether the server has refused the request because it runs with `--read-only`.
     pub(super) fn is_from_read_only_server(&self) -> bool {
-        self.body.reason.as_deref() == Some("read_only")
+        self.reason_code() == Some("read_only")
     }
 
     pub(crate) fn has_status(&self, status: u16) -> bool {

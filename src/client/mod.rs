@@ -9,8 +9,7 @@
 //! | `reader`, `wait` | reads page by page, with long polls that fit a gateway |
 //! | `wire` | the JSON of appends and pages |
 //!
-//! The client knows no models or commands. It uses only requests that servers of release 0.1.10 understand, except to skip
-//! stored events, and to subscribe to a feed.
+//! The client knows no models or commands.
 
 mod address;
 mod connection;

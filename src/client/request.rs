@@ -65,7 +65,6 @@ pub(crate) fn place_query(
     // Omit an empty query. For a token that is limited to a query, the server then uses that query.
     let given = (!query.items().is_empty()).then(|| json!(query));
     let in_url = parameter("query", given);
-    // Only a long query goes into the body, because release 0.1.3 lacks that route.
     if in_url.len() > URL_QUERY_BYTES_MAX {
         return ("events/query", Some(json!({"query": query}).to_string()));
     }

@@ -21,7 +21,7 @@ use crate::client::wait::WaitLimit;
 use crate::client::wire::{
     BatchReceipt, Page, Receipt, Retention, append_json, reads_json, skip_stored_json, state_json,
 };
-use crate::storage::cas::backoff::Backoff;
+use crate::runtime::backoff::Backoff;
 use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::event::{
     Appended, AppendedBatch, Condition, EventPage, EventRead, IndexStatus, NewEvent,

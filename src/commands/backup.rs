@@ -111,7 +111,8 @@ async fn restore(
     };
     let restore = backup
         .restore(&current, config.selection.clone(), config.at_ms)
-        .await?;
+        .await?
+        .with_feed_use(config.feed_use);
     let restore = if config.undoes_erasures {
         restore.undoing_erasures()
     } else {
@@ -156,7 +157,8 @@ async fn restore(
     Ok(exit_code(restored.problems.count == 0))
 }
 
-async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
+/// Opens the store for a command that reads or writes many records.
+pub(super) async fn service(stores: &Stores, mode: OpenMode) -> Result<Service, BoxError> {
     let clock = Clock::system();
     let (store, _) = Box::pin(stores::open(stores, mode, &clock)).await?;
     let mut options = for_transfers(stores);

@@ -24,9 +24,7 @@ pub(super) async fn run(
     let inspector = Inspector::with_clock(Arc::new(Placement::new(store)), opened.record, clock);
     if config.verify {
         let progress = Progress::show("Verifying", "streams");
-        let verification = inspector
-            .verify_with_progress(container, stream, progress)
-            .await?;
+        let verification = inspector.verify(container, stream, progress).await?;
         report(config.format, &verification)?;
         return Ok(exit_code(verification.problems.is_empty()));
     }
@@ -35,7 +33,7 @@ pub(super) async fn run(
         _ => Progress::default(),
     };
     let overview = inspector
-        .overview(container, stream, listing, progress)
+        .inspect(container, stream, listing, progress)
         .await?;
     report(config.format, &overview)?;
     Ok(ExitCode::SUCCESS)

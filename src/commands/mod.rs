@@ -16,17 +16,16 @@ mod setup;
 mod signals;
 mod sweep;
 mod transfer;
+mod untrim;
 mod web_function;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::{io::Write, process::ExitCode, time::Duration};
 
-use crate::api::TrustedProxy;
 use crate::commands::output::{Stdout, fail, usage};
 use crate::config::stores::BoxError;
-use crate::config::subscriptions::SubscriptionConfig;
 use crate::config::tools::{Tool, advice, backup::Action};
-use crate::config::{Command, Invocation, LogConfig, Role, Stores, UsageError, environment};
+use crate::config::{Command, Config, LogConfig, Stores, UsageError, environment};
 use crate::library::Process;
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::{self, traces::Traces};
@@ -43,7 +42,7 @@ pub fn main() -> ExitCode {
     if let Err(why) = environment::clean() {
         return usage(&UsageError::Values(vec![why]));
     }
-    let config = match Invocation::from_process() {
+    let config = match Config::from_process() {
         Ok(config) => config,
         Err(UsageError::CommandLine(error)) => {
             return match advice(&error) {
@@ -61,7 +60,7 @@ pub fn main() -> ExitCode {
     outcome.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-fn run_in_runtime(config: Invocation) -> Result<ExitCode, BoxError> {
+fn run_in_runtime(config: Config) -> Result<ExitCode, BoxError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
@@ -78,18 +77,20 @@ fn run_in_runtime(config: Invocation) -> Result<ExitCode, BoxError> {
 
 fn is_server_or_function(command: &Command) -> bool {
     match command {
-        Command::Role(role) => matches!(
-            **role,
-            Role::Serve(_) | Role::Lambda(_) | Role::SweepFunction(_)
-        ),
+        Command::Serve(_) | Command::ReadOnlyServer(_) => true,
+        Command::Lambda(_) | Command::SweepFunction(_) | Command::WebFunction(_) => true,
         Command::Tool(tool) => {
             matches!(&**tool, Tool::Backup(backup) if matches!(backup.action, Action::Function(_)))
         }
-        Command::ReadOnlyServer(_) | Command::WebFunction(_) => true,
+        Command::Setup(_)
+        | Command::Health(_)
+        | Command::Sweep(_)
+        | Command::Recover(_)
+        | Command::Inspect(_) => false,
     }
 }
 
-async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
+async fn run(config: Config) -> Result<ExitCode, BoxError> {
     serve::install_crypto();
     let LogConfig {
         format,
@@ -100,75 +101,53 @@ async fn run(config: Invocation) -> Result<ExitCode, BoxError> {
     for line in environment::misspelled_variables() {
         tracing::warn!("{line}");
     }
-    let stores = &config.stores;
-    let subscriptions = config.subscriptions;
-    let proxy = config.proxy;
-    match config.command {
-        Command::Role(role) => {
-            let serves_clients = matches!(*role, Role::Serve(_) | Role::Lambda(_));
-            let run = Box::pin(run_role(*role, stores, subscriptions, proxy, traces));
-            if serves_clients {
-                run.await
-            } else {
-                Priority::Background.scope(run).await
-            }
-        }
-        Command::ReadOnlyServer(serve) => {
-            let process = Process::ReadOnlyServer;
-            Box::pin(server::run(
-                *serve,
-                process,
-                stores,
-                Vec::new(),
-                proxy,
-                traces,
-            ))
-            .await
-        }
-        Command::Tool(tool) => {
-            Priority::Background
-                .scope(Box::pin(run_tool(*tool, stores)))
-                .await
-        }
-        Command::WebFunction(function) => {
-            Box::pin(web_function::run(*function, stores, &subscriptions, traces)).await
-        }
+    let serves_clients = matches!(
+        config.command,
+        Command::Serve(_)
+            | Command::ReadOnlyServer(_)
+            | Command::Lambda(_)
+            | Command::WebFunction(_)
+    );
+    let run = Box::pin(run_command(config, traces));
+    if serves_clients {
+        run.await
+    } else {
+        Priority::Background.scope(run).await
     }
 }
 
-async fn run_role(
-    role: Role,
-    stores: &Stores,
-    subscriptions: SubscriptionConfig,
-    proxy: Option<TrustedProxy>,
-    traces: Option<Traces>,
-) -> Result<ExitCode, BoxError> {
-    match role {
-        Role::Serve(serve) => {
+async fn run_command(config: Config, traces: Option<Traces>) -> Result<ExitCode, BoxError> {
+    let stores = &config.stores;
+    let subscriptions = config.subscriptions;
+    match config.command {
+        Command::Serve(serve) => {
             let sweep_interval = serve.sweep_interval;
             let process = Process::Server { sweep_interval };
-            server::run(
-                serve,
-                process,
-                stores,
-                subscriptions.receivers,
-                proxy,
-                traces,
-            )
-            .await
+            let receivers = subscriptions.receivers;
+            server::run(serve, process, stores, receivers, config.proxy, traces).await
         }
-        Role::Lambda(lambda) => {
+        Command::ReadOnlyServer(serve) => {
+            let process = Process::ReadOnlyServer;
+            server::run(serve, process, stores, Vec::new(), config.proxy, traces).await
+        }
+        Command::Lambda(lambda) => {
             Box::pin(function::run(lambda, stores, subscriptions, traces)).await
         }
-        Role::Health(address) => {
+        Command::WebFunction(function) => {
+            Box::pin(web_function::run(function, stores, &subscriptions, traces)).await
+        }
+        Command::SweepFunction(sweep) => {
+            sweep::run_function(sweep, stores, subscriptions.queue).await
+        }
+        Command::Health(address) => {
             serve::check_health(&address).await?;
             Ok(ExitCode::SUCCESS)
         }
-        Role::Setup(setup) => setup::run(setup, stores).await,
-        Role::Sweep(sweep) => sweep::run(sweep, stores).await,
-        Role::Recover(recover) => recover::run(recover, stores).await,
-        Role::Inspect(inspect) => inspect::run(&inspect, Listing::All, stores).await,
-        Role::SweepFunction(sweep) => sweep::run_function(sweep, stores, subscriptions.queue).await,
+        Command::Setup(setup) => setup::run(setup, stores).await,
+        Command::Sweep(sweep) => sweep::run(sweep, stores).await,
+        Command::Recover(recover) => recover::run(recover, stores).await,
+        Command::Inspect(inspect) => inspect::run(&inspect, Listing::All, stores).await,
+        Command::Tool(tool) => Box::pin(run_tool(*tool, stores)).await,
     }
 }
 

@@ -7,8 +7,8 @@
 
 use std::{collections::BTreeSet, io::Write, sync::Arc};
 
-use crate::backup::Selection;
-use crate::commands::{backup, output::Stdout};
+use crate::backup::{Backup, Selection, Untrim};
+use crate::commands::{backup, output::Stdout, untrim};
 use crate::config::stores::{BoxError, TRANSFER_WRITE_TIMEOUT, open, open_mode};
 use crate::config::{Stores, tools::repair::RepairConfig};
 use crate::runtime::question::confirm;
@@ -28,6 +28,11 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     // The store and the backup can have hundreds of connections together.
     raise_file_limit();
     let clock = Clock::system();
+    if let Some(request) = config.untrim.clone() {
+        let (backup, warning) = open_backup(&config, stores, &clock).await?;
+        let request = Untrim { backup, ..request };
+        return Box::pin(untrim::run(request, &warning, &config, stores)).await;
+    }
     let (store, _) = open(stores, open_mode(config.dry_run), &clock).await?;
     let store = Arc::new(Retrying::without_timeouts(store));
     let options = engine::Options {
@@ -40,16 +45,8 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
     {
         return accept_feed(&repairer, basin).await;
     }
-    let mut warning = String::new();
-    if let Some(from) = &config.backup {
-        let backup = Box::pin(backup::open(from, &clock)).await?;
-        let own_url = stores.main.without_links();
-        if let Some((_, url)) = Box::pin(backup::other_place(&backup, &own_url)).await? {
-            warning = format!(
-                "WARNING: this is the backup of `{url}`, which has the same id. If both stores were in use after one was \
-                 copied from the other, it has records that this store never had.\n"
-            );
-        }
+    let (backup, warning) = open_backup(&config, stores, &clock).await?;
+    if let Some(backup) = backup {
         repairer = repairer.with_backup(backup);
         Box::pin(repairer.check_backup()).await?;
     }
@@ -74,6 +71,27 @@ pub(super) async fn run(config: RepairConfig, stores: &Stores) -> Result<(), Box
         return Err("the streams are intact, but a subscription or token is not".into());
     }
     Ok(())
+}
+
+/// Opens the backup of `--from`, if there is one. Also returns the warning that follows each plan, which is usually empty.
+async fn open_backup(
+    config: &RepairConfig,
+    stores: &Stores,
+    clock: &Clock,
+) -> Result<(Option<Backup>, String), BoxError> {
+    let Some(from) = &config.backup else {
+        return Ok((None, String::new()));
+    };
+    let backup = Box::pin(backup::open(from, clock)).await?;
+    let own_url = stores.main.without_links();
+    let other = Box::pin(backup::other_place(&backup, &own_url)).await?;
+    let warning = other.map(|(_, url)| {
+        format!(
+            "WARNING: this is the backup of `{url}`, which has the same id. If both stores were in use after one was \
+             copied from the other, it has records that this store never had.\n"
+        )
+    });
+    Ok((Some(backup), warning.unwrap_or_default()))
 }
 
 /// Prints the `last` plan, and what the store still lacks of the backup. Fails if that includes records.

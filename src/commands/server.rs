@@ -38,7 +38,7 @@ pub(super) async fn run(
     traces: Option<Traces>,
 ) -> Result<ExitCode, BoxError> {
     let mut limits = serve::Limits::of_process();
-    let metrics = telemetry::start_metrics_in_mode(process.mode())?;
+    let metrics = telemetry::start_metrics(process.mode())?;
     let may_write = process.mode() == Mode::Write;
     if may_write && config.sweep_interval.is_none() {
         exporter::note_sweeps_are_off();
@@ -127,13 +127,7 @@ pub(super) async fn run(
     let data = stores::describe(stores, opened.is_new());
     // The warnings of the start belong before the banner.
     output::flush().await;
-    output::print(&serve::banner_in_mode(
-        process.mode(),
-        &url,
-        &data,
-        &auth,
-        &token,
-    ));
+    output::print(&serve::banner(process.mode(), &url, &data, &auth, &token));
 
     let metrics_task = tokio::spawn(maintain_metrics(metrics));
     let certificate_task = certificate.map(|certificate| tokio::spawn(certificate.maintain()));

@@ -4,7 +4,7 @@
 //! import prints its summary even if it fails, because the lines before the error stay stored.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, Read, Write};
 use std::{process::ExitCode, sync::Arc};
 
 use crate::commands::output::Stdout;
@@ -109,11 +109,11 @@ pub(super) async fn export(config: ExportConfig, stores: &Stores) -> Result<Exit
 }
 
 pub(super) async fn import(config: ImportConfig, stores: &Stores) -> Result<(), BoxError> {
-    let mut reader: Box<dyn BufRead> = match &config.input {
+    let mut reader: Box<dyn Read> = match &config.input {
         Some(path) => {
             let file = File::open(path)
                 .map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
-            Box::new(BufReader::new(file))
+            Box::new(file)
         }
         None if io::stdin().is_terminal() => {
             return Err("there is no input: use --input FILE, or a pipe".into());

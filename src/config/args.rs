@@ -1,7 +1,7 @@
 //! Command-line flags with their environment variables, defaults and help texts.
 //!
 //! The doc comments of the fields are the output of `--help`. Values stay strings here, and `check.rs` validates them.
-//! Deployments depend on the names of flags and variables, so released ones must stay.
+//! Deployments depend on the names of flags and variables, so those must stay.
 //!
 //! `docs/configuration.md` has the same texts; a test in `config/tests.rs` compares them.
 

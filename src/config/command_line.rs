@@ -2,7 +2,7 @@
 //!
 //! clap derives the parser from these types, and prints their doc comments in `--help`. Without a subcommand, `leat`
 //! runs a server. Skipped variants cannot be typed: the environment of AWS Lambda selects them. Scripts depend on
-//! released commands, so their names must stay.
+//! the commands, so their names must stay.
 
 use std::ffi::OsString;
 

@@ -40,28 +40,28 @@ use crate::types::name::{ContainerName, StreamName};
 
 /// Configuration of a process. All values are valid.
 #[derive(Debug)]
-pub struct Config {
-    /// What the process does.
-    pub role: Role,
-    /// Where the data is.
-    pub stores: Stores,
-    /// What is logged, and in which format.
-    pub log: LogConfig,
+pub(crate) struct Config {
+    pub(crate) command: Command,
+    pub(crate) stores: Stores,
+    pub(crate) log: LogConfig,
+    pub(crate) subscriptions: SubscriptionConfig,
+    /// Set if a server has `--auth none`.
+    pub(crate) proxy: Option<TrustedProxy>,
 }
 
 /// Where the data is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stores {
+pub(crate) struct Stores {
     /// `LEAT_STORE`; default the folder `leat-data` in the working directory.
-    pub main: StoreUrl,
+    pub(crate) main: StoreUrl,
     /// `LEAT_EXPRESS_STORE`; default [`ExpressStore::Main`].
-    pub express: ExpressStore,
+    pub(crate) express: ExpressStore,
 }
 
 impl Stores {
     /// The express store, if there is one.
     #[must_use]
-    pub fn separate_express(&self) -> Option<&StoreUrl> {
+    pub(crate) fn separate_express(&self) -> Option<&StoreUrl> {
         match &self.express {
             ExpressStore::Separate(url) => Some(url),
             ExpressStore::Main | ExpressStore::Refused => None,
@@ -71,7 +71,7 @@ impl Stores {
 
 /// Where appends to streams of class `express` are stored first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ExpressStore {
+pub(crate) enum ExpressStore {
     /// In the main store, like those of class `standard`.
     Main,
     /// In a store of their own.
@@ -82,9 +82,11 @@ pub enum ExpressStore {
 
 /// What a process does, with the settings for it.
 #[derive(Debug)]
-pub enum Role {
+pub(crate) enum Command {
     /// `leat serve`, or no subcommand.
     Serve(ServeConfig),
+    /// `leat serve --read-only`.
+    ReadOnlyServer(ServeConfig),
     /// `leat lambda`, or no subcommand inside a Lambda environment.
     Lambda(LambdaConfig),
     /// `leat setup`.
@@ -99,43 +101,46 @@ pub enum Role {
     Inspect(InspectConfig),
     /// No subcommand inside a Lambda environment, and `LEAT_ROLE` is `sweep`: one sweep per invocation.
     SweepFunction(SweepConfig),
+    /// No subcommand inside a Lambda Web Function.
+    WebFunction(WebFunctionConfig),
+    Tool(Box<Tool>),
 }
 
 /// Settings of a server.
 #[derive(Debug)]
-pub struct ServeConfig {
+pub(crate) struct ServeConfig {
     /// `LEAT_LISTEN`, host and port; default `127.0.0.1:4437`. Port 0 selects a free port.
-    pub listen: String,
+    pub(crate) listen: String,
     /// `LEAT_TLS_CERT` and `LEAT_TLS_KEY`; default `None`: plain HTTP.
-    pub tls: Option<TlsFiles>,
+    pub(crate) tls: Option<TlsFiles>,
     /// `LEAT_HOST`: other names of a server without a token on a loopback address.
-    pub hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// `LEAT_CORS_ORIGIN`: other origins whose web pages may send requests to a server without a token.
-    pub origins: Allowed,
+    pub(crate) origins: Allowed,
     /// `LEAT_SWEEP_INTERVAL_MS`; default 10 min. `None`: never sweep.
-    pub sweep_interval: Option<Duration>,
+    pub(crate) sweep_interval: Option<Duration>,
     /// `LEAT_DRAIN_TIMEOUT_MS`; default 10 s.
-    pub drain_timeout: Duration,
+    pub(crate) drain_timeout: Duration,
     /// Settings shared with Lambda functions.
-    pub service: ServiceConfig,
+    pub(crate) service: ServiceConfig,
 }
 
 /// Settings of a Lambda function.
 #[derive(Debug)]
-pub struct LambdaConfig {
+pub(crate) struct LambdaConfig {
     /// `AWS_LAMBDA_FUNCTION_NAME`.
-    pub name: String,
+    pub(crate) name: String,
     /// `LEAT_RESPONSES`; default `stream`.
-    pub responses: Responses,
+    pub(crate) responses: Responses,
     /// `AWS_LAMBDA_MAX_CONCURRENCY`: largest number of concurrent requests in this environment; default 1.
-    pub concurrency_max: u32,
+    pub(crate) concurrency_max: u32,
     /// Settings shared with servers.
-    pub service: ServiceConfig,
+    pub(crate) service: ServiceConfig,
 }
 
 /// How responses are sent to gateways that support both ways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Responses {
+pub(crate) enum Responses {
     /// In parts, as they are produced: for a Function URL with `RESPONSE_STREAM` or a REST API with response transfer
     /// mode `STREAM`.
     Stream,
@@ -145,22 +150,22 @@ pub enum Responses {
 
 /// Settings of `leat setup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SetupConfig {
+pub(crate) struct SetupConfig {
     /// `--dry-run`: print what would be done and change nothing.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
     /// `LEAT_FORMAT`; default `text`.
-    pub format: OutputFormat,
+    pub(crate) format: OutputFormat,
 }
 
 /// Settings of `leat sweep`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SweepConfig {
+pub(crate) struct SweepConfig {
     /// `--dry-run`: print what would be done and change nothing.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
     /// `LEAT_SWEEP_VISITS_MAX`; default 1,000,000.
-    pub visits_max: usize,
+    pub(crate) visits_max: usize,
     /// `LEAT_FORMAT`; default `text`.
-    pub format: OutputFormat,
+    pub(crate) format: OutputFormat,
 }
 
 /// Settings of `leat recover`.
@@ -174,49 +179,49 @@ pub struct RecoverConfig {
 
 /// Settings of `leat inspect`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InspectConfig {
+pub(crate) struct InspectConfig {
     /// Basin to show, or bucket with `--bucket`; default: the store.
-    pub container: Option<ContainerName>,
+    pub(crate) container: Option<ContainerName>,
     /// Stream to show; default: all streams of the container.
-    pub stream: Option<StreamName>,
+    pub(crate) stream: Option<StreamName>,
     /// `--verify`: read all data and report errors.
-    pub verify: bool,
+    pub(crate) verify: bool,
     /// `LEAT_FORMAT`; default `text`.
-    pub format: OutputFormat,
+    pub(crate) format: OutputFormat,
 }
 
 /// Settings of the roles that answer requests.
 #[derive(Debug)]
-pub struct ServiceConfig {
+pub(crate) struct ServiceConfig {
     /// `LEAT_LOCATION`, the location name reported to clients; default `local`.
-    pub location: String,
+    pub(crate) location: String,
     /// How streams are written: `LEAT_DEFAULT_STORAGE_CLASS`, `LEAT_FLUSH_STANDARD_MS`, `LEAT_FLUSH_EXPRESS_MS`,
     /// `LEAT_APPEND_TIMEOUT_MS`, and for servers `LEAT_JOURNAL` and `LEAT_ADVERTISE`.
-    pub options: service::Options,
+    pub(crate) options: service::Options,
     /// `LEAT_LONG_POLL_MS`; default 20 s. Some gateways stop waiting after 29 s.
-    pub long_poll: Duration,
+    pub(crate) long_poll: Duration,
     /// Who may send requests.
-    pub auth: AuthConfig,
+    pub(crate) auth: AuthConfig,
 }
 
 /// Paths of a certificate chain and its key, both in PEM.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TlsFiles {
+pub(crate) struct TlsFiles {
     /// Certificate chain, starting with the certificate of the server.
-    pub cert: PathBuf,
+    pub(crate) cert: PathBuf,
     /// Private key.
-    pub key: PathBuf,
+    pub(crate) key: PathBuf,
 }
 
 /// What is logged, and in which format.
 #[derive(Debug)]
-pub struct LogConfig {
+pub(crate) struct LogConfig {
     /// `LEAT_LOG_FORMAT`; default `text`.
-    pub format: OutputFormat,
+    pub(crate) format: OutputFormat,
     /// `LEAT_LOG`; default `info`. Accepted by [`crate::runtime::telemetry::start_log`].
-    pub filter: String,
+    pub(crate) filter: String,
     /// `LEAT_OTLP_ENDPOINT`: URL of the collector for traces.
-    pub otlp_endpoint: Option<String>,
+    pub(crate) otlp_endpoint: Option<String>,
 }
 
 /// Returns the value of an environment variable.
@@ -224,7 +229,7 @@ type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Reason to exit without running a command: wrong usage, `--help` or `--version`.
 #[derive(Debug)]
-pub enum UsageError {
+pub(crate) enum UsageError {
     /// Unknown or incomplete flags, `--help` or `--version`.
     CommandLine(Box<clap::Error>),
     /// All invalid values, one line each.
@@ -234,7 +239,7 @@ pub enum UsageError {
 impl UsageError {
     /// Exit code: 0 for `--help` and `--version`, otherwise 2.
     #[must_use]
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::CommandLine(error) if !error.use_stderr() => 0,
             Self::CommandLine(_) | Self::Values(_) => 2,
@@ -242,7 +247,7 @@ impl UsageError {
     }
 
     /// Prints help and version to stdout, errors to stderr.
-    pub fn print(&self) -> io::Result<()> {
+    pub(crate) fn print(&self) -> io::Result<()> {
         match self {
             Self::CommandLine(error) => error.print(),
             Self::Values(lines) => {
@@ -259,44 +264,10 @@ impl UsageError {
     }
 }
 
-/// Like [`Config`], for all commands of the program.
-#[derive(Debug)]
-pub(crate) struct Invocation {
-    pub(crate) command: Command,
-    pub(crate) stores: Stores,
-    pub(crate) log: LogConfig,
-    pub(crate) subscriptions: SubscriptionConfig,
-    /// Set if a server has `--auth none`.
-    pub(crate) proxy: Option<TrustedProxy>,
-}
+/// A command with the settings that all commands have.
+type Checked = (Command, Stores, LogConfig);
 
-/// What the program does.
-#[derive(Debug)]
-pub(crate) enum Command {
-    Role(Box<Role>),
-    /// `leat serve --read-only`.
-    ReadOnlyServer(Box<ServeConfig>),
-    Tool(Box<Tool>),
-    WebFunction(Box<WebFunctionConfig>),
-}
-
-impl TryFrom<Invocation> for Config {
-    type Error = UsageError;
-
-    fn try_from(invocation: Invocation) -> Result<Self, UsageError> {
-        let Command::Role(role) = invocation.command else {
-            let line = "only the program `leat` has this command".to_owned();
-            return Err(UsageError::Values(vec![line]));
-        };
-        Ok(Self {
-            role: *role,
-            stores: invocation.stores,
-            log: invocation.log,
-        })
-    }
-}
-
-impl Invocation {
+impl Config {
     /// Reads the flags and environment variables of this process.
     pub(crate) fn from_process() -> Result<Self, UsageError> {
         let command_line = CommandLine::from_arguments(std::env::args_os().collect())
@@ -321,8 +292,14 @@ impl Invocation {
             }
             None => RoleArgs::Serve(command_line.serve),
         };
-        let invocation = Self::of_args(&mut checker, args, lookup)?;
-        read_only::check_command(&mut checker, &invocation.command, lookup);
+        let (command, stores, log) = check_args(&mut checker, args, lookup)?;
+        let subscriptions = match command {
+            Command::ReadOnlyServer(_) | Command::Inspect(_) | Command::Tool(_) => {
+                SubscriptionConfig::default()
+            }
+            _ => SubscriptionConfig::check(&mut checker, lookup),
+        };
+        read_only::check_command(&mut checker, &command, lookup);
         if checker.uses_default_store
             && let Some(name) = environment::misspelled_store_variable()
         {
@@ -333,97 +310,73 @@ impl Invocation {
                 check::STORE_FOLDER_DEFAULT,
             ));
         }
-        checker.finish(invocation).map_err(UsageError::Values)
-    }
-
-    fn of_args(
-        checker: &mut Checker<'_>,
-        args: RoleArgs,
-        lookup: Lookup<'_>,
-    ) -> Result<Self, UsageError> {
-        let Config { role, stores, log } = match args {
-            RoleArgs::Tool(args) => return Ok(Self::of_tool(checker, args)),
-            RoleArgs::Completions { shell } => return Ok(Self::of_completions(checker, shell)),
-            RoleArgs::Events(args) => {
-                let tool = Tool::Events(args.check(checker, lookup));
-                return Ok(Self::without_store(checker, tool, "leat=warn"));
-            }
-            RoleArgs::WebFunction(args) => return Ok(web_function::check(checker, args, lookup)),
-            RoleArgs::Serve(args)
-                if args.read_only || read_only::check_variable(checker, lookup) =>
-            {
-                return Ok(read_only_server(checker, args));
-            }
-            RoleArgs::Serve(args) => {
-                let (config, stores, log) = serve(checker, args);
-                let role = Role::Serve(config);
-                Config { role, stores, log }
-            }
-            RoleArgs::Lambda(args) => lambda(checker, args),
-            RoleArgs::Setup(args) => setup(checker, args),
-            RoleArgs::Health(args) => {
-                let mut common: CommonArgs = variables_only()?;
-                // This command opens no store, and does not know the flags of the server.
-                common.store.get_or_insert_with(|| "memory:".to_owned());
-                let (stores, log) = checker.common(common);
-                let role = Role::Health(checker.address("--listen", args.listen));
-                Config { role, stores, log }
-            }
-            RoleArgs::Sweep(args) if args.orphans => {
-                let tool = Tool::OrphanSweep(sweep_config(checker, &args));
-                return Ok(Self::with_store(checker, tool, args.common));
-            }
-            RoleArgs::Sweep(args) => sweep(checker, args, Role::Sweep),
-            RoleArgs::SweepFunction(args) => sweep(checker, args, Role::SweepFunction),
-            RoleArgs::Recover(args) => recover(checker, args),
-            RoleArgs::Inspect(args) => return Ok(inspect(checker, args)),
-        };
-        Ok(Self {
-            command: Command::Role(Box::new(role)),
+        let config = Self {
+            command,
             stores,
             log,
-            subscriptions: SubscriptionConfig::check(checker, lookup),
+            subscriptions,
             proxy: checker.proxy,
-        })
+        };
+        checker.finish(config).map_err(UsageError::Values)
     }
+}
 
-    /// The invocation of `leat completions`. A shell runs it at each start, so no variable may make it fail or warn.
-    fn of_completions(checker: &mut Checker<'_>, shell: clap_complete::Shell) -> Self {
-        let mut script = Vec::new();
-        clap_complete::generate(shell, &mut CommandLine::command(), "leat", &mut script);
-        Self::without_store(checker, Tool::Completions(script), "off")
-    }
-
-    /// A command that opens no store, and ignores the variables for stores and for the log.
-    fn without_store(checker: &mut Checker<'_>, tool: Tool, log_filter: &str) -> Self {
-        Self {
-            command: Command::Tool(Box::new(tool)),
-            stores: checker.stores([""; 2], "memory:", None),
-            log: LogConfig {
-                format: OutputFormat::Text,
-                filter: log_filter.to_owned(),
-                otlp_endpoint: None,
-            },
-            subscriptions: SubscriptionConfig::default(),
-            proxy: None,
+fn check_args(
+    checker: &mut Checker<'_>,
+    args: RoleArgs,
+    lookup: Lookup<'_>,
+) -> Result<Checked, UsageError> {
+    let tool = |tool| Command::Tool(Box::new(tool));
+    let (command, common) = match args {
+        RoleArgs::Serve(args) => return Ok(serve(checker, args, lookup)),
+        RoleArgs::Lambda(args) => return Ok(lambda(checker, args)),
+        RoleArgs::WebFunction(args) => return Ok(web_function::check(checker, args, lookup)),
+        RoleArgs::Setup(args) => return Ok(setup(checker, args)),
+        RoleArgs::Recover(args) => return Ok(recover(checker, args)),
+        RoleArgs::Inspect(args) => return Ok(inspect(checker, args)),
+        RoleArgs::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut CommandLine::command(), "leat", &mut script);
+            // A shell runs this command at each start, so no variable may make it fail or warn.
+            return Ok(without_store(checker, Tool::Completions(script), "off"));
         }
-    }
-
-    fn of_tool(checker: &mut Checker<'_>, args: ToolArgs) -> Self {
-        let (tool, common) = args.check(checker);
-        Self::with_store(checker, tool, common)
-    }
-
-    fn with_store(checker: &mut Checker<'_>, tool: Tool, common: CommonArgs) -> Self {
-        let (stores, log) = checker.common(common);
-        Self {
-            command: Command::Tool(Box::new(tool)),
-            stores,
-            log,
-            subscriptions: SubscriptionConfig::default(),
-            proxy: None,
+        RoleArgs::Events(args) => {
+            let events = Tool::Events(args.check(checker, lookup));
+            return Ok(without_store(checker, events, "leat=warn"));
         }
-    }
+        RoleArgs::Health(args) => {
+            let mut common: CommonArgs = variables_only()?;
+            // This command opens no store, and does not know the flags of the server.
+            common.store.get_or_insert_with(|| "memory:".to_owned());
+            let (stores, log) = checker.common(common);
+            let address = checker.address("--listen", args.listen);
+            return Ok((Command::Health(address), stores, log));
+        }
+        RoleArgs::Tool(args) => {
+            let (checked, common) = args.check(checker);
+            (tool(checked), common)
+        }
+        RoleArgs::Sweep(args) if args.orphans => {
+            (tool(Tool::OrphanSweep(sweep(checker, &args))), args.common)
+        }
+        RoleArgs::Sweep(args) => (Command::Sweep(sweep(checker, &args)), args.common),
+        RoleArgs::SweepFunction(args) => {
+            (Command::SweepFunction(sweep(checker, &args)), args.common)
+        }
+    };
+    let (stores, log) = checker.common(common);
+    Ok((command, stores, log))
+}
+
+/// A command that opens no store, and ignores the variables for stores and for the log.
+fn without_store(checker: &mut Checker<'_>, tool: Tool, log_filter: &str) -> Checked {
+    let stores = checker.stores([""; 2], "memory:", None);
+    let log = LogConfig {
+        format: OutputFormat::Text,
+        filter: log_filter.to_owned(),
+        otlp_endpoint: None,
+    };
+    (Command::Tool(Box::new(tool)), stores, log)
 }
 
 /// Whether the process runs in a Web Function, which also has most variables of a classic function.
@@ -462,7 +415,8 @@ fn working_folder() -> PathBuf {
     std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"))
 }
 
-fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> (ServeConfig, Stores, LogConfig) {
+fn serve(checker: &mut Checker<'_>, args: ServeArgs, lookup: Lookup<'_>) -> Checked {
+    let is_read_only = args.read_only || read_only::check_variable(checker, lookup);
     let listen = checker.address("--listen", args.listen);
     let open = is_loopback(&listen).then_some(AuthConfig::Open);
     let (stores, mut log) = checker.common(args.common);
@@ -477,51 +431,37 @@ fn serve(checker: &mut Checker<'_>, args: ServeArgs) -> (ServeConfig, Stores, Lo
         service: checker.service(args.service, open),
     };
     config.service.options.engine.journal = checker.journal(&args.journal, args.advertise);
-    (config, stores, log)
-}
-
-fn read_only_server(checker: &mut Checker<'_>, args: ServeArgs) -> Invocation {
-    let (mut config, stores, log) = serve(checker, args);
+    if !is_read_only {
+        return (Command::Serve(config), stores, log);
+    }
     config.sweep_interval = None;
     // Without a journal, a server has no address for others, and forwards nothing.
     config.service.options.engine.journal = None;
-    Invocation {
-        command: Command::ReadOnlyServer(Box::new(config)),
-        stores,
-        log,
-        subscriptions: SubscriptionConfig::default(),
-        proxy: checker.proxy,
-    }
+    (Command::ReadOnlyServer(config), stores, log)
 }
 
-fn lambda(checker: &mut Checker<'_>, args: LambdaArgs) -> Config {
+fn lambda(checker: &mut Checker<'_>, args: LambdaArgs) -> Checked {
     let (stores, mut log) = checker.common(args.common);
     log.otlp_endpoint = checker.otlp_endpoint(args.service.otlp_endpoint.as_deref());
-    let role = Role::Lambda(LambdaConfig {
+    let command = Command::Lambda(LambdaConfig {
         name: checker.function_name(),
         responses: checker.responses(&args.responses),
         concurrency_max: checker.lambda_environment(),
         service: checker.service(args.service, None),
     });
-    Config { role, stores, log }
+    (command, stores, log)
 }
 
-fn setup(checker: &mut Checker<'_>, args: SetupArgs) -> Config {
+fn setup(checker: &mut Checker<'_>, args: SetupArgs) -> Checked {
     let (stores, log) = checker.common(args.common);
-    let role = Role::Setup(SetupConfig {
+    let command = Command::Setup(SetupConfig {
         dry_run: args.dry_run,
         format: checker.report_format(&args.report),
     });
-    Config { role, stores, log }
+    (command, stores, log)
 }
 
-fn sweep(checker: &mut Checker<'_>, args: SweepArgs, into_role: fn(SweepConfig) -> Role) -> Config {
-    let role = into_role(sweep_config(checker, &args));
-    let (stores, log) = checker.common(args.common);
-    Config { role, stores, log }
-}
-
-fn sweep_config(checker: &mut Checker<'_>, args: &SweepArgs) -> SweepConfig {
+fn sweep(checker: &mut Checker<'_>, args: &SweepArgs) -> SweepConfig {
     SweepConfig {
         dry_run: args.dry_run,
         visits_max: checker.visits_max(&args.visits_max),
@@ -529,21 +469,21 @@ fn sweep_config(checker: &mut Checker<'_>, args: &SweepArgs) -> SweepConfig {
     }
 }
 
-fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Config {
+fn recover(checker: &mut Checker<'_>, args: RecoverArgs) -> Checked {
     let (stores, log) = checker.common(args.common);
     if stores.separate_express().is_none() {
         checker.problem(
             "set --express-store to the new express store, or to the one that has lost data",
         );
     }
-    let role = Role::Recover(RecoverConfig {
+    let command = Command::Recover(RecoverConfig {
         dry_run: args.dry_run,
         yes: args.yes,
     });
-    Config { role, stores, log }
+    (command, stores, log)
 }
 
-fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Invocation {
+fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Checked {
     let (stores, log) = checker.common(args.common);
     let config = InspectConfig {
         container: checker.container(args.container.as_deref(), args.bucket),
@@ -553,15 +493,9 @@ fn inspect(checker: &mut Checker<'_>, args: InspectArgs) -> Invocation {
     };
     let command = match args.largest {
         Some(count) => Command::Tool(Box::new(Tool::LargestStreams(config, count.get()))),
-        None => Command::Role(Box::new(Role::Inspect(config))),
+        None => Command::Inspect(config),
     };
-    Invocation {
-        command,
-        stores,
-        log,
-        subscriptions: SubscriptionConfig::default(),
-        proxy: None,
-    }
+    (command, stores, log)
 }
 
 /// Reads the settings of a role from variables only.

@@ -6,7 +6,7 @@
 use crate::backup::Mode;
 use crate::config::check::Checker;
 use crate::config::tools::{Tool, backup, events};
-use crate::config::{Command, Lookup, Role};
+use crate::config::{Command, Lookup};
 
 pub(super) const VARIABLE: &str = "LEAT_READ_ONLY";
 
@@ -28,27 +28,20 @@ pub(super) fn check_variable(checker: &mut Checker<'_>, lookup: Lookup<'_>) -> b
 /// Refuses a command that would write, if the variable forbids that.
 pub(super) fn check_command(checker: &mut Checker<'_>, command: &Command, lookup: Lookup<'_>) {
     let would_write = match command {
-        Command::Role(role) => role_writes(role),
+        // A server follows the variable itself.
+        Command::Serve(_) | Command::ReadOnlyServer(_) => false,
+        Command::Health(_) | Command::Inspect(_) => false,
+        Command::Setup(config) => !config.dry_run,
+        Command::Sweep(config) => !config.dry_run,
+        Command::Lambda(_) | Command::SweepFunction(_) | Command::WebFunction(_) => true,
+        // Even the dry run of a recovery probes the new express store.
+        Command::Recover(_) => true,
         Command::Tool(tool) => tool_writes(tool),
-        Command::WebFunction(_) => true,
-        Command::ReadOnlyServer(_) => false,
     };
     if would_write && check_variable(checker, lookup) {
         checker.problem(format!(
             "{VARIABLE} forbids writes, but this command or function would write: unset the variable to run it"
         ));
-    }
-}
-
-fn role_writes(role: &Role) -> bool {
-    match role {
-        // A server follows the variable itself.
-        Role::Serve(_) => false,
-        Role::Health(_) | Role::Inspect(_) => false,
-        Role::Setup(config) => !config.dry_run,
-        Role::Sweep(config) => !config.dry_run,
-        // Even the dry run of a recovery probes the new express store.
-        Role::Lambda(_) | Role::SweepFunction(_) | Role::Recover(_) => true,
     }
 }
 
@@ -83,7 +76,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::config::{CommandLine, Invocation};
+    use crate::config::{CommandLine, Config};
 
     const REFUSAL: &str = "LEAT_READ_ONLY forbids writes";
 
@@ -94,8 +87,8 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Invocation::check(command_line, Path::new("/somewhere"), &lookup)
-            .map(|invocation| invocation.command)
+        Config::check(command_line, Path::new("/somewhere"), &lookup)
+            .map(|config| config.command)
             .map_err(|error| format!("{error:?}"))
     }
 

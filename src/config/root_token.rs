@@ -9,6 +9,7 @@ use async_trait::async_trait;
 
 use crate::api::{Auth, RootToken, TokenSource, TokenText, Tokens};
 use crate::engine::hedged;
+use crate::runtime::text_input::read_text;
 use crate::store::read_secret;
 use crate::types::{error::ErrorWithCause, time::Clock};
 
@@ -21,7 +22,7 @@ const SECRET_HEDGE_AFTER: Duration = Duration::from_millis(250);
 
 /// Who can send requests.
 #[derive(Debug)]
-pub enum AuthConfig {
+pub(crate) enum AuthConfig {
     /// Everyone who can reach the process: `--auth none`, or a loopback address without a token.
     Open,
     /// Clients with the root token in `LEAT_ROOT_TOKEN`.
@@ -35,7 +36,7 @@ pub enum AuthConfig {
 impl AuthConfig {
     /// How a command in a shell gets the root token.
     #[must_use]
-    pub fn in_shell(&self) -> String {
+    pub(crate) fn in_shell(&self) -> String {
         match self {
             Self::TokenFile(path) => format!("$(cat '{}')", path.display()),
             Self::Open | Self::Token(_) | Self::TokenSecret(_) => "$LEAT_ROOT_TOKEN".to_owned(),
@@ -44,7 +45,7 @@ impl AuthConfig {
 }
 
 /// Loads the root token. Later changes of its file or secret take effect without another call.
-pub async fn load(config: AuthConfig) -> Result<Auth, ErrorWithCause> {
+pub(crate) async fn load(config: AuthConfig) -> Result<Auth, ErrorWithCause> {
     Ok(Auth::Token(match config {
         AuthConfig::Open => return Ok(Auth::Open),
         AuthConfig::Token(token) => token,
@@ -119,8 +120,7 @@ impl TokenSource for Secret {
 fn parse(origin: &str, bytes: &[u8]) -> Result<Tokens, ErrorWithCause> {
     let invalid =
         |why: String| ErrorWithCause::new(format!("the root token from {origin} is invalid"), why);
-    // `decode` strips a byte order mark, and switches to the encoding that it names. Windows PowerShell writes UTF-16.
-    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let text = read_text(bytes, u64::MAX).map_err(|error| invalid(error.to_string()))?;
     let mut lines: Vec<_> = text
         .split(['\r', '\n'])
         .map(str::trim)

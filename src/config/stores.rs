@@ -9,9 +9,7 @@ use std::{sync::Arc, time::Duration};
 use crate::config::{ExpressStore, Stores};
 use crate::service::{Options, usage::Prices};
 use crate::storage::startup::{self, NamedStore, OpenMode, OpenedStore, StartupError};
-use crate::storage::{
-    folder_guard::FolderGuard, format::store_record::StoreRecord, identified::Identified, key,
-};
+use crate::storage::{format::store_record::StoreRecord, identified::Identified, key};
 use crate::store::{
     self, Metered, ProbeError, Purpose, Quirks, Retrying, S3Options, Store, StoreUrl, WithExpress,
 };
@@ -59,16 +57,7 @@ pub(crate) async fn open(
         }
         (express, _) => startup::check_express(&main, express.transpose()?.as_ref(), mode).await?,
     }
-    let has_folder =
-        stores.main.is_folder() || stores.separate_express().is_some_and(StoreUrl::is_folder);
-    Ok((
-        if has_folder {
-            Arc::new(FolderGuard(store))
-        } else {
-            store
-        },
-        opened,
-    ))
+    Ok((store, opened))
 }
 
 /// Fails if opening the stores would change a folder, to finish a write after a crash.

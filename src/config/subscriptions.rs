@@ -1,7 +1,7 @@
 //! Settings for subscriptions: the allowed receivers, and the queue of the delivery function.
 //!
 //! The lists of private hosts and queues are a security boundary, because whoever creates a subscription can make Leat
-//! send to them. These settings are apart from the others, whose types are public and cannot get more fields.
+//! send to them.
 
 use crate::api::Receivers;
 use crate::config::check::{Checker, without_scheme};

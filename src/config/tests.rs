@@ -23,9 +23,7 @@ fn check(args: &[&str], variables: &[(&str, &str)]) -> Result<Config, Vec<String
         let found = variables.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| (*value).to_owned())
     };
-    match Invocation::check(command_line, Path::new("/somewhere/my data"), &lookup)
-        .and_then(Config::try_from)
-    {
+    match Config::check(command_line, Path::new("/somewhere/my data"), &lookup) {
         Ok(config) => Ok(config),
         Err(UsageError::Values(lines)) => Err(lines),
         Err(UsageError::CommandLine(error)) => panic!("{error}"),
@@ -33,8 +31,8 @@ fn check(args: &[&str], variables: &[(&str, &str)]) -> Result<Config, Vec<String
 }
 
 fn serve(args: &[&str], variables: &[(&str, &str)]) -> ServeConfig {
-    match check(args, variables).expect("the flags are valid").role {
-        Role::Serve(config) => config,
+    match check(args, variables).expect("the flags are valid").command {
+        Command::Serve(config) => config,
         other => panic!("{other:?}"),
     }
 }
@@ -81,9 +79,9 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
     let inside = FUNCTION[0];
     let token = ("LEAT_ROOT_TOKEN", "0123456789abcdef");
     let role = |args: &[&str], variables: &[(&str, &str)]| {
-        check(args, &[&FUNCTION[1..], variables].concat()).map(|config| config.role)
+        check(args, &[&FUNCTION[1..], variables].concat()).map(|config| config.command)
     };
-    let Ok(Role::Lambda(config)) = role(&[], &[inside, token]) else {
+    let Ok(Command::Lambda(config)) = role(&[], &[inside, token]) else {
         panic!("another role")
     };
     assert_eq!(
@@ -92,22 +90,22 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
     );
     for (many, expected) in [("8", 8), ("1", 1), ("0", 1), ("many", 1)] {
         let many = ("AWS_LAMBDA_MAX_CONCURRENCY", many);
-        let Ok(Role::Lambda(config)) = role(&[], &[inside, token, many]) else {
+        let Ok(Command::Lambda(config)) = role(&[], &[inside, token, many]) else {
             panic!("{many:?}")
         };
         assert_eq!(config.concurrency_max, expected, "{many:?}");
     }
     assert!(matches!(
         role(&["lambda"], &[inside, token]),
-        Ok(Role::Lambda(_))
+        Ok(Command::Lambda(_))
     ));
     assert!(
         role(&["lambda"], &[token]).is_err_and(|lines| lines[0].contains("AWS_LAMBDA_RUNTIME_API"))
     );
-    assert!(matches!(role(&["serve"], &[inside]), Ok(Role::Serve(_))));
+    assert!(matches!(role(&["serve"], &[inside]), Ok(Command::Serve(_))));
     assert!(matches!(
         role(&[], &[inside, token, ("LEAT_ROLE", "lambda")]),
-        Ok(Role::Lambda(_))
+        Ok(Command::Lambda(_))
     ));
     assert!(
         role(&[], &[inside, token, ("LEAT_ROLE", "cook")])
@@ -121,7 +119,7 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
 
 #[test]
 fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
-    let Ok(Role::Sweep(config)) = check(&["sweep"], &[]).map(|config| config.role) else {
+    let Ok(Command::Sweep(config)) = check(&["sweep"], &[]).map(|config| config.command) else {
         panic!()
     };
     assert_eq!(
@@ -129,7 +127,7 @@ fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
         (false, 1_000_000, OutputFormat::Text)
     );
     let args = ["sweep", "--dry-run", "--visits-max=5", "--format=json"];
-    let Ok(Role::Sweep(config)) = check(&args, &[]).map(|config| config.role) else {
+    let Ok(Command::Sweep(config)) = check(&args, &[]).map(|config| config.command) else {
         panic!()
     };
     assert_eq!(
@@ -145,8 +143,8 @@ fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
         assert!(check(&["sweep", bad], &[]).is_err(), "{bad}");
     }
     let inside = [("AWS_LAMBDA_RUNTIME_API", "x"), ("LEAT_ROLE", "sweep")];
-    let role = check(&[], &inside).map(|config| config.role);
-    assert!(matches!(role, Ok(Role::SweepFunction(_))), "{role:?}");
+    let role = check(&[], &inside).map(|config| config.command);
+    assert!(matches!(role, Ok(Command::SweepFunction(_))), "{role:?}");
     assert_eq!(
         serve(&[], &[]).sweep_interval,
         Some(Duration::from_secs(600))
@@ -162,8 +160,8 @@ fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
 
 #[test]
 fn inspect_shows_the_store_a_basin_a_bucket_or_a_stream() {
-    let inspect = |args: &[&str]| match check(args, &[]).map(|config| config.role) {
-        Ok(Role::Inspect(config)) => Ok(config),
+    let inspect = |args: &[&str]| match check(args, &[]).map(|config| config.command) {
+        Ok(Command::Inspect(config)) => Ok(config),
         Ok(other) => panic!("{other:?}"),
         Err(lines) => Err(lines),
     };
@@ -210,9 +208,9 @@ fn a_token_is_required_unless_only_this_machine_can_connect() {
         } else {
             &[]
         };
-        check(args, &[function, variables].concat()).map(|config| match config.role {
-            Role::Serve(config) => config.service.auth,
-            Role::Lambda(config) => config.service.auth,
+        check(args, &[function, variables].concat()).map(|config| match config.command {
+            Command::Serve(config) => config.service.auth,
+            Command::Lambda(config) => config.service.auth,
             other => panic!("{other:?}"),
         })
     };
@@ -352,8 +350,8 @@ fn an_empty_store_url_is_an_error() {
 
 #[test]
 fn setup_has_a_dry_run_and_a_report_format() {
-    let setup = |args: &[&str]| check(args, &[]).map(|config| config.role);
-    let Ok(Role::Setup(config)) = setup(&["setup", "--store=s3://bucket"]) else {
+    let setup = |args: &[&str]| check(args, &[]).map(|config| config.command);
+    let Ok(Command::Setup(config)) = setup(&["setup", "--store=s3://bucket"]) else {
         panic!("another role")
     };
     assert_eq!(
@@ -363,7 +361,7 @@ fn setup_has_a_dry_run_and_a_report_format() {
             format: OutputFormat::Text
         }
     );
-    let Ok(Role::Setup(config)) = setup(&["setup", "--dry-run", "--format=json"]) else {
+    let Ok(Command::Setup(config)) = setup(&["setup", "--dry-run", "--format=json"]) else {
         panic!("another role")
     };
     assert_eq!(

@@ -1,15 +1,13 @@
 //! Settings of a Lambda Web Function.
 //!
 //! AWS does not tell the process its timeout, so a variable must repeat it. If that value is too high, AWS cuts
-//! responses off before Leat ends them. These settings are apart from [`Role`](super::Role), which is public and cannot
-//! get more variants.
+//! responses off before Leat ends them.
 
 use std::{ops::RangeInclusive, time::Duration};
 
 use crate::config::args::LambdaArgs;
 use crate::config::check::Checker;
-use crate::config::subscriptions::SubscriptionConfig;
-use crate::config::{Command, Invocation, Lookup, ServiceConfig};
+use crate::config::{Checked, Command, Lookup, ServiceConfig};
 
 /// The address on which AWS expects the server.
 const ENDPOINT: &str = "AWS_LAMBDA_HTTP_ENDPOINT";
@@ -43,7 +41,7 @@ pub(super) fn check(
     checker: &mut Checker<'_>,
     mut args: LambdaArgs,
     lookup: Lookup<'_>,
-) -> Invocation {
+) -> Checked {
     if let Some(role) = lookup("LEAT_ROLE").filter(|role| role != "lambda") {
         checker.problem(format!(
             "LEAT_ROLE is `{role}`, but a Web Function only answers requests: remove the variable, or use a classic function"
@@ -70,11 +68,5 @@ pub(super) fn check(
         name,
         service: checker.service(args.service, None),
     };
-    Invocation {
-        command: Command::WebFunction(Box::new(config)),
-        stores,
-        log,
-        subscriptions: SubscriptionConfig::check(checker, lookup),
-        proxy: None,
-    }
+    (Command::WebFunction(config), stores, log)
 }

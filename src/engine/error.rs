@@ -8,16 +8,14 @@ use std::sync::Arc;
 
 use crate::storage;
 use crate::types::id::ObjectId;
-use crate::types::record::{AppendAck, Rejection, StreamPosition};
+use crate::types::overload::{self, Overload};
+use crate::types::record::{Rejection, StreamPosition};
 
 /// Result of an engine call.
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// Result of a step that can only fail in the storage layer.
 pub(super) type StorageResult<T> = std::result::Result<T, storage::Error>;
-
-/// What the writer of a stream answers to a queued batch.
-pub(super) type AppendOutcome = std::result::Result<AppendAck, AppendFailure>;
 
 /// Why a call failed. Nothing was written, except perhaps with [`Error::Indefinite`].
 #[derive(Clone, Debug, thiserror::Error)]
@@ -28,13 +26,18 @@ pub enum Error {
     /// The stream's current state does not meet the conditions of the batch.
     #[error("the batch was rejected")]
     Rejected(Rejection),
+    /// The commit could not rule out that an event since the search of the batch violates its guard (I-36).
+    #[error("events were appended after the search")]
+    GuardFailed {
+        /// Next sequence number of the stream.
+        next: u64,
+    },
     /// The read starts at or after the tail and may not wait there.
     #[error("the read starts at or after the tail")]
     BeyondTail(StreamPosition),
-    /// Too much is queued, or other writers came first until the deadline. The texts for a lack of memory and for a slow
-    /// store come from `types::overload`.
+    /// Too much is queued, or other writers came first until the deadline.
     #[error("{0}")]
-    Overloaded(&'static str),
+    Overloaded(Overload),
     /// An object that a manifest names does not exist. The manifest may be old: load it again.
     #[error("object {0} does not exist")]
     Missing(ObjectId),
@@ -61,33 +64,6 @@ pub enum Error {
         #[source]
         source: Option<Arc<storage::Error>>,
     },
-}
-
-/// Why a queued batch was not acknowledged.
-#[derive(Debug)]
-pub(crate) enum AppendFailure {
-    /// The commit could not rule out that an event since the search of the batch violates its guard (I-36).
-    GuardFailed {
-        /// Next sequence number of the stream.
-        next: u64,
-    },
-    Other(Error),
-}
-
-impl AppendFailure {
-    /// The public form of the failure. The public enums are exhaustive, and have no variant for guards.
-    pub(super) fn into_error(self) -> Error {
-        match self {
-            Self::GuardFailed { next } => Error::Rejected(Rejection::SeqNumMismatch { next }),
-            Self::Other(error) => error,
-        }
-    }
-}
-
-impl From<Error> for AppendFailure {
-    fn from(error: Error) -> Self {
-        Self::Other(error)
-    }
 }
 
 impl From<Rejection> for Error {
@@ -118,9 +94,17 @@ impl From<crate::store::Error> for Error {
 }
 
 impl Error {
+    /// An overload that is caused by other clients.
+    pub(crate) fn contended(why: &'static str) -> Self {
+        Self::Overloaded(Overload::contention(why))
+    }
+
+    /// A commit has lost all its races.
+    pub(super) const OTHERS_CAME_FIRST: Self = Self::Overloaded(overload::OTHERS_CAME_FIRST);
+
     /// Whether an object is damaged or missing. If it is missing, the manifest that named it may be old.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Missing(_) => true,
             Self::Storage(error) => error.is_damaged(),

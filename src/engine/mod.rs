@@ -6,49 +6,58 @@
 //! The engine knows conditions and positions, but no protocol. [`Engine::stream`] yields the handle of a stream, through
 //! which everything else is done.
 //!
+//! A module imports only those in lower rows. `tests/tidy` reads this table, and checks that.
+//!
 //! | Module | Content |
 //! |---|---|
-//! | `events/` | what events add to a stream: conditions, ids, saved states and erasures |
-//! | `stream/` | the handle of a stream, its readers and followers, and the handles in memory |
-//! | `append/` | group commit: queue, writer, admission of batches, the next manifest |
-//! | `contention/` | one commit for many processes: the inbox, and when to use it |
-//! | `query/` | the event index: its segments, and searches |
-//! | `read/` | the records of a version: locate, fetch, decode |
-//! | `versions/` | the one place that loads and commits a stream |
-//! | `journal/` | one PUT for many streams |
+//! | `events` | what events add to a stream: conditions, ids, saved states and erasures |
+//! | `stream` | the handle of a stream, its readers and followers, and the handles in memory |
+//! | `append` | group commit: queue, writer, admission of batches, the next manifest |
+//! | `inbox` | one commit for many processes: when to submit, to wait, and to commit for the others |
+//! | `query` | the event index: its segments, and searches |
+//! | `read` | the records of a version: locate, fetch, decode |
+//! | `versions` | the one place that loads and commits a stream |
+//! | `shared` | what the streams of a basin or bucket share |
+//! | `journal` | one PUT for many streams |
 //! | `places` | the two stores in which a manifest can be |
-//! | `objects/` | chunks and index pages: uploads and cache |
-//! | `usage/` | use of each basin and bucket |
+//! | `objects` | uploads and hedged reads of chunks and index pages |
+//! | `context` | the store, clock, options and tasks that every part needs |
+//! | `cache` | immutable objects in memory |
+//! | `usage` | use of each basin and bucket |
+//! | `arrival_clock` | the times by which a feed orders changes |
 //! | `freshness` | which request may answer which call |
-//!
-//! Each module uses only those below it in this table.
+//! | `options` | settings |
+//! | `deadline` | steps that end with a deadline |
+//! | `error` | errors |
 
 pub mod append;
-mod contention;
+mod arrival_clock;
+mod cache;
+mod context;
 mod deadline;
 mod error;
 mod events;
 mod freshness;
+mod inbox;
 mod journal;
 mod objects;
 mod options;
 mod places;
 mod query;
 mod read;
+mod shared;
 mod stream;
 mod usage;
 mod versions;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
-use std::time::Duration;
 
 use futures::stream::BoxStream;
 use tokio::sync::broadcast;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use append::FirstBatch;
-pub use append::{Session, Submitted};
+pub(crate) use append::Session;
 pub use error::{Error, Result};
 pub(crate) use events::erase::{Eraser, Task};
 pub(crate) use events::index::StreamIndex;
@@ -57,9 +66,9 @@ pub(crate) use events::selection::Selection;
 pub(crate) use events::states::States;
 pub(crate) use events::stream_events::{EventAppend, EventOutcome, MatchPage, StreamEvents};
 pub(crate) use journal::JournalChanges;
-pub use journal::{JournalOptions, JournalSummary};
+pub use journal::JournalSummary;
 pub(crate) use objects::hedge::hedged;
-pub use options::Options;
+pub use options::{JournalOptions, Options};
 pub(crate) use query::{Effort, Limit, SegmentFault};
 pub(crate) use read::held::{HeldRange, HeldRecord};
 pub use read::records::Batch;
@@ -68,24 +77,26 @@ pub(crate) use read::waiting::wait_with_records;
 pub use stream::Stream;
 pub(crate) use stream::follow::Follow;
 pub(crate) use stream::owner_hints::HintRequest;
-pub use stream::reader::Reader;
+pub(crate) use stream::reader::Reader;
 pub(crate) use stream::registry::InUse;
-pub use stream::settle::Settled;
-pub use usage::meter::Meter;
-pub use versions::{Attempt, ManifestVersion, Updated};
+pub(crate) use stream::settle::Settled;
+pub(crate) use usage::meter::Meter;
+pub(crate) use versions::Attempt;
+pub use versions::{ManifestVersion, Updated};
 
-use crate::engine::append::Scheduler;
+use crate::engine::arrival_clock::ArrivalClock;
+use crate::engine::cache::ObjectCache;
+use crate::engine::context::Context;
 use crate::engine::journal::Journals;
-use crate::engine::objects::cache::ObjectCache;
 use crate::engine::objects::hedge::HedgedStore;
 use crate::engine::places::Places;
-use crate::engine::query::Indexer;
-use crate::engine::stream::pollers::Pollers;
+use crate::engine::shared::Shared;
 use crate::engine::stream::registry::Registry;
+use crate::engine::stream::settle::Settler;
+use crate::engine::stream::workers::Workers;
 use crate::engine::usage::counted_store::CountedStore;
 use crate::engine::usage::meter::ContainerMeter;
-use crate::engine::versions::{ArrivalClock, Versions};
-use crate::runtime::memory::OutOfMemory;
+use crate::engine::versions::Versions;
 use crate::runtime::reserve::{Loan, Reserve};
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::format::identity::{INTERNAL, Identity};
@@ -96,88 +107,10 @@ use crate::types::access::Mode;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::overload;
 use crate::types::owner_hint::OwnerHint;
-use crate::types::time::{Clock, Deadline};
+use crate::types::time::Clock;
 
 /// Capacity of the channels that announce commits. A receiver that lags further misses some.
 const FEED_CHANGES_MAX: usize = 1_024;
-
-/// Resources that the streams of a basin or bucket share. `store`, `places` and `meter` count usage for that container.
-/// The other fields are shared by the whole process.
-#[derive(Clone, Debug)]
-pub(crate) struct Shared {
-    store: Arc<dyn Store>,
-    places: Places,
-    meter: ContainerMeter,
-    clock: Clock,
-    arrivals: Arc<ArrivalClock>,
-    options: Options,
-    /// Whether `store` refuses all writes, so that reads must not begin any.
-    is_read_only: bool,
-    latency: Arc<PutLatency>,
-    /// How often a known manifest was outdated: see `contention`.
-    stale_share: Arc<AtomicU32>,
-    objects: Arc<ObjectCache>,
-    /// Memory for loads while the budget is used up.
-    reserve: Reserve,
-    journals: Arc<Journals>,
-    scheduler: Arc<Scheduler>,
-    indexer: Arc<Indexer>,
-    pollers: Arc<Pollers>,
-    /// The container of each commit that adds a change to a feed.
-    feed_changes: broadcast::Sender<Incarnation>,
-    /// The container and stream of each append that a subscription waits for.
-    followed_appends: broadcast::Sender<(Incarnation, StreamHash)>,
-    /// Uploads, pollers, and writers that outlived their callers.
-    tasks: TaskTracker,
-}
-
-impl Shared {
-    /// Deadline of a write that begins now.
-    fn deadline(&self) -> Deadline {
-        Deadline::after(self.options.write_timeout)
-    }
-
-    /// Reserves memory for a load, from the budget or else from the reserve. The holder must not wait for more memory,
-    /// or loads could deadlock.
-    async fn hold_load(
-        &self,
-        bytes: usize,
-        longest: Duration,
-    ) -> std::result::Result<Loan, OutOfMemory> {
-        let share = self.options.memory.share();
-        self.reserve.take_within(&share, bytes, longest).await
-    }
-
-    /// The arrival time of a change to a stream.
-    async fn arrival_ms(
-        &self,
-        stream: &StreamHash,
-        deadline: Deadline,
-    ) -> std::result::Result<u64, storage::Error> {
-        self.arrivals
-            .measure(&*self.store, deadline)
-            .await
-            .map_err(storage::Error::Store)?;
-        Ok(self.arrivals.take(Some(stream)))
-    }
-
-    /// Measures the store's time again if the clock has jumped. Call it after loading a stream: expiry is decided by
-    /// the clock, and responses of an express store do not correct it.
-    async fn measure_after_jump(
-        &self,
-        longest: Duration,
-    ) -> std::result::Result<(), storage::Error> {
-        if self.options.has_express_store && self.clock.has_jumped() {
-            let measured = Box::pin(
-                self.arrivals
-                    .measure(&*self.store, Deadline::after(longest)),
-            )
-            .await;
-            measured.map_err(storage::Error::Store)?;
-        }
-        Ok(())
-    }
-}
 
 /// What the store has under the hash of a stream.
 #[derive(Debug)]
@@ -220,7 +153,6 @@ impl Engine {
             Mode::Read => (Arc::new(ReadOnlyStore(store)), Meter::off(clock.clone())),
             Mode::Write => (store, Meter::new(clock.clone())),
         };
-        let streams = Arc::new(Registry::new(options.streams_bytes_max));
         let objects = Arc::new(ObjectCache::new(options.cache_bytes_max));
         let meter = ContainerMeter {
             meter,
@@ -240,25 +172,27 @@ impl Engine {
             tasks.clone(),
             &options,
         ));
+        let workers = Workers::new(tasks.clone());
+        let streams = Arc::new(Registry::new(options.streams_bytes_max, workers));
         let shared = Arc::new(Shared {
-            store: places.store(),
+            arrivals: Arc::new(ArrivalClock::new(clock.clone())),
+            context: Context {
+                store: places.store(),
+                is_read_only: mode == Mode::Read,
+                latency,
+                objects,
+                clock,
+                options,
+                reserve: Reserve::default(),
+                large_step: Arc::default(),
+                tasks,
+            },
             places,
             meter,
-            arrivals: Arc::new(ArrivalClock::new(clock.clone())),
-            clock,
-            options,
-            is_read_only: mode == Mode::Read,
-            latency,
-            stale_share: Arc::default(),
-            objects,
-            reserve: Reserve::default(),
             journals,
-            indexer: Arc::default(),
-            pollers: Arc::default(),
-            scheduler: Arc::new(Scheduler::new(tasks.clone())),
+            stale_share: Arc::default(),
             feed_changes: broadcast::Sender::new(FEED_CHANGES_MAX),
             followed_appends: broadcast::Sender::new(FEED_CHANGES_MAX),
-            tasks,
         });
         Self {
             store,
@@ -270,13 +204,13 @@ impl Engine {
 
     /// The object store, for requests that belong to no basin or bucket.
     #[must_use]
-    pub fn store(&self) -> &Arc<dyn Store> {
+    pub(crate) fn store(&self) -> &Arc<dyn Store> {
         &self.shared.store
     }
 
     /// The object store, for requests that belong to this basin or bucket.
     #[must_use]
-    pub fn store_of(&self, container: Incarnation) -> Arc<dyn Store> {
+    pub(crate) fn store_of(&self, container: Incarnation) -> Arc<dyn Store> {
         self.shared_of(container).store.clone()
     }
 
@@ -290,7 +224,7 @@ impl Engine {
 
     /// Counts what this process does.
     #[must_use]
-    pub fn meter(&self) -> &Meter {
+    pub(crate) fn meter(&self) -> &Meter {
         &self.shared.meter.meter
     }
 
@@ -308,8 +242,12 @@ impl Engine {
                 meter: meter.clone(),
             };
             let places = self.shared.places.through(Arc::new(counted));
-            Shared {
+            let context = Context {
                 store: places.store(),
+                ..self.shared.context.clone()
+            };
+            Shared {
+                context,
                 places,
                 meter,
                 ..(*self.shared).clone()
@@ -319,7 +257,7 @@ impl Engine {
 
     /// The clock that shows store time.
     #[must_use]
-    pub fn clock(&self) -> &Clock {
+    pub(crate) fn clock(&self) -> &Clock {
         &self.shared.clock
     }
 
@@ -338,13 +276,13 @@ impl Engine {
 
     /// Duration of conditional PUTs.
     #[must_use]
-    pub fn latency(&self) -> &PutLatency {
+    pub(crate) fn latency(&self) -> &PutLatency {
         &self.shared.latency
     }
 
     /// Settings.
     #[must_use]
-    pub fn options(&self) -> &Options {
+    pub(crate) fn options(&self) -> &Options {
         &self.shared.options
     }
 
@@ -363,17 +301,17 @@ impl Engine {
 
     /// Whether this process gets enough appends for a journal.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.shared.journals.is_busy()
     }
 
     /// Ends the journal of this process, so that others can use its streams without a release.
-    pub async fn close_journal(&self) {
+    pub(crate) async fn close_journal(&self) {
         self.shared.journals.close().await;
     }
 
     /// Completes when this process has opened another journal.
-    pub async fn journal_opened(&self) {
+    pub(crate) async fn journal_opened(&self) {
         self.shared.journals.opened().await;
     }
 
@@ -384,12 +322,17 @@ impl Engine {
 
     /// The requests for hints that the followers of this process need now.
     pub(crate) fn hint_requests(&self) -> Vec<HintRequest> {
-        HintRequest::for_all(&self.shared.pollers)
+        HintRequest::for_all(&self.streams.workers.pollers)
     }
 
     /// Yields hints about those of these streams that this process owns. Sends no request.
     pub(crate) fn watch_owned(&self, hashes: &[StreamHash]) -> BoxStream<'static, OwnerHint> {
         stream::owner_hints::watch_owned(hashes.iter().filter_map(|hash| self.recent_stream(hash)))
+    }
+
+    /// The journals that this process knows.
+    pub(crate) fn journals(&self) -> &Journals {
+        &self.shared.journals
     }
 
     /// The journals of all processes: a few requests for each.
@@ -398,8 +341,13 @@ impl Engine {
     }
 
     /// Ends a journal that is not in use, commits what it has to the manifests of its streams, and removes it later.
-    pub async fn settle_journal(&self, id: Incarnation) -> Result<Settled> {
-        stream::settle::settle_journal(self, id).await
+    pub(crate) async fn settle_journal(&self, id: Incarnation) -> Result<Settled> {
+        let settler = Settler {
+            shared: &self.shared,
+            store: &*self.store,
+            stream: &|identity| self.stream(identity),
+        };
+        settler.settle_journal(id).await
     }
 
     /// Completes when no upload, poller or writer runs in the background.

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use crate::engine::JournalOptions;
 use crate::runtime::memory::Budget;
 use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::types::config::StorageClass;
@@ -99,6 +98,51 @@ impl Options {
         match class {
             StorageClass::Standard => self.poll_standard,
             StorageClass::Express => self.poll_express,
+        }
+    }
+}
+
+/// Settings of the journal of a server.
+#[derive(Clone, Debug)]
+pub struct JournalOptions {
+    /// Shortest time between two entries while the load is high, unless the first has very many streams. An append waits
+    /// half of it on average.
+    pub interval: Duration,
+    /// Appends per second from which on the server opens a journal and attaches streams. With an interval and 300 times as many, it uses two.
+    pub appends_min: u64,
+    /// Fewest streams that those appends must go to. Without an interval, the streams must be written at the same time.
+    pub streams_min: usize,
+    /// Shortest time between the openings of two journals.
+    pub pause: Duration,
+    /// Time for which a stream that another process has changed is committed directly. Otherwise the two would take it from
+    /// each other again and again.
+    pub alone_after: Duration,
+    /// URL at which other servers can reach this one, to forward appends.
+    pub address: Option<String>,
+}
+
+impl Default for JournalOptions {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_millis(55),
+            appends_min: 10,
+            streams_min: 4,
+            pause: Duration::from_secs(5),
+            alone_after: Duration::from_secs(60),
+            address: None,
+        }
+    }
+}
+
+impl JournalOptions {
+    /// Settings for a local folder. Requests are free there, but each waits for the disk, and streams that are written at the
+    /// same time can share that.
+    pub(crate) fn for_folder() -> Self {
+        Self {
+            interval: Duration::ZERO,
+            appends_min: 20,
+            streams_min: 12,
+            ..Self::default()
         }
     }
 }

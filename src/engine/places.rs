@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::engine::context::Context;
 use crate::engine::error::StorageResult;
 use crate::engine::objects::upload::discard;
-use crate::engine::{Options, Shared};
+use crate::engine::options::Options;
 use crate::runtime::priority::Priority;
 use crate::storage::cas::commit::PutLatency;
 use crate::storage::cas::document::Versioned;
@@ -139,7 +140,7 @@ impl Places {
     }
 
     /// Removes what earlier versions of a manifest have left in the express store: see
-    /// [`Placement::remove_outdated_except`].
+    /// [`Placement::remove_outdated`].
     pub(crate) async fn remove_outdated(
         &self,
         manifest: &Manifest,
@@ -156,7 +157,7 @@ impl Places {
         }
         match self
             .placement()
-            .remove_outdated_except(&key::manifest(&manifest.hash), known, now_ms)
+            .remove_outdated(&key::manifest(&manifest.hash), known, now_ms)
             .await
         {
             // An outage of the express store must not stop the visits to other streams.
@@ -178,7 +179,13 @@ pub(super) struct CopySaver(Mutex<Option<Instant>>);
 
 impl CopySaver {
     /// Saves a copy of a committed version, if records have moved into a chunk and the last copy is old.
-    pub(super) fn save_if_due(&self, shared: &Shared, base: &Manifest, next: &Manifest) {
+    pub(super) fn save_if_due(
+        &self,
+        context: &Context,
+        places: &Places,
+        base: &Manifest,
+        next: &Manifest,
+    ) {
         let mut copied_at = self.0.lock();
         let is_recent = |at: Instant| monotonic().saturating_duration_since(at) < COPY_EVERY;
         if next.place != Place::Express
@@ -188,9 +195,9 @@ impl CopySaver {
             return;
         }
         *copied_at = Some(monotonic());
-        let placement = shared.places.placement();
+        let placement = places.placement();
         let next = next.clone();
-        shared.tasks.spawn(Priority::inherit(async move {
+        context.tasks.spawn(Priority::inherit(async move {
             if let Err(error) = placement.save_copy(&key::manifest(&next.hash), &next).await {
                 tracing::warn!(
                     error = describe(&error),
@@ -203,12 +210,12 @@ impl CopySaver {
 
 /// Removes the snapshots and producer pages that `next` no longer names. For an express stream they are left to the
 /// sweeper, because its copy in the main store may still name them.
-pub(super) fn discard_replaced(shared: &Shared, base: &Manifest, next: &Manifest) {
+pub(super) fn discard_replaced(context: &Context, base: &Manifest, next: &Manifest) {
     if base.place == Place::Express {
         return;
     }
     let kept: Vec<_> = next.side_objects().collect();
     for object in base.side_objects().filter(|object| !kept.contains(object)) {
-        discard(shared, base.key_of(&object));
+        discard(context, base.key_of(&object));
     }
 }

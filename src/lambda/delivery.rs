@@ -17,13 +17,13 @@ use futures::future::join_all;
 use lambda_runtime::{Diagnostic, LambdaEvent};
 use parking_lot::Mutex;
 
-use crate::lambda::delivery_message::{Batch, Message, Pace, Polls, Reminders};
+use crate::lambda::delivery_message::{Batch, Debouncer, Message, Polls, Reminders};
 use crate::lambda::runtime::{diagnostic, run_json};
 use crate::lambda::{EmbeddedMetrics, Error, scheduled::deadline};
 use crate::service::Service;
 use crate::service::subscriptions::{DeliveryQueue, Remaining, Topic, deliver_topic};
 use crate::storage::format::subscription::{ENTRIES, Entry};
-use crate::store::{Source, list_all, send_message};
+use crate::store::{BoxedError, list_all, send_message};
 use crate::types::time::{Clock, Deadline};
 use crate::types::{error::describe, id::Incarnation, name::ContainerName};
 
@@ -50,7 +50,7 @@ const LATE_MS_MAX: u64 = 1_999;
 const FIRST_POLL: Duration = Duration::from_secs(2);
 
 /// The messages by which this process has announced its appends.
-static ANNOUNCED: Mutex<Pace> = Mutex::new(Pace::new());
+static ANNOUNCED: Mutex<Debouncer> = Mutex::new(Debouncer::new());
 
 /// URL of the queue in Amazon SQS, if there is one.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ pub(crate) async fn run_deliveries(
         clock,
         reminders: Mutex::default(),
         polls: Mutex::default(),
-        markers: Mutex::new(Pace::new()),
+        markers: Mutex::new(Debouncer::new()),
     };
     let handler = |event| async move {
         let outcome = Box::pin(function.handle(event)).await;
@@ -130,7 +130,7 @@ struct Delivery {
     clock: Clock,
     reminders: Mutex<Reminders>,
     polls: Mutex<Polls>,
-    markers: Mutex<Pace>,
+    markers: Mutex<Debouncer>,
 }
 
 impl Delivery {
@@ -164,13 +164,13 @@ impl Delivery {
         self.service.metering().writer().write_usage_if_due();
         // AWS freezes the process after the response.
         let _ = tokio::time::timeout(end.remaining(), self.service.wait_until_idle()).await;
-        let outcome: Result<(), Source> = outcomes.into_iter().collect();
+        let outcome: Result<(), BoxedError> = outcomes.into_iter().collect();
         outcome.map_err(|error| diagnostic("DeliveryFailed", describe(&*error)))
     }
 
     /// The feed or stream to deliver for a message. Returns `None` if there is none, or if another message for it is
     /// due soon, so that the changes of a busy stream share one delivery.
-    async fn topic(&self, message: Message) -> Result<Option<Topic>, Source> {
+    async fn topic(&self, message: Message) -> Result<Option<Topic>, BoxedError> {
         let is_open = |topic: &Topic| !self.reminders.lock().is_near(topic, self.clock.local_ms());
         let feed = match message {
             Message::Marker(feed) => feed,
@@ -204,7 +204,7 @@ impl Delivery {
 
     /// Announces a change of a subscription for the request that has failed to do so. If the store still fails, delayed
     /// messages retry with exponential backoff.
-    async fn announce(&self, topic: &Topic, retries: u8) -> Result<(), Source> {
+    async fn announce(&self, topic: &Topic, retries: u8) -> Result<(), BoxedError> {
         let subscriptions = self.service.subscriptions();
         let announce = subscriptions.announce_change(&topic.container);
         let announced = tokio::time::timeout(ANNOUNCEMENT_TIMEOUT, announce).await;
@@ -215,7 +215,7 @@ impl Delivery {
         Ok(())
     }
 
-    async fn container_of(&self, id: Incarnation) -> Result<Option<ContainerName>, Source> {
+    async fn container_of(&self, id: Incarnation) -> Result<Option<ContainerName>, BoxedError> {
         if let Some(container) = self.service.feeds().container_of_feed(id).await? {
             return Ok(Some(container));
         }
@@ -251,7 +251,7 @@ impl Delivery {
         turn: Deadline,
         end: Deadline,
         poll_min: Duration,
-    ) -> Result<(), Source> {
+    ) -> Result<(), BoxedError> {
         let container = &topic.container;
         let remaining =
             deliver_topic(self.service.subscriptions(), topic, turn, Some(end)).await.unwrap_or_else(|error| {
@@ -283,7 +283,7 @@ impl Delivery {
     }
 
     /// Makes sure that a message for this feed or stream arrives, at the latest after this time.
-    async fn remind(&self, topic: &Topic, after: Duration) -> Result<(), Source> {
+    async fn remind(&self, topic: &Topic, after: Duration) -> Result<(), BoxedError> {
         let secs = u16::try_from(after.as_millis().div_ceil(1_000))
             .unwrap_or(u16::MAX)
             .clamp(1, DELAY_SECS_MAX);

@@ -1,6 +1,6 @@
 //! The messages in the queue of the delivery function, and the rules for when to send one (*pure*).
 //!
-//! Every message costs an invocation, and the function sends messages to itself. [`Pace`] debounces changes,
+//! Every message costs an invocation, and the function sends messages to itself. [`Debouncer`] debounces changes,
 //! [`Reminders`] keeps chains of messages from multiplying, and [`Polls`] backs off. Their state is per process, and
 //! losing it only causes extra messages. Record a message only after it was sent, or a delivery would wait for one that
 //! never comes.
@@ -37,8 +37,7 @@ pub(super) enum Message {
     Marker(Incarnation),
     /// Leat has asked for a delivery. `due_ms` identifies a reminder, and is 0 in other requests.
     Request { topic: Topic, due_ms: u64 },
-    /// A subscription has changed, but the announcement in the store has failed. Release 0.1.10 and earlier ones keep no
-    /// scans, and read this message as a request.
+    /// A subscription has changed, but the announcement in the store has failed.
     Announcement { topic: Topic, retries: u8 },
 }
 
@@ -177,9 +176,9 @@ impl Reminders {
 /// Lets the changes of a busy feed or stream share deliveries. A lone change is delivered at once. The next one gets a delayed
 /// message, which also stands for all changes until it is due.
 #[derive(Debug)]
-pub(super) struct Pace(Reminders);
+pub(super) struct Debouncer(Reminders);
 
-impl Pace {
+impl Debouncer {
     pub(super) const fn new() -> Self {
         Self(Reminders(Vec::new()))
     }
@@ -209,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_lone_change_is_delivered_at_once_and_busy_ones_share_a_later_delivery() {
-        let mut pace = Pace::new();
+        let mut pace = Debouncer::new();
         let topic = Topic::feed("test-basin".try_into().unwrap());
         let delays = [5_000, 5_100, 6_099, 6_100, 6_500, 8_100].map(|now_ms| {
             pace.delay_secs(&topic, now_ms)

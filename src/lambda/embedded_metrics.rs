@@ -38,7 +38,7 @@ const STORE_MICRODOLLARS_MIN: f64 = 1_000.0;
 
 /// What a function has counted since its last entry.
 #[derive(Clone, Debug)]
-pub struct EmbeddedMetrics(Arc<Counters>);
+pub(crate) struct EmbeddedMetrics(Arc<Counters>);
 
 #[derive(Debug)]
 struct Counters {
@@ -52,12 +52,9 @@ struct Counters {
     next_ms: AtomicU64,
 }
 
-// The released `EmbeddedMetrics` has this auto trait, so it must stay, although the locks of `parking_lot` lack it.
-impl std::panic::RefUnwindSafe for Counters {}
-
 impl EmbeddedMetrics {
     /// Starts to count for the function with this name. Call it once per process.
-    pub fn start(function: String) -> Result<Self, SetRecorderError<Self>> {
+    pub(crate) fn start(function: String) -> Result<Self, SetRecorderError<Self>> {
         let started = Self::new(function);
         metrics::set_global_recorder(started.clone())?;
         Ok(started)

@@ -51,12 +51,12 @@ use crate::api::{
 use crate::config::Responses;
 use crate::lambda::answer::{Answer, TooLong};
 pub(crate) use crate::lambda::delivery::{Queue, run_deliveries};
-pub use crate::lambda::embedded_metrics::EmbeddedMetrics;
+pub(crate) use crate::lambda::embedded_metrics::EmbeddedMetrics;
 use crate::lambda::empty_body::EmptyBody;
 use crate::lambda::event::{Gateway, GatewayRequest};
 use crate::lambda::runtime::{Chunks, Handled, Output, diagnostic};
 pub(crate) use crate::lambda::scheduled::run_backups;
-pub use crate::lambda::scheduled::run_sweeps;
+pub(crate) use crate::lambda::scheduled::run_sweeps;
 pub(crate) use crate::lambda::web::WebFunction;
 use crate::runtime::telemetry::traces::Traces;
 use crate::service::Service;
@@ -91,17 +91,17 @@ pub enum Error {
 #[derive(Clone, Debug)]
 pub struct Options {
     /// How responses are sent.
-    pub responses: Responses,
+    pub(crate) responses: Responses,
     /// Largest number of concurrent requests in this process. AWS does not freeze a process with more than one.
-    pub concurrency_max: u32,
+    pub(crate) concurrency_max: u32,
     /// Metrics for CloudWatch.
-    pub metrics: EmbeddedMetrics,
+    pub(crate) metrics: EmbeddedMetrics,
     /// Traces, if there is a collector for them.
-    pub traces: Option<Traces>,
+    pub(crate) traces: Option<Traces>,
 }
 
 /// Handles events until an error occurs or AWS ends the environment.
-pub async fn run(
+pub(crate) async fn run(
     app: Router,
     service: Service,
     clock: Clock,

@@ -11,13 +11,13 @@ use serde_json::Value;
 use crate::backup::Summary;
 use crate::lambda::runtime::{diagnostic, run_json};
 use crate::lambda::{EmbeddedMetrics, Error, MARGIN_PART, TIME_MAX};
-use crate::store::Source;
+use crate::store::BoxedError;
 use crate::sweeper::{Report, Sweeper};
 use crate::types::error::describe;
 use crate::types::time::{Clock, Deadline};
 
 /// Runs a sweep for each event, whatever it contains. AWS can deliver an event twice, which is harmless.
-pub async fn run_sweeps(sweeper: Sweeper) -> Result<(), Error> {
+pub(crate) async fn run_sweeps(sweeper: Sweeper) -> Result<(), Error> {
     run_scheduled(async |deadline| pass(&sweeper, deadline).await).await
 }
 
@@ -37,7 +37,7 @@ async fn pass(sweeper: &Sweeper, deadline: Deadline) -> Result<Report, Diagnosti
 
 /// Runs one step of the backup for each event. Its error is an error of the function, so that the alarm is triggered.
 pub(crate) async fn run_backups(
-    step: impl AsyncFn(Deadline) -> Result<Option<Summary>, Source>,
+    step: impl AsyncFn(Deadline) -> Result<Option<Summary>, BoxedError>,
 ) -> Result<(), Error> {
     run_scheduled(async |deadline| {
         Box::pin(step(deadline))

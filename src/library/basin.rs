@@ -5,8 +5,9 @@
 
 use futures::FutureExt;
 
+use crate::library::error::Result;
 use crate::library::{Feed, Leat, Stream, invalid, of_basin};
-use crate::service::{Result, s2::StreamRef};
+use crate::service::s2::StreamRef;
 use crate::types::config::BasinConfig;
 use crate::types::feed::{FeedConfig, FeedInfo};
 use crate::types::name::{BasinName, StreamName};

@@ -35,7 +35,7 @@ pub struct Builder {
     memory_mib: Option<usize>,
     sweep_interval: Option<Duration>,
     deliveries: DeliveryConfig,
-    // Released programs may rely on the builder being unwind safe. A panic cannot leave the clock half changed.
+    // Programs may rely on the builder being unwind safe. A panic cannot leave the clock half changed.
     test_clock: Option<Arc<AssertUnwindSafe<TestClock>>>,
 }
 

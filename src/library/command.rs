@@ -22,23 +22,24 @@ use crate::library::command_id::{
     CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
 };
 use crate::library::command_queues::{HOLD_TIME_MAX, Turn};
+use crate::library::error::Error;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::folding::{Bounds, FoldPlan, FoldState, Folding, turn_key};
 use crate::library::model::{Model, Part, Provisional, matches};
+use crate::runtime::backoff::Delays;
 use crate::runtime::priority::Priority;
-use crate::service::Error;
 use crate::types::event::{
     Appended, Condition, Declined, EventPage, EventRead, NewEvent, StoredEvent,
 };
-use crate::types::id::{random_below, random_hex};
+use crate::types::id::random_hex;
 use crate::types::limits::TOLERATED_MAX;
 use crate::types::query::{Query, QueryItem};
 use crate::types::time::Deadline;
 
 /// Time after which a command whose condition fails is not decided again. It includes the waits for other commands.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
-/// Longest pause after a first failed condition. It doubles with each further one, up to 32 times that.
-const FIRST_PAUSE_MS: u64 = 10;
+/// Upper bounds of the random pauses after failed conditions.
+const DELAYS: Delays = Delays::new(Duration::from_millis(10), Duration::from_millis(320));
 /// How stale a read may be after the command has waited for another one, which has just read or committed the stream.
 const AGE_AFTER_WAIT: Duration = Duration::from_secs(1);
 
@@ -62,7 +63,7 @@ pub(super) trait TypedEvents: Sync {
 }
 
 /// How an attempt has ended, unless it has failed.
-enum Attempt<E> {
+enum DecisionOutcome<E> {
     Appended(Appended),
     /// The decision has no events, or has failed.
     Refused(Option<E>),
@@ -129,7 +130,7 @@ impl<'a, S> Command<'a, S> {
             max_age: Duration::ZERO,
             before: last.map(|last| last.saturating_add(1)),
         };
-        let mut failures = 0;
+        let mut delays = DELAYS;
         loop {
             let parts = Priority::inherit(self.fold(bounds)).await?;
             let events = next_position(&parts);
@@ -142,7 +143,7 @@ impl<'a, S> Command<'a, S> {
             if self.deadline.has_passed() {
                 return Err(self.keeps_changing());
             }
-            pause(&mut failures).await;
+            tokio::time::sleep(delays.advance_with_jitter()).await;
         }
     }
 
@@ -156,7 +157,7 @@ impl<'a, S> Command<'a, S> {
         keys.sort();
         keys.dedup();
         let wait_deadline = Deadline::after(RETRY_TIME_MAX.saturating_sub(HOLD_TIME_MAX));
-        let mut failures = 0;
+        let mut delays = DELAYS;
         let mut needs_current_state = false;
         loop {
             let turn = self
@@ -175,10 +176,10 @@ impl<'a, S> Command<'a, S> {
             };
             needs_current_state = true;
             let conflict = match Priority::inherit(self.attempt(turn, max_age, &mut decide)).await {
-                Ok(Attempt::Appended(appended)) => return Ok(Ok(Some(appended))),
-                Ok(Attempt::Refused(error)) => return Ok(error.map_or(Ok(None), Err)),
-                Ok(Attempt::RefusedOnOldState) => continue,
-                Ok(Attempt::Misaligned) => self.keeps_changing(),
+                Ok(DecisionOutcome::Appended(appended)) => return Ok(Ok(Some(appended))),
+                Ok(DecisionOutcome::Refused(error)) => return Ok(error.map_or(Ok(None), Err)),
+                Ok(DecisionOutcome::RefusedOnOldState) => continue,
+                Ok(DecisionOutcome::Misaligned) => self.keeps_changing(),
                 Err(
                     conflict @ EventError::Declined(
                         Declined::ConditionFailed { .. } | Declined::OtherHistory,
@@ -189,7 +190,7 @@ impl<'a, S> Command<'a, S> {
             if self.deadline.has_passed() {
                 return Err(conflict);
             }
-            pause(&mut failures).await;
+            tokio::time::sleep(delays.advance_with_jitter()).await;
         }
     }
 
@@ -199,7 +200,7 @@ impl<'a, S> Command<'a, S> {
         turn: Turn<'_>,
         max_age: Duration,
         decide: &mut impl FnMut(&S) -> Decision<E>,
-    ) -> EventResult<Attempt<E>> {
+    ) -> EventResult<DecisionOutcome<E>> {
         let mut bounds = Bounds {
             max_age,
             before: None,
@@ -212,7 +213,9 @@ impl<'a, S> Command<'a, S> {
                 .await?
             {
                 drop(turn);
-                return Ok(Attempt::Appended(self.repeat(earlier, decide).await?));
+                return Ok(DecisionOutcome::Appended(
+                    self.repeat(earlier, decide).await?,
+                ));
             }
             // The search has just loaded the stream, so the next reads need not ask the store again.
             bounds.max_age = AGE_AFTER_WAIT;
@@ -227,7 +230,9 @@ impl<'a, S> Command<'a, S> {
                 .await?
         {
             drop(turn);
-            return Ok(Attempt::Appended(self.repeat(earlier, decide).await?));
+            return Ok(DecisionOutcome::Appended(
+                self.repeat(earlier, decide).await?,
+            ));
         }
         let mut parts = parts?;
         // The parts were read at different moments. Usually the append condition catches any change in between. They
@@ -236,7 +241,7 @@ impl<'a, S> Command<'a, S> {
         let approval = loop {
             if should_align {
                 let Some(aligned) = self.align(parts).await? else {
-                    return Ok(Attempt::Misaligned);
+                    return Ok(DecisionOutcome::Misaligned);
                 };
                 parts = aligned;
             }
@@ -250,17 +255,17 @@ impl<'a, S> Command<'a, S> {
                 Err(error) => Ok(Some(error)),
             };
             if !max_age.is_zero() {
-                return Ok(Attempt::RefusedOnOldState);
+                return Ok(DecisionOutcome::RefusedOnOldState);
             }
             if should_align || are_in_step(&parts) {
-                return Ok(Attempt::Refused(refusal?));
+                return Ok(DecisionOutcome::Refused(refusal?));
             }
             should_align = true;
         };
         let appended = self.append(approval, &parts, turn).await;
         // The turn has ended, so the next command does not wait for the queue.
         self.stream.announce_appends().await;
-        Ok(Attempt::Appended(appended?))
+        Ok(DecisionOutcome::Appended(appended?))
     }
 
     async fn fold(&self, bounds: Bounds) -> EventResult<Vec<FoldState>> {
@@ -473,13 +478,6 @@ impl<'a, S> Command<'a, S> {
     fn keeps_changing(&self) -> EventError {
         Error::TransactionConflict(self.stream.target.name.to_string()).into()
     }
-}
-
-/// Waits for a random time, which grows with the number of failures.
-async fn pause(failures: &mut u32) {
-    let pause_ms = random_below(FIRST_PAUSE_MS << (*failures).min(5));
-    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-    *failures += 1;
 }
 
 /// Whether the search of a page has included all events in a state.

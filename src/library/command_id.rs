@@ -19,9 +19,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::library::error::{Error, Result};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{CommandInput, Stream};
-use crate::service::{Error, Result};
 use crate::types::due::{DueComparison, DueTime};
 use crate::types::event::{Appended, EventPage, EventRead, NewEvent, StoredEvent};
 use crate::types::limits::BATCH_RECORDS_MAX;
@@ -128,7 +128,7 @@ impl CommandId {
             .with_metadata(MARK, self.tag.clone())
     }
 
-    /// The first append with the tag. A later one can have it too, if an earlier release has copied the tags of an event.
+    /// The first append with the tag. A later one can have it too, in data of 0.1.4, where a decision has copied the tags of an event.
     /// `items` are those of all queries of the current call. `fetched` is the first page of a read of [`Self::item`], if the
     /// caller has read that page.
     pub(super) async fn find(
@@ -303,8 +303,8 @@ fn entities_in<'a>(
 fn has_same_type_and_tags(decided: &NewEvent, stored: &StoredEvent) -> bool {
     let tags = BTreeSet::from_iter(&decided.tags);
     let mut stored_tags = BTreeSet::from_iter(&stored.tags);
-    // Leat 0.1.4 put the command's own tag first, and also stored the tags of other commands that a decision had
-    // copied. Ignore those.
+    // Events that 0.1.4 has stored have the command's own tag first, and also the tags of other commands that a decision
+    // had copied. Ignore those.
     if stored.tags.first() == decided.tags.last() {
         stored_tags.retain(|tag| tags.contains(tag) || !tag.starts_with(PREFIX));
     }

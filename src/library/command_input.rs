@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use ring::{digest, hmac};
 use serde_json::Value;
 
-use crate::service::{Error, Result};
+use crate::library::error::{Error, Result};
 
 /// RFC 8785 rounds larger integers, so two of them could have one hash.
 const EXACT_INTEGER_MAX: u128 = (1 << 53) - 1;

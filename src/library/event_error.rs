@@ -1,10 +1,11 @@
 //! The error of calls with typed events, which models and commands also use inside the library.
 //!
-//! The released [`Error`] cannot get further variants, so it reports many causes as [`Error::Invalid`]. [`EventError`]
-//! tells them apart, and the released calls convert it when they return.
+//! [`Error`] has the failures of the store. [`EventError`] adds those of events and models, which the untyped calls report as
+//! [`Error::Invalid`].
 
-use crate::service::{Error, ServiceError};
-use crate::types::event::{Declined, why_gone};
+use crate::library::error::Error;
+use crate::service::ServiceError;
+use crate::types::event::{Declined, cure_for_gone, why_gone};
 
 pub(super) type EventResult<T> = Result<T, EventError>;
 
@@ -196,8 +197,8 @@ impl EventError {
         match self {
             Self::Store(error) => error,
             Self::Declined(Declined::OtherHistory) => ServiceError::OtherHistory.into(),
-            Self::Declined(declined) => Error::invalid(declined.to_string()),
-            error => Error::invalid(error.to_string()),
+            Self::Declined(declined) => Error::Invalid(declined.to_string()),
+            error => Error::Invalid(error.to_string()),
         }
     }
 }
@@ -211,10 +212,11 @@ fn in_model(model: Option<&str>) -> String {
 fn describe_declined(declined: &Declined) -> String {
     match declined {
         Declined::EventsGone { oldest } => format!(
-            "the events before position {oldest} {}, and any of them may have matched: to go on without them, use `reading_from_oldest`; \
+            "the events before position {oldest} {}, and any of them may have matched: {}to go on without them, use `reading_from_oldest`; \
              a read or condition that continues from a position needs at least position {last_gone}, and a read with `from_time` needs \
              `after({last_gone})`",
             why_gone(*oldest),
+            cure_for_gone(*oldest),
             last_gone = oldest.saturating_sub(1)
         ),
         Declined::IdInUse { .. } | Declined::IdInUseInBatch { .. } => format!(

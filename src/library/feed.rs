@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use crate::library::backend::PageReader;
+use crate::library::error::{Error, Result};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::{ReadStream, event_error::EventError};
 use crate::library::{Records, Stream, of_basin};
-use crate::service::{Error, Result};
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{EventRead, IndexStatus};
 use crate::types::feed::{EventKind, FeedEvent, FeedFilter, FeedInfo, OWN_HEADERS};

@@ -20,11 +20,11 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use serde::Serialize;
 
 use crate::config::library::executable_version;
+use crate::library::error::Error;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::{Beginning, Part};
 use crate::library::warnings::WarnedSubjects;
 use crate::library::{Stream, invalid};
-use crate::service::Error;
 use crate::storage::key::long_hash;
 use crate::types::error::describe;
 use crate::types::event::{EventPage, EventRead, History};
@@ -166,7 +166,7 @@ impl FoldPlan {
 }
 
 /// How an attempt has ended, unless it has failed.
-enum Attempt {
+enum FoldOutcome {
     Finished(Pass),
     Restart(Start),
 }
@@ -245,8 +245,8 @@ impl<'a> Folding<'a> {
     pub(super) async fn run(&self, mut plan: FoldPlan, bounds: Bounds) -> EventResult<FoldState> {
         for _ in 0..STRICT_ATTEMPTS {
             plan = match self.attempt(plan, bounds, OnChange::Restart).await? {
-                Attempt::Finished(pass) => return Ok(self.keep(pass.folded, bounds).await),
-                Attempt::Restart(next) => next.into(),
+                FoldOutcome::Finished(pass) => return Ok(self.keep(pass.folded, bounds).await),
+                FoldOutcome::Restart(next) => next.into(),
             };
         }
         self.run_across_editions(bounds).await
@@ -261,7 +261,7 @@ impl<'a> Folding<'a> {
         while attempts < 2 || !self.deadline.has_passed() {
             attempts += 1;
             let attempt = self.attempt(Start::FirstEvent.into(), bounds, OnChange::GoOn);
-            let Attempt::Finished(pass) = attempt.await? else {
+            let FoldOutcome::Finished(pass) = attempt.await? else {
                 continue;
             };
             if !pass.folded.has_several_editions {
@@ -281,7 +281,7 @@ impl<'a> Folding<'a> {
         mut plan: FoldPlan,
         bounds: Bounds,
         on_change: OnChange,
-    ) -> EventResult<Attempt> {
+    ) -> EventResult<FoldOutcome> {
         let mut read = self.first_read(&plan);
         let mut fetched = plan.first_page.take();
         let mut folded = match plan.start {
@@ -299,18 +299,18 @@ impl<'a> Folding<'a> {
             };
             let Some(mut page) = page else {
                 self.cache().remove(&self.key);
-                return Ok(Attempt::Restart(Start::Saved));
+                return Ok(FoldOutcome::Restart(Start::Saved));
             };
             let has_changed = |folded: &FoldState| folded.edition != page.edition;
             if folded.as_ref().is_some_and(has_changed) {
                 self.cache().remove(&self.key);
                 if on_change == OnChange::Restart {
-                    return Ok(Attempt::Restart(Start::Saved));
+                    return Ok(FoldOutcome::Restart(Start::Saved));
                 }
             }
             if let Some(before) = bounds.before {
                 if (page.state.as_ref()).is_some_and(|state| state.position >= before) {
-                    return Ok(Attempt::Restart(Start::FirstEvent));
+                    return Ok(FoldOutcome::Restart(Start::FirstEvent));
                 }
                 cut_before(&mut page, before);
             }
@@ -318,10 +318,10 @@ impl<'a> Folding<'a> {
             erased.extend(erased_events.map(|event| event.position));
             let has_more = page.has_more;
             let Some(mut next) = self.apply(folded, page)? else {
-                return Ok(Attempt::Restart(Start::FirstEvent));
+                return Ok(FoldOutcome::Restart(Start::FirstEvent));
             };
             if !has_more {
-                return Ok(Attempt::Finished(Pass {
+                return Ok(FoldOutcome::Finished(Pass {
                     folded: next,
                     erased,
                 }));
@@ -386,7 +386,7 @@ impl<'a> Folding<'a> {
     /// The state after a page; `None` if the model cannot use the state before it.
     fn apply(&self, before: Option<FoldState>, page: EventPage) -> EventResult<Option<FoldState>> {
         if page.is_incomplete_feed && self.part.beginning == Beginning::Start {
-            return Err(Error::invalid(INCOMPLETE_FEED.to_owned()).into());
+            return Err(Error::Invalid(INCOMPLETE_FEED.to_owned()).into());
         }
         if page.oldest > 0 && self.part.beginning == Beginning::Start {
             return Err(EventError::Trimmed {

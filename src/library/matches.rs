@@ -8,9 +8,9 @@ use std::vec;
 
 use crate::library::backend::{Backend, PageReader};
 use crate::library::command_id::{unmark, warn_of_copied_tags};
+use crate::library::error::{Error, Result};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{ReadStream, Stream, closed};
-use crate::service::{Error, Result};
 use crate::types::event::{Condition, Direction, EventPage, EventRead, History, StoredEvent};
 use crate::types::{limits::BATCH_RECORDS_MAX, query::Query};
 

@@ -17,6 +17,7 @@ mod command_id;
 mod command_input;
 mod command_queues;
 mod copies;
+mod error;
 mod event_error;
 mod feed;
 mod folding;
@@ -43,6 +44,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 pub use basin::Basin;
 pub use builder::{Builder, OpenError};
 pub use command_input::CommandInput;
+pub use error::{DenialReason, Error, Result};
 pub use feed::{Event, Events, Feed, FeedError};
 pub use matches::Matches;
 pub use model::Model;
@@ -58,8 +60,9 @@ use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
 use crate::lambda::Queue;
 use crate::runtime::priority::Priority;
-use crate::service::subscriptions::{hand_over_deliveries, run_deliveries, take_over_deliveries};
-use crate::service::{DurableError, Error, Options, Result, Service};
+use crate::service::subscriptions::hand_over_deliveries;
+
+use crate::service::{DurableError, Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::{BoundedStore, Retrying, Store};
 use crate::sweeper::{self, Sweeper};
@@ -200,11 +203,9 @@ impl Leat {
                 tasks.spawn(async move { sweeper.run(interval).await });
             }
             let stop = stop_deliveries.subscribe();
-            let deliverer = service.clone();
-            let deliveries = async move { run_deliveries(deliverer.subscriptions(), stop).await };
+            let deliveries = service.subscriptions().clone().run_deliveries(stop);
             tokio::spawn(Priority::Background.scope(deliveries));
-            let successor = service.clone();
-            let takeovers = async move { take_over_deliveries(successor.subscriptions()).await };
+            let takeovers = service.subscriptions().clone().take_over_deliveries();
             tasks.spawn(Priority::Background.scope(takeovers));
         }
         if matches!(process, Process::Server { .. } | Process::WebFunction) {
@@ -251,7 +252,7 @@ impl Leat {
     /// From now on, a program that is no Lambda function delivers subscriptions, signed with a key derived from this token.
     pub fn router(&self, root_token: &str) -> Result<Router> {
         let token =
-            RootToken::new(root_token).map_err(|error| Error::invalid(error.to_string()))?;
+            RootToken::new(root_token).map_err(|error| Error::Invalid(error.to_string()))?;
         if self.delivers_locally() {
             let why = "`deliver_locally` signs without a token: use `local_router`, or name the local receiver in `allow_receivers` instead";
             return Err(Error::Invalid(why.to_owned()));
@@ -469,13 +470,13 @@ fn closed() -> Error {
 }
 
 fn invalid(Invalid(why): Invalid) -> Error {
-    Error::invalid(why)
+    Error::Invalid(why)
 }
 
 /// Converts the error of an operation that serves both basins and buckets into the error type for basins.
 fn of_basin(error: DurableError) -> Error {
     match error {
         DurableError::Other(error) => error.into(),
-        error => Error::invalid(error.to_string()),
+        error => Error::Invalid(error.to_string()),
     }
 }

@@ -13,13 +13,13 @@ use crate::library::backend::{Backend, PageReader};
 use crate::library::command::Command;
 use crate::library::command_id::{CommandId, query_without_copied_tags, without_copied_tags};
 use crate::library::copies::drop_feed_metadata;
+use crate::library::error::{Error, Result};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Model;
 use crate::library::{CommandInput, Leat, LocalState, ReadStream, closed, invalid};
 use crate::runtime::priority::Priority;
 use crate::service::s2::{ReadEvent, ReadSession, StreamRef};
-use crate::service::{Error, Result};
 use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
 use crate::types::erasure::{Erase, Erased};
@@ -522,7 +522,7 @@ impl Stream {
     }
 }
 
-/// The released error has no room for this advice, and would suggest that there is nothing to erase.
+/// A plain `StreamNotFound` has no room for this advice, and would suggest that there is nothing to erase.
 fn warn_of_copies_of_missing_stream(error: &Error) {
     if let Error::StreamNotFound(stream) = error
         && stream != FEED_NAME

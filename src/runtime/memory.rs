@@ -38,10 +38,6 @@ struct Consumer {
     held: Mutex<usize>,
 }
 
-// Part of the public API. The locks of `parking_lot` do not have this trait.
-impl std::panic::RefUnwindSafe for Pool {}
-impl std::panic::RefUnwindSafe for Consumer {}
-
 /// Memory that counts against the budget until this is dropped.
 #[derive(Debug)]
 #[must_use = "the memory is released when this is dropped"]
@@ -181,25 +177,25 @@ impl Share {
 
 impl Held {
     /// Adds more memory of the same consumer.
-    pub fn add(&mut self, mut more: Self) {
+    pub(crate) fn add(&mut self, mut more: Self) {
         self.bytes += std::mem::take(&mut more.bytes);
     }
 
     /// Number of bytes that are held.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Ties the held memory to `data`. The memory is released when the last copy of the data is dropped.
     #[must_use]
-    pub fn keep(mut self, data: Bytes) -> Bytes {
+    pub(crate) fn keep(mut self, data: Bytes) -> Bytes {
         self.shrink(data.len());
         Bytes::from_owner(HeldBytes { data, _held: self })
     }
 
     /// Releases all but `bytes` of the held memory.
-    pub fn shrink(&mut self, bytes: usize) {
+    pub(crate) fn shrink(&mut self, bytes: usize) {
         if let Some(unused) = self.bytes.checked_sub(bytes) {
             self.release(unused);
         }
@@ -235,7 +231,7 @@ impl Held {
 
 /// Holds the data of a response, if it needs memory: see [`Held::keep`].
 #[must_use]
-pub fn keep_until_sent(held: Option<Held>, data: impl Into<Bytes>) -> Bytes {
+pub(crate) fn keep_until_sent(held: Option<Held>, data: impl Into<Bytes>) -> Bytes {
     match held {
         Some(held) => held.keep(data.into()),
         None => data.into(),
@@ -261,7 +257,7 @@ impl AsRef<[u8]> for HeldBytes {
 
 /// Memory that this process may use, in bytes: that of its container or service, or of the machine.
 #[must_use]
-pub fn of_machine() -> Option<usize> {
+pub(crate) fn of_machine() -> Option<usize> {
     let limit = cgroup::memory_limit();
     let machine = std::fs::read_to_string("/proc/meminfo").ok();
     let machine =

@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_millis(200);
 
 /// Counts what a command has done. Clones share the line, which is removed with the last of them. The default shows nothing.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Progress(Option<Arc<(ProgressBar, AtomicU64)>>);
+pub struct Progress(Option<Arc<(ProgressBar, AtomicU64)>>);
 
 impl Progress {
     /// Shows a line such as `Verifying: 1,200 streams, 3.5 MiB (4s)`.

@@ -21,6 +21,7 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 
 use crate::api::Window;
+use crate::runtime::backoff::Delays;
 use crate::runtime::memory::{Budget, Share};
 use crate::runtime::telemetry::{CONNECTIONS_FULL, repeats::RecentWarnings};
 use crate::serve::activity::{Activity, Connections};
@@ -51,8 +52,8 @@ const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 const H2_PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Interval at which the memory budget is checked.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// First and longest pause after a failed accept. The pause doubles with each failure.
-const ACCEPT_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Delays after consecutive failures to accept a connection.
+const ACCEPT_DELAYS: Delays = Delays::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Who connects to a server.
 #[derive(Clone, Copy, Debug)]
@@ -175,14 +176,14 @@ impl Server {
 
     /// Accepts connections forever, with pauses while the operating system refuses them.
     pub(crate) async fn accept(&self, listener: &TcpListener) {
-        let mut pause = ACCEPT_PAUSES.0;
+        let mut delays = ACCEPT_DELAYS;
         loop {
             let Ok(permit) = self.wait_for_permit().await else {
                 return;
             };
             match listener.accept().await {
                 Ok((stream, client)) => {
-                    pause = ACCEPT_PAUSES.0;
+                    delays = ACCEPT_DELAYS;
                     let open = self.connections.add();
                     let connection = self.connection.clone();
                     tokio::spawn(async move {
@@ -195,8 +196,7 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(ACCEPT_PAUSES.1);
+                    tokio::time::sleep(delays.advance()).await;
                 }
             }
         }

@@ -17,11 +17,11 @@ const CONNECTIONS_MIN: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Largest number of open connections. Others wait in the backlog of the operating system.
-    pub connections_max: usize,
+    pub(crate) connections_max: usize,
     /// Longest time for a request head, from its first byte.
-    pub head_timeout: Duration,
+    pub(crate) head_timeout: Duration,
     /// Memory budget, of which each connection has a share.
-    pub memory: Budget,
+    pub(crate) memory: Budget,
 }
 
 /// Raises the limit of open files as far as this process may, and returns it.
@@ -36,7 +36,7 @@ pub(crate) fn raise_file_limit() -> u64 {
 impl Limits {
     /// Returns the limits of this process, after it has raised its limit of open files as far as it may.
     #[must_use]
-    pub fn of_process() -> Self {
+    pub(crate) fn of_process() -> Self {
         let files_max = raise_file_limit();
         let connections_max = connections_max(files_max);
         if connections_max < CONNECTIONS_MAX {

@@ -27,7 +27,8 @@ pub(crate) use crate::serve::connection::Peers;
 use crate::serve::connection::Server;
 pub use crate::serve::limits::Limits;
 pub(crate) use crate::serve::limits::raise_file_limit;
-pub use crate::serve::tls::{Certificate, install_crypto};
+pub(crate) use crate::serve::tls::Certificate;
+pub use crate::serve::tls::install_crypto;
 use crate::types::{access::Mode, error::ErrorWithCause};
 
 /// Time that a server has to answer a health check.
@@ -37,7 +38,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKLOG: i32 = 4_096;
 
 /// Listens on an address of the form `host:port`.
-pub async fn listen(address: &str) -> Result<TcpListener, ErrorWithCause> {
+pub(crate) async fn listen(address: &str) -> Result<TcpListener, ErrorWithCause> {
     let with_backlog = |listener| {
         socket2::SockRef::from(&listener)
             .listen(BACKLOG)
@@ -56,7 +57,7 @@ pub async fn listen(address: &str) -> Result<TcpListener, ErrorWithCause> {
 /// The address at which other machines may reach a server. For a wildcard address, that is the address of the interface
 /// with the default route.
 #[must_use]
-pub fn reachable_address(listening: SocketAddr) -> Option<SocketAddr> {
+pub(crate) fn reachable_address(listening: SocketAddr) -> Option<SocketAddr> {
     if !listening.ip().is_unspecified() {
         return Some(listening);
     }
@@ -75,7 +76,7 @@ pub fn reachable_address(listening: SocketAddr) -> Option<SocketAddr> {
 }
 
 /// Asks a server on this machine whether it accepts requests.
-pub async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
+pub(crate) async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
     let address = address
         .replace("0.0.0.0:", "127.0.0.1:")
         .replace("[::]:", "[::1]:");
@@ -110,7 +111,7 @@ pub async fn check_health(address: &str) -> Result<(), ErrorWithCause> {
 }
 
 /// Returns a channel that receives a message for each SIGTERM and Ctrl-C.
-pub fn signals() -> Result<mpsc::Receiver<()>, ErrorWithCause> {
+pub(crate) fn signals() -> Result<mpsc::Receiver<()>, ErrorWithCause> {
     let failed =
         |error| ErrorWithCause::new("cannot install the handlers of SIGTERM and Ctrl-C", error);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -132,18 +133,18 @@ pub fn signals() -> Result<mpsc::Receiver<()>, ErrorWithCause> {
 
 /// When and how a server shuts down.
 #[derive(Debug)]
-pub struct Shutdown {
+pub(crate) struct Shutdown {
     /// The first message starts the shutdown. The second one ends the server without waiting for requests.
-    pub signals: mpsc::Receiver<()>,
+    pub(crate) signals: mpsc::Receiver<()>,
     /// Set to true when the shutdown starts. From then on, the router rejects new requests.
-    pub draining: watch::Sender<bool>,
+    pub(crate) draining: watch::Sender<bool>,
     /// Time that running requests have to finish.
-    pub drain_timeout: Duration,
+    pub(crate) drain_timeout: Duration,
 }
 
 /// How a server ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub(crate) enum Ended {
     /// All requests were answered.
     Drained,
     /// The time limit was reached with this number of open connections.
@@ -155,7 +156,7 @@ pub enum Ended {
 /// Serves requests until a signal arrives, then shuts down.
 ///
 /// The order matters: new requests are rejected before the listener closes, so that load balancers send them elsewhere.
-pub async fn run(
+pub(crate) async fn run(
     listener: TcpListener,
     app: Router,
     tls: Option<TlsAcceptor>,
@@ -201,20 +202,8 @@ pub(crate) async fn run_for(
 }
 
 /// Returns the text that a server prints when it is ready: address, store, access, a first request and the console. `token` is
-/// how a shell gets the root token.
-#[must_use]
-pub fn banner(url: &str, store: &str, auth: &Auth, token: &str) -> String {
-    banner_in_mode(Mode::Write, url, store, auth, token)
-}
-
-/// Like [`banner`]. A read-only server says that it is one, and suggests a read.
-pub(crate) fn banner_in_mode(
-    mode: Mode,
-    url: &str,
-    store: &str,
-    auth: &Auth,
-    token: &str,
-) -> String {
+/// how a shell gets the root token. A read-only server says that it is one, and suggests a read.
+pub(crate) fn banner(mode: Mode, url: &str, store: &str, auth: &Auth, token: &str) -> String {
     let (limit, body) = match mode {
         Mode::Read => (", read-only", ""),
         Mode::Write => (
@@ -526,7 +515,13 @@ mod tests {
 
     #[test]
     fn only_the_banner_of_a_debug_build_names_the_fast_build() {
-        let text = banner("http://127.0.0.1:4437", "memory:", &Auth::Open, "");
+        let text = banner(
+            Mode::Write,
+            "http://127.0.0.1:4437",
+            "memory:",
+            &Auth::Open,
+            "",
+        );
         let last = text.lines().last().expect("several lines");
         let has_hint = last.starts_with("build:  debug") && last.contains("cargo run --release");
         assert_eq!(has_hint, cfg!(debug_assertions), "{text}");
@@ -534,7 +529,13 @@ mod tests {
 
     #[test]
     fn the_banner_names_the_console() {
-        let text = banner("http://0.0.0.0:4437", "memory:", &Auth::Open, "");
+        let text = banner(
+            Mode::Write,
+            "http://0.0.0.0:4437",
+            "memory:",
+            &Auth::Open,
+            "",
+        );
         assert!(
             text.contains("http://127.0.0.1:4437 in a browser, for the console"),
             "{text}"
@@ -543,7 +544,13 @@ mod tests {
 
     #[test]
     fn the_banner_suggests_a_request_that_works() {
-        let text = banner("https://0.0.0.0:4437", "memory:", &Auth::Open, "");
+        let text = banner(
+            Mode::Write,
+            "https://0.0.0.0:4437",
+            "memory:",
+            &Auth::Open,
+            "",
+        );
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[0].ends_with(" https://0.0.0.0:4437"), "{text}");
         assert_eq!(
@@ -559,6 +566,7 @@ mod tests {
         );
         let token = RootToken::new("0123456789abcdef").expect("valid");
         let text = banner(
+            Mode::Write,
             "http://[::]:80",
             "memory:",
             &Auth::Token(token),

@@ -18,8 +18,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::runtime::crypto::{install_tls_provider, tls_provider};
 use crate::runtime::telemetry::{CERTIFICATE_EXPIRY, CERTIFICATE_START};
+use crate::runtime::text_input::read_text;
 use crate::types::error::{ErrorWithCause, describe};
-use crate::types::text::without_bom;
 use crate::types::time::{Clock, rfc3339};
 
 /// How often the files are checked for changes.
@@ -32,7 +32,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A certificate chain and its private key, which can be replaced while the server runs.
 #[derive(Debug)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     files: [PathBuf; 2],
     /// Content of the files when they were last loaded or refused.
     content: [Vec<u8>; 2],
@@ -56,7 +56,7 @@ impl ResolvesServerCert for CurrentKey {
 
 impl Certificate {
     /// Loads a certificate chain and its private key, both in PEM. From now on, SIGHUP does not end the process.
-    pub fn load(cert: PathBuf, key: PathBuf, clock: Clock) -> Result<Self, ErrorWithCause> {
+    pub(crate) fn load(cert: PathBuf, key: PathBuf, clock: Clock) -> Result<Self, ErrorWithCause> {
         let hangup = signal(SignalKind::hangup())
             .map_err(|error| ErrorWithCause::new("cannot install the handler of SIGHUP", error))?;
         let content = [read(&cert)?, read(&key)?];
@@ -78,7 +78,7 @@ impl Certificate {
     }
 
     /// Creates the acceptor of TLS connections. It always uses the current certificate.
-    pub fn acceptor(&self) -> Result<TlsAcceptor, ErrorWithCause> {
+    pub(crate) fn acceptor(&self) -> Result<TlsAcceptor, ErrorWithCause> {
         let config = ServerConfig::builder_with_provider(Arc::new(tls_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| ErrorWithCause::new("cannot use TLS", error))?;
@@ -90,7 +90,7 @@ impl Certificate {
     }
 
     /// Loads the files again when they change and on SIGHUP, and warns before the certificate expires. Never completes.
-    pub async fn maintain(mut self) {
+    pub(crate) async fn maintain(mut self) {
         loop {
             // `Ok` means SIGHUP, and `Err` that the interval has passed.
             if tokio::time::timeout(CHECK_INTERVAL, self.hangup.recv())
@@ -160,9 +160,9 @@ impl Certificate {
 
 fn read(path: &Path) -> Result<Vec<u8>, ErrorWithCause> {
     let content = std::fs::read(path).map_err(|error| unusable(path, error.into()))?;
-    without_bom(&content)
-        .map(<[u8]>::to_vec)
-        .map_err(|error| unusable(path, error.into()))
+    read_text(content.as_slice(), u64::MAX)
+        .map(String::into_bytes)
+        .map_err(|error| unusable(path, format!("it must be in PEM; {error}").into()))
 }
 
 fn unusable(path: &Path, error: BoxError) -> ErrorWithCause {

@@ -85,8 +85,9 @@ impl Weighter<TokenId, CacheEntry> for ByBytes {
     }
 }
 
+/// Issues, finds and revokes access tokens.
 #[derive(Debug)]
-pub(crate) struct AccessTokens {
+pub struct AccessTokens {
     context: Arc<Context>,
     cache: Cache<TokenId, CacheEntry, ByBytes>,
     next_number: AtomicU64,
@@ -149,7 +150,7 @@ impl AccessTokens {
     }
 
     /// Stores a new token. Its id may be that of an expired one.
-    pub(crate) async fn issue_access_token(&self, new: &StoredToken) -> Result<()> {
+    pub async fn issue_access_token(&self, new: &StoredToken) -> Result<()> {
         let exists = Error::AlreadyExists {
             kind: "access token",
             name: new.token.id.to_string(),
@@ -263,7 +264,7 @@ impl AccessTokens {
 
     /// Lists tokens by id, and removes those that expired long ago. With `within`, it lists only the tokens that are
     /// limited to the events of that query or fewer, by their setting `only_events` or `read_events`.
-    pub(crate) async fn list_access_tokens(
+    pub async fn list_access_tokens(
         &self,
         request: ListRequest<TokenIdPart>,
         within: Option<&Query>,
@@ -467,7 +468,7 @@ impl AccessTokens {
 }
 
 /// Marks an expired token as claimed by a removal. The time of the claim, in milliseconds, takes the place of the expiry in
-/// nanoseconds. So every release reads a claim as a token that expired in 1970.
+/// nanoseconds. So a claim reads as a token that expired in 1970.
 fn claim(mut expired: StoredToken, now_ms: u64) -> StoredToken {
     expired.token.expires_at_ns = Some(now_ms);
     expired
@@ -499,7 +500,7 @@ mod tests {
     use super::*;
     use crate::service::{Options, Service};
     use crate::store::{Fault, Retrying, SimulatedBucket, StoreRequest};
-    use crate::types::access::{AccessToken, IssuedToken};
+    use crate::types::access::AccessToken;
     use crate::types::time::Clock;
 
     #[tokio::test(start_paused = true)]
@@ -515,21 +516,19 @@ mod tests {
             stored.unwrap().public_key
         };
         let text = new_token(&id);
-        let new = IssuedToken {
-            token: AccessToken {
-                id: id.clone(),
-                expires_at_ns: None,
-                auto_prefix_streams: false,
-                scope: Default::default(),
-            },
-            public_key: key_of(&text),
+        let token = AccessToken {
+            id: id.clone(),
+            expires_at_ns: None,
+            auto_prefix_streams: false,
+            scope: Default::default(),
         };
+        let new = StoredToken::new(token, key_of(&text));
         let first_put = StoreRequest {
             kind: "PUT tokens".to_owned(),
             number: 1,
         };
         bucket.start_recording(Some((first_put, Fault::Held)));
-        let issued = tokens.issue_with_retries(new.into(), text).await.unwrap();
+        let issued = tokens.issue_with_retries(new, text).await.unwrap();
         assert_eq!(stored_key().await, key_of(&issued));
 
         assert!(tokens.revoke_access_token(&id).await.unwrap());

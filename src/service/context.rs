@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tokio_util::task::TaskTracker;
 
 use crate::engine::Engine;
+use crate::runtime::backoff::Backoff;
 use crate::service::error::{Error, Result};
-use crate::storage::cas::backoff::Backoff;
 use crate::storage::key::NEVER_DUE;
 use crate::store::Store;
 use crate::types::config::StorageClass;

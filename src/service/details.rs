@@ -76,8 +76,9 @@ fn describe_durable(manifest: &Manifest, durable: &DurableState) -> DurableDetai
     }
 }
 
+/// Describes streams of both kinds.
 #[derive(Clone, Copy)]
-pub(crate) struct Details<'a> {
+pub struct Details<'a> {
     pub(super) context: &'a Context,
     pub(super) feeds: &'a Feeds,
     pub(super) streams: &'a Streams,
@@ -85,7 +86,8 @@ pub(crate) struct Details<'a> {
 }
 
 impl Details<'_> {
-    pub(crate) async fn describe_stream(
+    /// Describes a stream of a basin. For a feed that cannot collect, that means its stored events.
+    pub async fn describe_stream(
         self,
         basin: &BasinName,
         name: &StreamName,

@@ -4,7 +4,7 @@
 //! and tokens. It knows nothing of HTTP, and all its state is a cache, so any process can serve any request.
 //!
 //! [`Service`] only holds the parts together. A caller takes a part and calls it, as in `service.records().append(…)`.
-//! The parts return the private [`ServiceError`] or [`DurableError`]. A part uses only the modules in lower rows:
+//! The parts return [`ServiceError`] or [`DurableError`]. A part uses only the modules in lower rows:
 //!
 //! | module | content |
 //! |---|---|
@@ -22,7 +22,7 @@ mod context;
 mod details;
 pub mod durable;
 mod error;
-pub(crate) mod events;
+pub mod events;
 pub(crate) mod feed;
 mod lifecycle;
 mod read_back;
@@ -42,17 +42,14 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use crate::engine::HintRequest;
 pub(crate) use crate::storage::header_fields::feed_role::is_parked;
-#[cfg(test)]
-pub(crate) use error::Cause;
-pub use error::Source;
-pub(crate) use error::durable::{Error as DurableError, Result as DurableResult};
-pub use error::public::{Error, Result};
-pub(crate) use error::{Denial, Error as ServiceError, Result as ServiceResult, stream_error};
+pub use error::durable::{Error as DurableError, Result as DurableResult};
+pub(crate) use error::stream_error;
+pub use error::{Cause, Denial, Error as ServiceError, Result as ServiceResult, Source};
 pub use events::erasure::Erasures;
 pub(crate) use feed::{Notice, Selection, View, WaitKind};
 pub(crate) use lifecycle::{EntryState, live_version};
 pub(crate) use read_back::ReadBack;
-pub(crate) use restore::Restoration;
+pub(crate) use restore::{Restoration, RestoredContent};
 pub(crate) use transfer::{EmptyStream, RecordSearch, append_messages, read_version};
 
 use crate::engine::{self, Engine, Stream};
@@ -67,7 +64,7 @@ use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
 use crate::service::readiness::Readiness;
 use crate::service::restore::Restore;
-use crate::service::s2::{BasinDeletion, Basins, CreationRate, Records, Streams};
+use crate::service::s2::{BasinDeletion, Basins, CreationRate, StreamRecords, Streams};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::transfer::Transfer;
 use crate::service::usage::{Prices, Usage};
@@ -115,12 +112,12 @@ impl Default for Options {
 
 /// Who writes a stream, as far as this process knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Writers {
+pub(crate) struct Writers {
     /// URL of the server that has the stream in its journal, if it is another server.
-    pub owner: Option<String>,
+    pub(crate) owner: Option<String>,
     /// Whether other servers write the stream, too: one has changed it in the last minute, or this server is busy, so that
     /// others probably get the same requests.
-    pub are_several: bool,
+    pub(crate) are_several: bool,
 }
 
 /// A handle on all parts of the service. Clones share their caches and background tasks.
@@ -141,7 +138,7 @@ struct Parts {
     basins: Arc<Basins>,
     feeds: Feeds,
     streams: Streams,
-    records: Records,
+    records: StreamRecords,
     events: Events,
     durable: DurableStreams,
     subscriptions: Subscriptions,
@@ -194,7 +191,7 @@ impl Service {
             )),
             basins: Arc::new(Basins::new(context.clone(), containers.clone())),
             events: Events(streams.clone()),
-            records: Records::new(streams.clone(), creations_by_reads),
+            records: StreamRecords::new(streams.clone(), creations_by_reads),
             subscriptions: Subscriptions::new(&lifecycle, feeds.clone(), durable.clone()),
             context,
             containers,
@@ -264,7 +261,7 @@ impl Service {
     }
 
     /// Waits until this process opens another journal. Yields the URLs of the other servers that are writing one.
-    pub(crate) async fn discover_servers(&self) -> ServiceResult<Vec<String>> {
+    pub async fn discover_servers(&self) -> ServiceResult<Vec<String>> {
         self.parts.context.engine.journal_opened().await;
         Ok(self.parts.context.engine.find_servers().await?)
     }
@@ -305,7 +302,7 @@ impl Service {
     }
 
     /// Finds out who writes a stream. Loads it only for an append, which needs it anyway.
-    pub async fn writers(
+    pub(crate) async fn writers(
         &self,
         operation: Operation,
         container: &ContainerName,
@@ -350,13 +347,13 @@ impl Service {
 
     /// Storage class of streams whose configuration names none.
     #[must_use]
-    pub fn default_storage_class(&self) -> StorageClass {
+    pub(crate) fn default_storage_class(&self) -> StorageClass {
         self.parts.context.default_storage_class
     }
 
     /// Whether appends to streams of class `express` are faster than others.
     #[must_use]
-    pub fn has_express_store(&self) -> bool {
+    pub(crate) fn has_express_store(&self) -> bool {
         self.parts.context.engine.options().has_express_store
     }
 
@@ -381,7 +378,8 @@ impl Service {
         }
     }
 
-    pub(crate) fn records(&self) -> &Records {
+    /// Appends and reads the records of S2 streams.
+    pub fn records(&self) -> &StreamRecords {
         &self.parts.records
     }
 
@@ -397,7 +395,8 @@ impl Service {
         &self.parts.lifecycle
     }
 
-    pub(crate) fn readiness(&self) -> &Arc<Readiness> {
+    /// Checks whether the store can be used.
+    pub fn readiness(&self) -> &Arc<Readiness> {
         &self.parts.readiness
     }
 
@@ -405,40 +404,48 @@ impl Service {
         ReadBack(self.parts.context.clone())
     }
 
-    pub(crate) fn basins(&self) -> &Basins {
+    /// Creates, lists and configures basins.
+    pub fn basins(&self) -> &Basins {
         &self.parts.basins
     }
 
-    pub(crate) fn feeds(&self) -> &Feeds {
+    /// The feeds of basins and buckets.
+    pub fn feeds(&self) -> &Feeds {
         &self.parts.feeds
     }
 
-    pub(crate) fn streams(&self) -> &Streams {
+    /// Creates, lists, configures and deletes S2 streams.
+    pub fn streams(&self) -> &Streams {
         &self.parts.streams
     }
 
-    pub(crate) fn durable(&self) -> &DurableStreams {
+    /// Buckets and Durable Streams.
+    pub fn durable(&self) -> &DurableStreams {
         &self.parts.durable
     }
 
-    pub(crate) fn tokens(&self) -> &AccessTokens {
+    /// Issues, finds and revokes access tokens.
+    pub fn tokens(&self) -> &AccessTokens {
         &self.parts.tokens
     }
 
-    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+    /// Manages and delivers subscriptions.
+    pub fn subscriptions(&self) -> &Subscriptions {
         &self.parts.subscriptions
     }
 
     /// The part that counts, stores and reports the usage of the store.
-    pub(crate) fn metering(&self) -> &Usage {
+    pub fn metering(&self) -> &Usage {
         &self.parts.usage
     }
 
-    pub(crate) fn basin_deletion(&self) -> BasinDeletion {
+    /// Deletes basins.
+    pub fn basin_deletion(&self) -> BasinDeletion {
         BasinDeletion::new(&self.parts.lifecycle, self.parts.feeds.clone())
     }
 
-    pub(crate) fn details(&self) -> Details<'_> {
+    /// Describes streams.
+    pub fn details(&self) -> Details<'_> {
         Details {
             context: &self.parts.context,
             feeds: &self.parts.feeds,

@@ -55,8 +55,9 @@ impl Check {
     }
 }
 
+/// Checks whether the store can be used.
 #[derive(Debug)]
-pub(crate) struct Readiness {
+pub struct Readiness {
     context: Arc<Context>,
     checks: Mutex<Checks>,
     runs: SharedWork<(), Result<()>, Infallible>,
@@ -73,7 +74,7 @@ impl Readiness {
 
     /// Whether the object store can be read and, unless the server is read-only, written. The error does not name keys
     /// or addresses.
-    pub(crate) async fn check_store(self: &Arc<Self>) -> Result<()> {
+    pub async fn check_store(self: &Arc<Self>) -> Result<()> {
         let recent = || {
             let last = self.checks.lock().outcome.clone()?;
             last.is_newer_than(READ_INTERVAL).then_some(last.outcome)

@@ -15,16 +15,17 @@ use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::PendingStream;
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::feed::position::{returned_records, returning_member};
 use crate::storage::format::index::{Page, Ref, Target};
 use crate::storage::format::{
     backup, basin::BasinRecord, bucket::BucketRecord, expiry::next_visit_ms, manifest::Manifest,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::event_index::EventIndex;
 use crate::storage::header_fields::feed_role::{FeedCoverage, FeedRole, Membership};
 use crate::storage::{self, key};
-use crate::store::Source;
+use crate::store::BoxedError;
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::ContainerName;
 
@@ -45,7 +46,10 @@ pub(crate) struct Restore<'a> {
 
 impl Restore<'_> {
     /// Creates a basin like the saved one, unless the name is in use. Yields the basin that has the name.
-    pub(crate) async fn restore_basin(self, saved: &BasinRecord) -> Result<BasinRecord, Source> {
+    pub(crate) async fn restore_basin(
+        self,
+        saved: &BasinRecord,
+    ) -> Result<BasinRecord, BoxedError> {
         let incarnation = Incarnation::fresh();
         let entry = key::basin_entry(&saved.name, incarnation);
         self.context.store().put(&entry, Bytes::new()).await?;
@@ -59,7 +63,10 @@ impl Restore<'_> {
     }
 
     /// Creates a bucket like the saved one, unless the name is in use. Yields the bucket that has the name.
-    pub(crate) async fn restore_bucket(self, saved: &BucketRecord) -> Result<BucketRecord, Source> {
+    pub(crate) async fn restore_bucket(
+        self,
+        saved: &BucketRecord,
+    ) -> Result<BucketRecord, BoxedError> {
         Ok(self
             .restore_record(&saved.name, saved, Incarnation::fresh)
             .await?)
@@ -85,6 +92,14 @@ impl Restore<'_> {
     }
 }
 
+/// The records that a restored stream will get.
+#[derive(Clone, Copy)]
+pub(crate) struct RestoredContent<'a> {
+    pub(crate) saved: &'a Manifest,
+    /// Metered size of the records that follow the saved ones, in chunks which the caller adds before the commit.
+    pub(crate) later_bytes: u64,
+}
+
 /// A stream that is being restored. It has its catalog entry, and waits for its chunks and its first commit.
 pub(crate) struct Restoration<'a> {
     restore: Restore<'a>,
@@ -100,20 +115,21 @@ impl<'a> Restoration<'a> {
         container: &ContainerName,
         stream: &'a Stream,
         current: Option<Arc<ManifestVersion>>,
-        saved: &Manifest,
-    ) -> Result<Option<Self>, Source> {
+        content: RestoredContent<'_>,
+    ) -> Result<Option<Self>, BoxedError> {
         let tombstone = current.as_ref().map(|current| &current.doc);
         if tombstone.is_some_and(|current| current.header.state != State::Tombstone) {
             return Ok(None);
         }
-        let mut manifest = successor(saved, stream, tombstone);
+        let mut manifest = successor(content, stream, tombstone);
         let now_ms = restore.context.now_ms();
-        let uploaded_ms = now_ms + DAY_MS + saved.metered_bytes() / BYTES_PER_MS_MIN;
+        let bytes = content.saved.metered_bytes() + content.later_bytes;
+        let uploaded_ms = now_ms + DAY_MS + bytes / BYTES_PER_MS_MIN;
         let visit_ms = next_visit_ms(&manifest, now_ms)
             .min(now_ms + FIRST_VISIT_MS_MAX)
             .max(uploaded_ms);
         let step = Stopwatch::start(restore.context.engine.clock());
-        manifest.due = stream
+        manifest.due_marker = stream
             .schedule_visit(manifest.header.incarnation, visit_ms)
             .await?;
         restore.lifecycle.remove_entry(stream, tombstone).await?;
@@ -136,7 +152,7 @@ impl<'a> Restoration<'a> {
     }
 
     /// Adds the catalog entry, and then checks that the basin or bucket accepts streams (I-10). Joins its feed.
-    async fn list(&mut self, container: &ContainerName) -> Result<bool, Source> {
+    async fn list(&mut self, container: &ContainerName) -> Result<bool, BoxedError> {
         if let Some(note) = self.note() {
             self.put(note, Bytes::new()).await?;
         }
@@ -150,12 +166,12 @@ impl<'a> Restoration<'a> {
         let is_accepted = match container {
             ContainerName::Basin(name) => {
                 feeds
-                    .try_admit::<BasinRecord, Source>(name, pending)
+                    .try_admit::<BasinRecord, BoxedError>(name, pending)
                     .await?
             }
             ContainerName::Bucket(name) => {
                 feeds
-                    .try_admit::<BucketRecord, Source>(name, pending)
+                    .try_admit::<BucketRecord, BoxedError>(name, pending)
                     .await?
             }
         };
@@ -188,7 +204,7 @@ impl<'a> Restoration<'a> {
         &self.pending.manifest
     }
 
-    /// The manifest to commit, for replacing refs to damaged chunks.
+    /// The manifest to commit, for replacing refs to damaged chunks, and for adding later records.
     pub(crate) fn manifest_mut(&mut self) -> &mut Manifest {
         &mut self.pending.manifest
     }
@@ -267,8 +283,8 @@ impl<'a> Restoration<'a> {
 
     /// Fails once the stream's due marker is due: after the sweeper's visit, nothing would remove a further upload.
     fn check_time(&self, key: String) -> Result<(), storage::Error> {
-        let is_due =
-            key::due_at_ms(&self.pending.manifest.due) <= Some(self.restore.context.now_ms());
+        let is_due = key::visit_time_ms(&self.pending.manifest.due_marker)
+            <= Some(self.restore.context.now_ms());
         if is_due {
             Err(storage::Error::Expired { key })
         } else {
@@ -283,8 +299,13 @@ impl<'a> Restoration<'a> {
 }
 
 /// First version of a new incarnation with the content of a saved stream.
-fn successor(saved: &Manifest, stream: &Stream, tombstone: Option<&Manifest>) -> Manifest {
-    let has_chunks = backup::chunks(saved).next().is_some();
+fn successor(
+    content: RestoredContent<'_>,
+    stream: &Stream,
+    tombstone: Option<&Manifest>,
+) -> Manifest {
+    let saved = content.saved;
+    let has_chunks = backup::chunks(saved).next().is_some() || content.later_bytes > 0;
     let mut entry = saved.catalog_entry(&stream.identity.name);
     let incarnation = if has_chunks {
         key::new_restored_incarnation()

@@ -22,10 +22,11 @@ use crate::engine::{self, Engine, ManifestVersion};
 use crate::runtime::concurrent::each;
 use crate::runtime::task::{keep_polling, spawned};
 use crate::storage::cas::document::load;
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::storage::{self, Error, frame::Damaged, placement::is_lost};
 use crate::storage::{format::subscription::Subscription, subscriptions};

@@ -1,9 +1,8 @@
 //! Adds missing entries to the list of basins.
 //!
 //! A basin record remains as a tombstone after its deletion, so listings use a separate, empty *entry* for each
-//! existing basin. The first release of Leat creates basins without an entry, also while it runs beside a later
-//! release. Such a basin works, but is not listed. So the entries are compared with the basin records before the first
-//! listing of a store, and then regularly.
+//! existing basin. In data of 0.1.0, basins have no entry. Such a basin works, but is not listed. So the entries are compared with
+//! the basin records before the first listing of a store, and then regularly.
 //!
 //! The comparison is idempotent. If it races with a deletion, it removes the entry that it has just added.
 

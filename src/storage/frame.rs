@@ -9,52 +9,38 @@
 //! │"LEAT"│kind │ format │min_writer │ place   │ CRC32C  │ payload │
 //! └──────┴─────┴────────┴───────────┴─────────┴─────────┴─────────┘
 //! ```
-//! The CRC (little endian) covers the first 8 bytes and the payload. A process whose [`WRITER`] is below `min_writer` can
-//! read the document, but must not write it, because it would lose fields that it does not know.
+//! The CRC (little endian) covers the first 8 bytes and the payload. A process whose [`WRITER_MAX`] is below `min_writer`
+//! can read the document, but must not write it, because it would lose fields that it does not know.
+//!
+//! Raise either number only in the documents that use a new feature (`docs/design/compatibility.md`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::types::encryption::Cipher;
+/// Highest format that this process reads. All formats up to it have the same layout.
+pub const FORMAT_MAX: u8 = 6;
+/// Format in which manifests, and the records of stores, basins and buckets are written.
+pub(crate) const BASE_FORMAT: u8 = 6;
 
-/// Highest format of documents that this process reads.
+/// Highest writer version of a document that this process may replace, whatever features the document has.
+pub const WRITER_MAX: u8 = 10;
+/// Writer version of documents that need none of the versions below.
 ///
-/// | format | documents |
-/// |---|---|
-/// | 1 | all others |
-/// | 2 | streams with a cipher, and basins that give their new streams one. The layout is the same, but a process that knows no ciphers must not read them: it would return encrypted records, and store new ones as they are |
-/// | 3 | streams whose newest records are in a journal. A process that knows no journals would miss them |
-/// | 4 | streams whose manifest is in the express store, and the pointers to them |
-/// | 5 | encrypted streams that were restored from a backup. Their key is derived from another incarnation. Also the record of a store that has had a journal in a folder. A process that does not restore the files in `.leat/next` would overwrite records after a power failure |
-/// | 6 | basins and buckets with a feed, and their streams. A process that knows no feeds would change streams without events |
-pub const FORMAT: u8 = 6;
-/// Writer version of this process. Increase it when a document gets a field that older versions must not drop.
-///
-/// | version | new fields |
-/// |---|---|
-/// | 2 | maintenance state of manifests |
-/// | 3 | producer page of durable states |
-/// | 4 | outcomes of the inbox in manifests, checksums of footers in refs to chunks |
-/// | 5 | pending trims and visits of the sweeper in manifests |
-/// | 6 | protection of basins and buckets. Only protected records have this version |
-/// | 7 | the event index in manifests, conditions on events in submissions, followed streams, and the newer settings and parked events of subscriptions. Only those with one have this version |
-/// | 8 | `format` and `delay_ms` of subscriptions. Only those with one have this version |
-/// | 9 | the clock of subscriptions of timers. Only those have this version |
-/// | 10 | guards with several ids in submissions. Only those with one have this version |
-pub const WRITER: u8 = 5;
-/// Writer version of protected records. Older processes read them, but can neither change nor delete them.
+/// 0.1.15 refuses to replace a document whose version is higher than its features need, so each gets the lowest one.
+pub(crate) const WRITER: u8 = 5;
+/// Writer version of protected basins and buckets.
 pub(crate) const PROTECTED_WRITER: u8 = 6;
-/// Writer version of streams with an event index. Older processes read them, but would append without checking conditions.
+/// Writer version of followed streams, of streams with an event index, of submissions with a guard, and of subscriptions
+/// with parked events or advanced settings.
 pub(crate) const INDEXED_WRITER: u8 = 7;
-/// Writer version of subscriptions with a format or a delay. Older processes read them, but would send records, and at once.
+/// Writer version of subscriptions with a format or a delay.
 pub(crate) const DELAYING_WRITER: u8 = 8;
-/// Writer version of subscriptions of timers. Older processes read them, but would send each timer at once.
+/// Writer version of subscriptions of timers.
 pub(crate) const TIMERS_WRITER: u8 = 9;
-/// Writer version of submissions in which a guard has several ids. Older processes would check only one of the ids.
+/// Writer version of submissions in which a guard has several ids.
 pub(crate) const SEVERAL_IDS_WRITER: u8 = 10;
 
 const MAGIC: &[u8; 4] = b"LEAT";
 pub(super) const HEADER_BYTES: usize = 12;
-pub(super) const FORMAT_AT: usize = 5;
 const PLACE_AT: usize = 7;
 pub(super) const CRC_AT: usize = 8;
 
@@ -100,7 +86,7 @@ pub enum Place {
 impl Place {
     /// Place in the header of a document, which need not be valid.
     #[must_use]
-    pub fn of(bytes: &[u8]) -> Self {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
         match bytes.get(PLACE_AT) {
             Some(1) if bytes.starts_with(MAGIC) => Self::Express,
             Some(2) if bytes.starts_with(MAGIC) => Self::Pointer,
@@ -116,14 +102,14 @@ const IN_EXPRESS: &str = "it is in the express store: restart Leat with --expres
 #[error("damaged {what}: {why}")]
 pub struct Damaged {
     /// Kind of object, for example "chunk".
-    pub what: &'static str,
+    pub(crate) what: &'static str,
     /// Reason.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 impl Damaged {
     /// Creates an error from the kind of object and the reason.
-    pub fn new(what: &'static str, why: impl Into<String>) -> Self {
+    pub(crate) fn new(what: &'static str, why: impl Into<String>) -> Self {
         Self {
             what,
             why: why.into(),
@@ -132,7 +118,7 @@ impl Damaged {
 
     /// Whether the object is not damaged, but a pointer to an express store that this process does not know.
     #[must_use]
-    pub fn is_in_express(&self) -> bool {
+    pub(crate) fn is_in_express(&self) -> bool {
         self.why == IN_EXPRESS
     }
 }
@@ -146,22 +132,21 @@ pub(crate) fn optional(digest: Option<[u8; 16]>) -> Bytes {
 #[derive(Clone, Debug)]
 pub struct Opened {
     /// Lowest writer version that may write the document.
-    pub min_writer: u8,
+    pub(crate) min_writer: u8,
     /// Where the document belongs.
-    pub place: Place,
+    pub(crate) place: Place,
     /// Document without the header.
     pub payload: Bytes,
 }
 
-/// Format of a document about streams with this cipher.
-#[must_use]
-pub fn format_for(cipher: Option<Cipher>) -> u8 {
-    if cipher.is_some() { 2 } else { 1 }
+/// Whether two frames hold the same document, although their formats and writer versions may differ.
+pub(crate) fn have_same_payload(one: &[u8], other: &[u8]) -> bool {
+    one.get(HEADER_BYTES..) == other.get(HEADER_BYTES..)
 }
 
 /// Adds the header to a document of format 1.
 #[must_use]
-pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
+pub(crate) fn seal(kind: Kind, payload: &[u8]) -> Bytes {
     build((kind, 1, Place::Main), payload.len(), |out| {
         out.put_slice(payload);
     })
@@ -266,10 +251,10 @@ pub(crate) fn open_as(kind: u8, what: &'static str, bytes: &Bytes) -> Result<Ope
             ),
         ));
     }
-    if format > FORMAT {
+    if format > FORMAT_MAX {
         return Err(Damaged::new(
             what,
-            format!("format {format} is newer than this version reads ({FORMAT}): update Leat"),
+            format!("format {format} is newer than this version reads ({FORMAT_MAX}): update Leat"),
         ));
     }
     Ok(Opened {
@@ -308,7 +293,7 @@ mod tests {
     #[test]
     fn the_error_for_a_newer_format_says_to_update_leat() {
         let mut bytes = seal(Kind::Store, b"").to_vec();
-        bytes[5] = FORMAT + 1;
+        bytes[5] = FORMAT_MAX + 1;
         let crc = crc32c::crc32c(&bytes[..8]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         let err = open(Kind::Store, "store", &bytes.into()).expect_err("newer");

@@ -158,7 +158,7 @@ pub enum StreamKind {
 impl StreamKind {
     /// Parses the number used in stored documents.
     #[must_use]
-    pub fn from_number(number: u32) -> Option<Self> {
+    pub(crate) fn from_number(number: u32) -> Option<Self> {
         [Self::S2, Self::Durable]
             .into_iter()
             .find(|kind| *kind as u32 == number)
@@ -197,7 +197,7 @@ impl StreamHash {
 /// Digest by which a retry of a create request is recognised. `config` is the stored form, so that the digest is the
 /// same in every release.
 #[must_use]
-pub fn creation_digest(token: &str, config: &[u8]) -> [u8; 16] {
+pub(crate) fn creation_digest(token: &str, config: &[u8]) -> [u8; 16] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(token.len() as u64).to_le_bytes());
     hasher.update(token.as_bytes());
@@ -252,7 +252,7 @@ pub enum DataClass {
 impl DataClass {
     /// Class for a stream with this retention; `None` is infinite.
     #[must_use]
-    pub fn for_age_secs(age: Option<u64>) -> Self {
+    pub(crate) fn for_age_secs(age: Option<u64>) -> Self {
         const DAY: u64 = 24 * 60 * 60;
         match age {
             Some(age) if age <= 2 * DAY => Self::Days4,
@@ -278,19 +278,19 @@ impl DataClass {
 
     /// Bit of this class in a set of classes.
     #[must_use]
-    pub fn bit(self) -> u32 {
+    pub(crate) fn bit(self) -> u32 {
         1 << self as u32
     }
 
     /// Parses the number used in references to chunks.
     #[must_use]
-    pub fn from_number(number: u64) -> Option<Self> {
+    pub(crate) fn from_number(number: u64) -> Option<Self> {
         Self::ALL.into_iter().find(|class| *class as u64 == number)
     }
 
     /// Name in keys.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Days4 => "4d",
             Self::Days32 => "32d",
@@ -330,7 +330,7 @@ pub const BASIN_ENTRIES: &str = "basin-catalog/";
 
 /// Key of the entry of a basin. The `!` sorts before all characters of names, so entries are sorted like names.
 #[must_use]
-pub fn basin_entry(name: &BasinName, incarnation: Incarnation) -> String {
+pub(crate) fn basin_entry(name: &BasinName, incarnation: Incarnation) -> String {
     format!("{}{incarnation}", basin_entries(name))
 }
 
@@ -341,13 +341,13 @@ pub(crate) fn basin_entries(name: &BasinName) -> String {
 
 /// Key after all entries of a basin and before those of the next one.
 #[must_use]
-pub fn basin_entries_after(name: &BasinNamePart) -> String {
+pub(crate) fn basin_entries_after(name: &BasinNamePart) -> String {
     format!("{BASIN_ENTRIES}{name}!~")
 }
 
 /// Parses the key of the entry of a basin.
 #[must_use]
-pub fn parse_basin_entry(key: &str) -> Option<BasinName> {
+pub(crate) fn parse_basin_entry(key: &str) -> Option<BasinName> {
     let (name, _) = key.strip_prefix(BASIN_ENTRIES)?.split_once('!')?;
     BasinName::try_from(name).ok()
 }
@@ -369,7 +369,7 @@ pub fn in_express(key: &str, id: ObjectId) -> String {
 
 /// Prefix of all versions of a document that were in the express store.
 #[must_use]
-pub fn all_in_express(key: &str) -> String {
+pub(crate) fn all_in_express(key: &str) -> String {
     format!("{EXPRESS}{key}/")
 }
 
@@ -409,8 +409,7 @@ fn tagged(tag: [u8; 4]) -> Incarnation {
 
 /// Prefix of catalog markers. They follow all due markers, and versions that do not know them take them for not due.
 pub(crate) const DUE_CATALOGS: &str = "due/catalog/";
-/// Value of `Manifest::due` for a stream that needs no due marker. Earlier releases read it as a visit in the year
-/// 9999, and write a marker with their next commit. It is not a valid key, so they do not report a missing object.
+/// Value of `Manifest::due` for a stream that needs no due marker. It names the year 9999, and is not a valid key.
 pub(crate) const NEVER_DUE: &str = "due/0844674335/";
 /// Object that is written to measure the time of the store.
 pub const CLOCK: &str = "meta/clock";
@@ -451,7 +450,7 @@ pub(crate) fn is_due_search(key: &str) -> bool {
 
 /// Creates a unique key for the due marker of a basin that is being deleted.
 #[must_use]
-pub fn due_basin(at_ms: u64, incarnation: Incarnation) -> String {
+pub(crate) fn due_basin(at_ms: u64, incarnation: Incarnation) -> String {
     format!(
         "{DUE}{:010}/basin-{incarnation}-{}",
         at_ms / DUE_SLOT_MS,
@@ -461,7 +460,7 @@ pub fn due_basin(at_ms: u64, incarnation: Incarnation) -> String {
 
 /// Creates a unique key for the due marker of a journal.
 #[must_use]
-pub fn due_journal(at_ms: u64, id: Incarnation) -> String {
+pub(crate) fn due_journal(at_ms: u64, id: Incarnation) -> String {
     format!(
         "{}{id}-{}",
         due_journals(at_ms),
@@ -471,13 +470,13 @@ pub fn due_journal(at_ms: u64, id: Incarnation) -> String {
 
 /// Prefix of the due markers of the journals that are due in the same slot.
 #[must_use]
-pub fn due_journals(at_ms: u64) -> String {
+pub(crate) fn due_journals(at_ms: u64) -> String {
     format!("{DUE}{:010}/journal-", at_ms / DUE_SLOT_MS)
 }
 
 /// Parses the id of the journal in the key of its due marker.
 #[must_use]
-pub fn due_journal_id(key: &str) -> Option<Incarnation> {
+pub(crate) fn due_journal_id(key: &str) -> Option<Incarnation> {
     Incarnation::parse(key.split_once("/journal-")?.1.split('-').next()?)
 }
 
@@ -526,7 +525,7 @@ fn erased_name(stream: &StreamName) -> String {
 
 /// Time at which a due marker is due; `None` if the key is not that of a due marker.
 #[must_use]
-pub fn due_at_ms(key: &str) -> Option<u64> {
+pub fn visit_time_ms(key: &str) -> Option<u64> {
     let (slot, _) = key
         .strip_prefix(DUE_CATALOGS)
         .or(key.strip_prefix(DUE))?
@@ -536,7 +535,7 @@ pub fn due_at_ms(key: &str) -> Option<u64> {
 
 /// Rounds a time up, so that a marker for it is not due before `at_ms`.
 #[must_use]
-pub fn due_not_before(at_ms: u64) -> u64 {
+pub(crate) fn visit_not_before(at_ms: u64) -> u64 {
     at_ms.saturating_add(DUE_SLOT_MS - 1)
 }
 
@@ -592,7 +591,7 @@ pub fn express_inbox(hash: &StreamHash, incarnation: Incarnation) -> String {
 
 /// Prefix of the submissions of one epoch in an inbox. Prefixes sort by epoch.
 #[must_use]
-pub fn inbox_epoch(inbox: &str, epoch: u64) -> String {
+pub(crate) fn inbox_epoch(inbox: &str, epoch: u64) -> String {
     format!("{inbox}{epoch:016x}/")
 }
 
@@ -604,7 +603,7 @@ pub fn submission(inbox: &str, epoch: u64, id: ObjectId) -> String {
 
 /// Parses the key of a submission: its epoch and its id.
 #[must_use]
-pub fn parse_submission(key: &str) -> Option<(u64, ObjectId)> {
+pub(crate) fn parse_submission(key: &str) -> Option<(u64, ObjectId)> {
     let mut parts = key.rsplit('/');
     let id = ObjectId::parse(parts.next()?)?;
     Some((u64::from_str_radix(parts.next()?, 16).ok()?, id))
@@ -612,7 +611,7 @@ pub fn parse_submission(key: &str) -> Option<(u64, ObjectId)> {
 
 /// Key of the yield request to busy writers in an inbox. It sorts after all submissions.
 #[must_use]
-pub fn hint(inbox: &str) -> String {
+pub(crate) fn hint(inbox: &str) -> String {
     format!("{inbox}hint")
 }
 
@@ -626,13 +625,13 @@ const EXPRESS_JOURNAL: [u8; 4] = *b"expr";
 
 /// Creates an id for a journal in the express store.
 #[must_use]
-pub fn new_express_journal() -> Incarnation {
+pub(crate) fn new_express_journal() -> Incarnation {
     tagged(EXPRESS_JOURNAL)
 }
 
 /// Store in which a journal is.
 #[must_use]
-pub fn journal_place(id: Incarnation) -> Place {
+pub(crate) fn journal_place(id: Incarnation) -> Place {
     if id.as_bytes().starts_with(&EXPRESS_JOURNAL) {
         Place::Express
     } else {
@@ -642,7 +641,7 @@ pub fn journal_place(id: Incarnation) -> Place {
 
 /// Prefix of the objects of a journal.
 #[must_use]
-pub fn journal(id: Incarnation) -> String {
+pub(crate) fn journal(id: Incarnation) -> String {
     let prefix = if journal_place(id) == Place::Express {
         EXPRESS_JOURNALS
     } else {
@@ -677,7 +676,7 @@ pub fn journal_index(id: Incarnation) -> String {
 
 /// Object id at the end of the key of a chunk or index page.
 #[must_use]
-pub fn object_id(key: &str) -> Option<ObjectId> {
+pub(crate) fn object_id(key: &str) -> Option<ObjectId> {
     ObjectId::parse(key.rsplit('/').next()?)
 }
 
@@ -753,13 +752,13 @@ pub(crate) fn parse_token(key: &str) -> Option<TokenId> {
 
 /// Key prefix of all access tokens whose id starts with `prefix`. Some others have it too.
 #[must_use]
-pub fn token_prefix(prefix: &TokenIdPart) -> String {
+pub(crate) fn token_prefix(prefix: &TokenIdPart) -> String {
     format!("{TOKENS}{}", encode_prefix(prefix.as_str()))
 }
 
 /// Key of the last access token that sorts before or at this text.
 #[must_use]
-pub fn tokens_after(text: &TokenIdPart) -> String {
+pub(crate) fn tokens_after(text: &TokenIdPart) -> String {
     format!("{TOKENS}{}", encode_name(text.as_str()))
 }
 
@@ -771,19 +770,19 @@ pub fn catalog(container: Incarnation) -> String {
 
 /// Key prefix of all entries whose name starts with `prefix`. Some entries of other names have it too.
 #[must_use]
-pub fn catalog_prefix(container: Incarnation, prefix: &StreamNamePart) -> String {
+pub(crate) fn catalog_prefix(container: Incarnation, prefix: &StreamNamePart) -> String {
     format!("{}{}", catalog(container), encode_prefix(prefix.as_str()))
 }
 
 /// Key after all entries of `name` and before those of the next name.
 #[must_use]
-pub fn catalog_after(container: Incarnation, name: &str) -> String {
+pub(crate) fn catalog_after(container: Incarnation, name: &str) -> String {
     format!("{}{}/!z", catalog(container), encode_name(name))
 }
 
 /// Prefix of the entries of one name.
 #[must_use]
-pub fn catalog_name(container: Incarnation, name: &StreamName) -> String {
+pub(crate) fn catalog_name(container: Incarnation, name: &StreamName) -> String {
     format!("{}{}/!", catalog(container), encode_name(name.as_str()))
 }
 

@@ -8,6 +8,7 @@
 //! | [`key`] | keys of all objects |
 //! | [`mod@format`] | encoding and decoding of manifests, chunks, index pages and other objects |
 //! | [`cas`] | documents that are changed by compare-and-swap |
+//! | [`header`] | what the header of such a document says about protection, feeds, event indexes and erasures |
 //! | [`frame`] | header and checksum of stored documents |
 //! | [`placement`] | manifests in the express store |
 //! | [`startup`] | opening a store |
@@ -15,12 +16,11 @@
 //! | `basin_catalog` | adds missing entries to the list of basins |
 //! | `erasures` | loads and saves the records of erasures |
 //! | `feed_marking` | writes a stream's feed marker before the commit that names it |
-//! | `folder_guard` | keeps earlier releases out of a folder with a journal |
 //! | `index_page` | loads index pages, and walks over them |
 //! | `ranges` | the ranges of stored numbers, which decoders check |
 //! | `shared_error` | copies an error for each waiter of shared work |
 //! | `subscriptions` | lists and loads subscriptions, and tells them of an erasure |
-//! | `header_fields/` | the fields that events, erasures and feeds add to the header of a document |
+//! | `header_fields/` | the types of the fields that events, erasures and feeds add to that header |
 //! | `damage/` | recognises, reads and replaces lost or damaged objects |
 
 pub(crate) mod basin_catalog;
@@ -28,9 +28,9 @@ pub mod cas;
 pub(crate) mod damage;
 pub(crate) mod erasures;
 pub(crate) mod feed_marking;
-pub(crate) mod folder_guard;
 pub mod format;
 pub mod frame;
+pub mod header;
 pub(crate) mod header_fields;
 pub mod identified;
 pub(crate) mod index_page;
@@ -95,7 +95,7 @@ pub enum Error {
 
 impl Error {
     /// Creates an error for an object that cannot be decoded.
-    pub fn damaged(key: impl Into<String>, source: frame::Damaged) -> Self {
+    pub(crate) fn damaged(key: impl Into<String>, source: frame::Damaged) -> Self {
         Self::Damaged {
             key: key.into(),
             source,
@@ -104,7 +104,7 @@ impl Error {
 
     /// Whether an object cannot be decoded. A later attempt would fail, too.
     #[must_use]
-    pub fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         matches!(self, Self::Damaged { .. })
     }
 
@@ -115,7 +115,7 @@ impl Error {
 
     /// Whether the change may have happened.
     #[must_use]
-    pub fn is_indefinite(&self) -> bool {
+    pub(crate) fn is_indefinite(&self) -> bool {
         match self {
             Self::Indefinite { .. } => true,
             Self::Store(_)

@@ -36,7 +36,7 @@ use crate::types::id::ObjectId;
 /// Most pointers that one read follows before it gives up on a manifest that keeps moving.
 const MOVES_MAX: usize = 8;
 /// Age at which versions that are not in use are removed. Until then, a process may still look for them.
-pub const OUTDATED_MS: u64 = 24 * 60 * 60 * 1_000;
+pub(crate) const OUTDATED_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Content of a pointer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +93,7 @@ pub(super) struct LostInExpress;
 
 /// Whether a request has failed because the express store has lost a manifest.
 #[must_use]
-pub fn is_lost(error: &Error) -> bool {
+pub(crate) fn is_lost(error: &Error) -> bool {
     matches!(error, Error::Refused { source, .. } if source.is::<LostInExpress>())
 }
 
@@ -220,7 +220,7 @@ impl Placement {
 
     /// Refreshes the copy in the pointer with `manifest`, unless that copy is at least as new. This limits what a loss
     /// of the express store destroys.
-    pub async fn save_copy(&self, key: &str, manifest: &Manifest) -> Result<()> {
+    pub(crate) async fn save_copy(&self, key: &str, manifest: &Manifest) -> Result<()> {
         let Some(object) = self.inner.get(key).await? else {
             return Ok(());
         };
@@ -319,15 +319,8 @@ impl Placement {
     }
 
     /// Removes versions of a manifest from the express store that have not been in use for a day.
-    pub async fn remove_outdated(&self, key: &str, now_ms: u64) -> Result<()> {
-        self.remove_outdated_except(key, None, now_ms)
-            .await
-            .map(drop)
-    }
-
-    /// Like [`Self::remove_outdated`], but ignores the version with the ETag `known`. Returns the time at which the first
-    /// of the younger versions can be removed.
-    pub(crate) async fn remove_outdated_except(
+    /// Ignores the version with the ETag `known`. Returns the time at which the first of the younger versions can be removed.
+    pub(crate) async fn remove_outdated(
         &self,
         key: &str,
         known: Option<&ETag>,
@@ -363,7 +356,7 @@ impl Placement {
     }
 }
 
-fn refused(operation: Operation, key: &str, source: impl Into<crate::store::Source>) -> Error {
+fn refused(operation: Operation, key: &str, source: impl Into<crate::store::BoxedError>) -> Error {
     Error::Refused {
         operation,
         key: key.to_owned(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::storage::Error;
 use crate::storage::frame::Damaged;
 use crate::storage::placement::LostInExpress;
-use crate::store::{self, Source};
+use crate::store::{self, BoxedError};
 
 impl Error {
     /// Takes the error out of its [`Arc`], or copies it if other waiters still need it.
@@ -54,7 +54,7 @@ fn copy_of_store(error: &store::Error) -> store::Error {
     }
 }
 
-fn copy_of_source(source: &Source) -> Source {
+fn copy_of_source(source: &BoxedError) -> BoxedError {
     if source.is::<LostInExpress>() {
         Box::new(LostInExpress)
     } else if let Some(damaged) = source.downcast_ref::<Damaged>() {

@@ -14,12 +14,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::storage::cas::document::Versioned;
 use crate::storage::format::store_record::{ExpressRecord, ProbeRecord, StoreRecord};
-use crate::storage::frame::{FORMAT_AT, WRITER};
+use crate::storage::frame::WRITER_MAX;
 use crate::storage::{Error, key};
 use crate::store::{
-    self, ETag, Hazards, PROBE_PREFIX, PROBE_VERSION, ProbeError, Quirks, S3Options, Store,
-    probe_with_workarounds,
+    self, Hazards, PROBE_PREFIX, PROBE_VERSION, ProbeError, Quirks, S3Options, Store, probe,
 };
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, random_hex};
@@ -58,7 +58,7 @@ pub struct OpenedStore {
 impl OpenedStore {
     /// Whether there was no store before.
     #[must_use]
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         let passed_at_ms = self.record.probe.as_ref().map(|probe| probe.passed_at_ms);
         self.was_recorded && passed_at_ms == Some(self.record.created_at_ms)
     }
@@ -170,7 +170,7 @@ pub(crate) async fn open_in(
         }
     }
     let id = random_hex();
-    let probe = probe_with_workarounds(store, &id, Deadline::after(PROBE_TIMEOUT));
+    let probe = probe(store, &id, Deadline::after(PROBE_TIMEOUT));
     let (probed, hazards) = Hazards::observe(Box::pin(probe)).await;
     let (store_ms, quirks) = probed?;
     clock.observe_since(sent, store_ms);
@@ -227,7 +227,10 @@ pub async fn check_express(
 
 /// Records in both stores that they are a pair, replacing any former express store. Sends no request if both records
 /// say so already.
-pub async fn join_express(main: &NamedStore, express: &NamedStore) -> Result<(), StartupError> {
+pub(crate) async fn join_express(
+    main: &NamedStore,
+    express: &NamedStore,
+) -> Result<(), StartupError> {
     if main.claim(express, &express.record)?.is_some() {
         update_record(&*express.store, |record| main.claim(express, record)).await?;
     }
@@ -261,7 +264,7 @@ impl NamedStore {
     ///
     /// The copy of a bucket names the express store of the original, and must not change it. If both were copied, the express
     /// store has another URL, too.
-    pub fn claim(
+    pub(crate) fn claim(
         &self,
         express: &Self,
         record: &StoreRecord,
@@ -292,13 +295,13 @@ async fn update_record(
 ) -> Result<(), StartupError> {
     let mut last = None;
     for _ in 0..RECORD_ATTEMPTS_MAX {
-        let Some(StoreRecordVersion { doc, etag, format }) = load(store).await? else {
+        let Some(Versioned { doc, etag }) = load(store).await? else {
             break;
         };
         let Some(next) = change(&doc)? else {
             return Ok(());
         };
-        if doc.min_writer > WRITER {
+        if doc.min_writer > WRITER_MAX {
             let min_writer = doc.min_writer;
             return Err(Error::NewerFormat {
                 key: key::STORE.to_owned(),
@@ -306,10 +309,7 @@ async fn update_record(
             }
             .into());
         }
-        match store
-            .replace(key::STORE, next.encode_as(format), &etag)
-            .await
-        {
+        match store.replace(key::STORE, next.encode(), &etag).await {
             Ok(_) => return Ok(()),
             // Read the record again.
             Err(error) => last = Some(error),
@@ -317,28 +317,6 @@ async fn update_record(
     }
     let removed = || store::Error::unanswered(store::Operation::Replace, key::STORE);
     Err(Error::Store(last.unwrap_or_else(removed)).into())
-}
-
-/// Gives the store record at least this format, so that releases that do not know it refuse the store.
-pub(crate) async fn require_format(store: &dyn Store, format_min: u8) -> store::Result<()> {
-    let mut outcome = Ok(());
-    for _ in 0..RECORD_ATTEMPTS_MAX {
-        let base = match load(store).await {
-            // Writing the record of a newer release could drop fields.
-            Ok(Some(base)) if base.format < format_min && base.doc.min_writer <= WRITER => base,
-            Err(Error::Store(error)) => return Err(error),
-            // The record needs no change, or cannot be changed. A damaged one keeps every release out anyway.
-            _ => return Ok(()),
-        };
-        outcome = store
-            .replace(key::STORE, base.doc.encode_as(format_min), &base.etag)
-            .await
-            .map(drop);
-        if outcome.is_ok() {
-            break;
-        }
-    }
-    outcome
 }
 
 /// Saves the result of the probe in the store record, and creates the record if there is none. Returns the record, and
@@ -369,14 +347,14 @@ async fn record_probe(
                 return Ok((base.doc.clone(), false));
             }
             // A newer version of Leat wrote it. Writing it here could drop new fields.
-            Some(base) if base.doc.min_writer > WRITER => return Ok((base.doc.clone(), false)),
+            Some(base) if base.doc.min_writer > WRITER_MAX => return Ok((base.doc.clone(), false)),
             Some(base) => {
                 let next = StoreRecord {
                     probe: Some(passed.clone()),
                     ..base.doc.clone()
                 };
                 quirks(&next)
-                    .replace(store, key::STORE, next.encode_as(base.format), &base.etag)
+                    .replace(store, key::STORE, next.encode(), &base.etag)
                     .await
                     .map(|_| next)
             }
@@ -403,22 +381,13 @@ async fn record_probe(
     ))
 }
 
-struct StoreRecordVersion {
-    doc: StoreRecord,
-    etag: ETag,
-    /// Format number of the record. Each update must keep it, because it locks earlier releases out.
-    format: u8,
-}
-
-async fn load(store: &dyn Store) -> Result<Option<StoreRecordVersion>, Error> {
+async fn load(store: &dyn Store) -> Result<Option<Versioned<StoreRecord>>, Error> {
     let Some(object) = store.get(key::STORE).await.map_err(Error::Store)? else {
         return Ok(None);
     };
-    let format = object.bytes.get(FORMAT_AT).copied().unwrap_or_default();
-    Ok(Some(StoreRecordVersion {
+    Ok(Some(Versioned {
         doc: decode(&object)?,
         etag: object.etag,
-        format,
     }))
 }
 

@@ -175,8 +175,7 @@ impl Store for MaybeCopied {
         if !self.is_copy() {
             return self.inner.get_range(key, range).await;
         }
-        // Detect the form of each object, because earlier releases have written objects of the native form into copied
-        // backups.
+        // Detect the form of each object, because an old copied backup can also have objects of the native form.
         let Some(head) = self.read_raw(key, HEAD).await? else {
             return Ok(None);
         };

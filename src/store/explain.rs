@@ -17,7 +17,7 @@ use crate::store::aws::credentials::NoCredentials;
 use crate::store::transport::limiter::Unsent;
 use crate::store::transport::retry_budget::OverBudget;
 use crate::store::transport::silence::Silent;
-use crate::store::{Operation, Source};
+use crate::store::{BoxedError, Operation};
 use crate::types::error::{describe, root_cause};
 
 /// Reason for a failed request, complete without the text of the library.
@@ -48,7 +48,7 @@ pub(crate) fn explain_refusal(
     bucket: &str,
     operation: Operation,
     error: object_store::Error,
-) -> Source {
+) -> BoxedError {
     let error = match error {
         object_store::Error::Unauthenticated { source, .. } if source.is::<NoCredentials>() => {
             return source;
@@ -107,7 +107,7 @@ pub(crate) fn explain_denial(bucket: &str, message: Option<&str>, permission: &s
 }
 
 /// Returns the reason why there was no usable response.
-pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Source {
+pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> BoxedError {
     let mut cause = error.source();
     while let Some(found) = cause {
         if let Some(own) = own_cause(found) {
@@ -131,7 +131,7 @@ pub(crate) fn explain_failure(bucket: &str, error: object_store::Error) -> Sourc
 }
 
 /// Passes on an error of the library. Without an error code of S3, it may come from the proxy, which is then named.
-fn unexplained(error: object_store::Error) -> Source {
+fn unexplained(error: object_store::Error) -> BoxedError {
     let text = error.to_string();
     if xml_element(&text, "Code").is_none()
         && let Some(server) = origin(&text)
@@ -146,7 +146,7 @@ fn unexplained(error: object_store::Error) -> Source {
 }
 
 /// A copy of the cause, if this process has itself ended the request. Retries depend on the type of such a cause.
-fn own_cause(cause: &(dyn Error + 'static)) -> Option<Source> {
+fn own_cause(cause: &(dyn Error + 'static)) -> Option<BoxedError> {
     if cause.is::<Unsent>() {
         Some(Box::new(Unsent))
     } else if let Some(silent) = cause.downcast_ref::<Silent>() {
@@ -157,7 +157,7 @@ fn own_cause(cause: &(dyn Error + 'static)) -> Option<Source> {
 }
 
 /// Copies the cause of a store error. Of a foreign type, only the text is kept.
-pub(crate) fn copy_of_source(source: &Source) -> Source {
+pub(crate) fn copy_of_source(source: &BoxedError) -> BoxedError {
     own_cause(&**source).unwrap_or_else(|| Box::new(Reason(describe(&**source))))
 }
 

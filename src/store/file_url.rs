@@ -1,8 +1,7 @@
 //! Finds the folder that the path of a `file:` URL means.
 //!
-//! Programs percent-encode such a path, as in `My%20Data`. But a script that writes `file://$PWD` does not, and earlier
-//! releases have created folders with the literal name. The wrong choice would open an empty store, so the folders that
-//! exist decide.
+//! Programs percent-encode such a path, as in `My%20Data`. But a script that writes `file://$PWD` does not, and old stores can be
+//! in folders with the literal name. The wrong choice would open an empty store, so the folders that exist decide.
 
 use std::path::{Path, PathBuf};
 

@@ -58,14 +58,12 @@ use std::{fmt, io, ops::Range};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-pub(crate) use aws::credentials::{CredentialCache, credentials_expired};
+pub(crate) use aws::credentials::credentials_expired;
 pub use aws::sdk_config;
-pub(crate) use aws::{DEFAULT_REGION, endpoint, profile_config};
+pub(crate) use aws::{DEFAULT_REGION, profile_config};
 pub(crate) use copied::is_read_only_copy;
 pub(crate) use delegate::delegate;
-pub(crate) use explain::{
-    actual_region, copy_of_source, explain_denial, explain_sdk_error, xml_element,
-};
+pub(crate) use explain::{actual_region, copy_of_source, explain_denial, explain_sdk_error};
 #[cfg(test)]
 pub(crate) use fault::Fault;
 pub use local::LocalStore;
@@ -75,8 +73,9 @@ pub(crate) use local::{Purpose, check_needs_no_recovery};
 pub use memory::memory;
 pub(crate) use pages::Pages;
 pub(crate) use place::{Place, real_path};
-pub(crate) use probe::probe_with_workarounds;
-pub use probe::{PROBE_PREFIX, PROBE_VERSION, ProbeError};
+
+pub(crate) use probe::{PROBE_PREFIX, PROBE_VERSION};
+pub use probe::{ProbeError, probe};
 pub(crate) use queue::{QueueClient, QueueMessage, queue_url, send_message};
 pub use s3::S3Options;
 pub(crate) use s3::hazards::{Hazards, UnsafeBucket};
@@ -90,8 +89,9 @@ pub(crate) use simulated_bucket::{Outage, SimulatedBucket, StoreRequest, Traffic
 pub(crate) use transport::harmless::is_harmless_twice;
 pub(crate) use transport::hedging::resent_by_caller;
 pub(crate) use transport::limiter::send_by;
+pub(crate) use transport::retrying::OUTAGE_WAIT;
+pub use transport::retrying::Retrying;
 pub(crate) use transport::retrying::write_despite_throttling;
-pub use transport::retrying::{OUTAGE_WAIT, Retrying};
 pub(crate) use transport::trouble::{Trouble, watched};
 pub use url::{StoreUrl, open};
 pub(crate) use wrappers::bounded::BoundedStore;
@@ -101,10 +101,8 @@ pub use wrappers::metered::{Counts, Metered};
 pub(crate) use wrappers::quirks::Quirks;
 pub(crate) use wrappers::read_only::ReadOnlyStore;
 
-pub use crate::compat::store::*;
-
 /// Longest key; the limit of S3.
-pub const KEY_BYTES_MAX: usize = 1_024;
+pub(crate) const KEY_BYTES_MAX: usize = 1_024;
 
 /// Version of an object, exactly as the store sent it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -209,7 +207,7 @@ pub enum Error {
         key: String,
         /// Reason.
         #[source]
-        source: Source,
+        source: BoxedError,
     },
     /// There was no response, or one that does not tell the outcome (such as 500). A write may have happened, or may
     /// still happen.
@@ -221,14 +219,14 @@ pub enum Error {
         key: String,
         /// Reason.
         #[source]
-        source: Source,
+        source: BoxedError,
     },
 }
 
 impl Error {
     /// The error for a request that was given up, because the store did not answer in time.
     #[must_use]
-    pub fn unanswered(operation: Operation, key: &str) -> Self {
+    pub(crate) fn unanswered(operation: Operation, key: &str) -> Self {
         Self::indefinite(operation, key, "the time limit has passed")
     }
 
@@ -239,7 +237,7 @@ impl Error {
         }
     }
 
-    pub(crate) fn refused(operation: Operation, key: &str, source: impl Into<Source>) -> Self {
+    pub(crate) fn refused(operation: Operation, key: &str, source: impl Into<BoxedError>) -> Self {
         Self::Refused {
             operation,
             key: key.to_owned(),
@@ -247,7 +245,11 @@ impl Error {
         }
     }
 
-    pub(crate) fn indefinite(operation: Operation, key: &str, source: impl Into<Source>) -> Self {
+    pub(crate) fn indefinite(
+        operation: Operation,
+        key: &str,
+        source: impl Into<BoxedError>,
+    ) -> Self {
         Self::Indefinite {
             operation,
             key: key.to_owned(),
@@ -281,7 +283,7 @@ impl Error {
     }
 }
 
-fn is_out_of_space(source: &Source) -> bool {
+fn is_out_of_space(source: &BoxedError) -> bool {
     let kind = source
         .source()
         .and_then(|cause| cause.downcast_ref())
@@ -293,7 +295,7 @@ fn is_out_of_space(source: &Source) -> bool {
 }
 
 /// Cause of an [`Error`].
-pub type Source = Box<dyn std::error::Error + Send + Sync>;
+pub type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Result of a store operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -322,7 +324,7 @@ pub enum Operation {
 impl Operation {
     /// Name of the operation.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Get => "get",
             Self::GetRange => "get_range",

@@ -17,24 +17,23 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::timeout;
 
+use crate::runtime::backoff::Delays;
 use crate::store::wrappers::quirks::Quirks;
 use crate::store::{ETag, Error, ListQuery, Operation, Store};
 use crate::types::time::Deadline;
 
 /// Prefix of the keys that probes write.
-pub const PROBE_PREFIX: &str = "meta/probe/";
+pub(crate) const PROBE_PREFIX: &str = "meta/probe/";
 
 /// Version of the tests. Increase it when a test is added, so that stores are probed again.
-pub const PROBE_VERSION: u32 = 2;
+pub(crate) const PROBE_VERSION: u32 = 2;
 
 /// Number of races between concurrent writers.
 const ROUNDS: usize = 5;
 /// Writers in each race.
 const WRITERS: usize = 8;
-/// Pause before the first retry. It doubles with each retry.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Longest pause. Some stores accept only one write per second and key.
-const PAUSE_MAX: Duration = Duration::from_millis(1_500);
+/// Delays between attempts. They grow beyond a second, because some stores accept only one write per second and key.
+const DELAYS: Delays = Delays::new(Duration::from_millis(50), Duration::from_millis(1_500));
 /// Retries of a write that has a conflict although its condition is met. S3 answers 409 to requests that overlap.
 const CONFLICT_RETRIES_MAX: usize = 3;
 /// Retries without a warning. Single failures are normal: MinIO closes the connection after each 412.
@@ -101,7 +100,7 @@ fn reason(error: &Error) -> String {
 /// Tests a store. Returns the time of its clock, and the quirks that the caller must work around.
 ///
 /// The probe writes the object `meta/probe/<id>` and deletes it at the end. `id` must be new for each call.
-pub(crate) async fn probe_with_workarounds(
+pub async fn probe(
     store: &dyn Store,
     id: &str,
     deadline: Deadline,
@@ -169,7 +168,7 @@ impl Probe<'_> {
 
     /// Makes a write whose condition is met, and checks that a read returns it.
     async fn write(&self, content: &str, etag: Option<&ETag>) -> Result<ETag, ProbeError> {
-        let mut backoff = Backoff::new(self.deadline);
+        let mut retries = Retries::new(self.deadline);
         loop {
             if let WriteOutcome::Written(etag) = self.try_write(content, etag).await? {
                 self.read(content).await?;
@@ -181,7 +180,7 @@ impl Probe<'_> {
                 Operation::Create
             };
             let conflict = Error::conflict(operation, &self.key);
-            backoff.wait_after(conflict).await?;
+            retries.wait_after(conflict).await?;
         }
     }
 
@@ -207,20 +206,20 @@ impl Probe<'_> {
         content: &str,
         etag: Option<&ETag>,
     ) -> Result<WriteOutcome, ProbeError> {
-        let mut backoff = Backoff::new(self.deadline);
+        let mut retries = Retries::new(self.deadline);
         loop {
             let bytes = Bytes::copy_from_slice(content.as_bytes());
             let answer = match etag {
-                None => backoff.in_time(self.store.create(&self.key, bytes)).await?,
+                None => retries.in_time(self.store.create(&self.key, bytes)).await?,
                 Some(etag) => {
-                    backoff
+                    retries
                         .in_time(self.quirks.replace(self.store, &self.key, bytes, etag))
                         .await?
                 }
             };
             match answer {
                 Ok(etag) => return Ok(WriteOutcome::Written(etag)),
-                Err(Error::Conflict { .. }) if backoff.retries == 0 => {
+                Err(Error::Conflict { .. }) if retries.count == 0 => {
                     return Ok(WriteOutcome::Conflict);
                 }
                 // An earlier attempt may have succeeded and caused this conflict.
@@ -233,20 +232,20 @@ impl Probe<'_> {
                         WriteOutcome::Written(object.etag)
                     }));
                 }
-                Err(error) => backoff.wait_after(error).await?,
+                Err(error) => retries.wait_after(error).await?,
             }
         }
     }
 
     /// Lets all writers replace the same version at the same time. Exactly one must succeed. Returns the new version.
     async fn race(&self, round: usize, current: &ETag) -> Result<ETag, ProbeError> {
-        let mut backoff = Backoff::new(self.deadline);
+        let mut retries = Retries::new(self.deadline);
         loop {
             let writers = (0..WRITERS).map(|writer| {
                 let bytes = Bytes::from(format!("round {round}, writer {writer}"));
                 self.quirks.replace(self.store, &self.key, bytes, current)
             });
-            let answers = backoff.in_time(join_all(writers)).await?;
+            let answers = retries.in_time(join_all(writers)).await?;
             let winners = answers.iter().filter(|answer| answer.is_ok()).count();
             if winners > 1 {
                 return Err(ProbeError::SeveralWinners { winners });
@@ -269,10 +268,10 @@ impl Probe<'_> {
             match unclear {
                 // The write without an answer succeeded.
                 Some(Error::Indefinite { .. }) if found.etag != *current => return Ok(found.etag),
-                Some(error) => backoff.wait_after(error).await?,
+                Some(error) => retries.wait_after(error).await?,
                 None => {
                     let conflict = Error::conflict(Operation::Replace, &self.key);
-                    backoff.wait_after(conflict).await?;
+                    retries.wait_after(conflict).await?;
                 }
             }
         }
@@ -310,30 +309,30 @@ impl Probe<'_> {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut backoff = Backoff::new(self.deadline);
+        let mut retries = Retries::new(self.deadline);
         loop {
-            match backoff.in_time(read()).await? {
+            match retries.in_time(read()).await? {
                 Ok(found) => return Ok(found),
-                Err(error) => backoff.wait_after(error).await?,
+                Err(error) => retries.wait_after(error).await?,
             }
         }
     }
 }
 
-/// Exponential backoff between attempts, until the deadline.
-struct Backoff {
+/// The retries of one step of the probe, which end at the deadline.
+struct Retries {
     deadline: Deadline,
-    pause: Duration,
-    retries: usize,
+    delays: Delays,
+    count: usize,
     last: Option<Error>,
 }
 
-impl Backoff {
+impl Retries {
     fn new(deadline: Deadline) -> Self {
         Self {
             deadline,
-            pause: PAUSE_MIN,
-            retries: 0,
+            delays: DELAYS,
+            count: 0,
             last: None,
         }
     }
@@ -350,21 +349,21 @@ impl Backoff {
     async fn wait_after(&mut self, error: Error) -> Result<(), ProbeError> {
         match error {
             Error::Refused { .. } => return Err(ProbeError::Refused { error }),
-            Error::Conflict { operation, .. } if self.retries >= CONFLICT_RETRIES_MAX => {
+            Error::Conflict { operation, .. } if self.count >= CONFLICT_RETRIES_MAX => {
                 return Err(ProbeError::RejectsTrueCondition { operation });
             }
             Error::Conflict { .. } | Error::Indefinite { .. } => {}
         }
-        if self.deadline.remaining() <= self.pause {
+        let pause = self.delays.advance();
+        if self.deadline.remaining() <= pause {
             return Err(ProbeError::Unreachable { last: Some(error) });
         }
-        if self.retries == QUIET_RETRIES {
+        if self.count == QUIET_RETRIES {
             let retry_secs = self.deadline.remaining().as_secs();
             tracing::warn!(retry_secs, "waiting for the store: {}", reason(&error));
         }
-        tokio::time::sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
-        self.retries += 1;
+        tokio::time::sleep(pause).await;
+        self.count += 1;
         self.last = Some(error);
         Ok(())
     }
@@ -529,7 +528,7 @@ mod tests {
             store.get("meta/probe/test").await.unwrap().is_none(),
             "the probe deletes its object"
         );
-        outcome
+        outcome.map(|(store_ms, _quirks)| store_ms)
     }
 
     #[tokio::test]

@@ -17,7 +17,7 @@ use aws_sdk_sqs::{Client, config};
 use aws_types::sdk_config::SharedHttpClient;
 
 use crate::runtime::freeze::RenewableClient;
-use crate::store::Source;
+use crate::store::BoxedError;
 use crate::store::aws::partition::Partition;
 use crate::store::aws::{endpoint, proxied_http_client, service_config};
 use crate::store::explain::explain_sdk_error;
@@ -96,11 +96,11 @@ pub(crate) struct QueueClient<'a> {
 
 impl<'a> QueueClient<'a> {
     /// Creates a client with its own connections.
-    pub(crate) async fn new(url: &'a str) -> Result<Self, Source> {
+    pub(crate) async fn new(url: &'a str) -> Result<Self, BoxedError> {
         Self::with_pool(url, &proxied_http_client()).await
     }
 
-    async fn with_pool(url: &'a str, pool: &SharedHttpClient) -> Result<Self, Source> {
+    async fn with_pool(url: &'a str, pool: &SharedHttpClient) -> Result<Self, BoxedError> {
         let shared = service_config(None).await?;
         let mut config = config::Builder::from(&shared).http_client(pool.clone());
         config.set_endpoint_url(endpoint(&shared, "sqs"));
@@ -114,7 +114,7 @@ impl<'a> QueueClient<'a> {
         })
     }
 
-    async fn send(&self, body: &str, delay_secs: u16) -> Result<(), Source> {
+    async fn send(&self, body: &str, delay_secs: u16) -> Result<(), BoxedError> {
         let request = self.client.send_message().queue_url(self.url);
         let request = request.message_body(body).delay_seconds(delay_secs.into());
         let sent = Box::pin(request.send()).await;
@@ -186,7 +186,11 @@ impl<'a> QueueClient<'a> {
 ///
 /// If there is no response within [`SILENCE_MAX`], a hedged request sends the message again on a new connection. The first
 /// request continues, because SQS may only be slow. So the message can arrive twice.
-pub(crate) async fn send_message(queue: &str, body: String, delay_secs: u16) -> Result<(), Source> {
+pub(crate) async fn send_message(
+    queue: &str,
+    body: String,
+    delay_secs: u16,
+) -> Result<(), BoxedError> {
     let Ok(pool) = POOL.current();
     let client = Box::pin(QueueClient::with_pool(queue, &pool)).await?;
     let hedged = async {

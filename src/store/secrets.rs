@@ -5,14 +5,14 @@
 
 use aws_sdk_secretsmanager::{Client, config};
 
-use crate::store::Source;
+use crate::store::BoxedError;
 use crate::store::aws::{endpoint, service_config, service_url};
 use crate::store::explain::explain_sdk_error;
 
 /// Reads the current text of the secret with this name or ARN.
 ///
 /// Each call has its own connection, so it also works after the process was frozen.
-pub(crate) async fn read_secret(id: &str) -> Result<String, Source> {
+pub(crate) async fn read_secret(id: &str) -> Result<String, BoxedError> {
     let shared = service_config(None).await?;
     let mut config = config::Builder::from(&shared);
     config.set_endpoint_url(endpoint(&shared, "secrets manager"));

@@ -65,7 +65,7 @@ impl StoreUrl {
 
     /// Whether the store is in a directory bucket (S3 Express One Zone).
     #[must_use]
-    pub fn is_directory_bucket(&self) -> bool {
+    pub(crate) fn is_directory_bucket(&self) -> bool {
         self.bucket()
             .is_some_and(|(bucket, _)| bucket.ends_with(DIRECTORY_BUCKET_SUFFIX))
     }

@@ -32,7 +32,7 @@ pub(crate) struct DueStream {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attempt {
+pub(super) enum VisitOutcome {
     Finished,
     /// The stream has changed, so the visit must start over.
     Changed,
@@ -45,7 +45,7 @@ pub(super) enum Attempt {
 pub(super) fn is_unchanged(found: &Manifest, now: &Manifest) -> bool {
     now.header.is_live()
         && now.header.incarnation == found.header.incarnation
-        && now.due == found.due
+        && now.due_marker == found.due_marker
 }
 
 impl DueStream {
@@ -100,7 +100,7 @@ impl DueStream {
     ) -> Result<Option<Box<Manifest>>> {
         let with_marker = |now: &Manifest| {
             Some(Manifest {
-                due: marker.to_owned(),
+                due_marker: marker.to_owned(),
                 ..change(now)
             })
         };
@@ -115,7 +115,7 @@ impl DueStream {
     /// Writes a search marker, and returns its key. It is due when all uploads of a visit that began at `started_ms`
     /// are old enough to be removed as orphans.
     pub(super) async fn schedule_search(&self, started_ms: u64) -> Result<String> {
-        let at_ms = key::due_not_before(started_ms + UPLOAD_AGE_MS_MAX + GRACE_MS);
+        let at_ms = key::visit_not_before(started_ms + UPLOAD_AGE_MS_MAX + GRACE_MS);
         Ok(self.stream.schedule_search(self.incarnation, at_ms).await?)
     }
 

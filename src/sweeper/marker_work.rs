@@ -157,7 +157,7 @@ impl<'a> MarkerWork<'a> {
             Settled::Removed { entries } => self.report.objects_removed += entries,
             Settled::Later { at_ms } => {
                 let next = DueMarker::Journal { id };
-                let key = next.key(key::due_not_before(at_ms));
+                let key = next.key(key::visit_not_before(at_ms));
                 store.put(&key, next.encode()).await?;
             }
         }

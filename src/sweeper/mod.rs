@@ -178,7 +178,7 @@ impl Sweeper {
     }
 
     /// Makes one sweep in a process that does nothing else, and writes the usage of the process.
-    pub async fn sweep_once(&self, deadline: Option<Deadline>) -> Result<Report> {
+    pub(crate) async fn sweep_once(&self, deadline: Option<Deadline>) -> Result<Report> {
         let report = self.sweep(deadline).await;
         if !self.options.dry_run {
             self.service.metering().writer().write_usage().await;

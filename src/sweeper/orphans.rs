@@ -96,7 +96,7 @@ impl<'a> Orphans<'a> {
         if let Some(at_ms) = self.candidates.young_until_ms
             && work.progress.collected_ms.is_some()
         {
-            let at_ms = key::due_not_before(at_ms);
+            let at_ms = key::visit_not_before(at_ms);
             due.stream.schedule_search(due.incarnation, at_ms).await?;
         }
         if self.has_any() {

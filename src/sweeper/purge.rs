@@ -9,7 +9,7 @@
 use crate::service::EntryState;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::{self, CatalogEntry};
-use crate::sweeper::due_stream::{Attempt, DueStream};
+use crate::sweeper::due_stream::{DueStream, VisitOutcome};
 use crate::sweeper::garbage::{self, UnusedObject};
 use crate::sweeper::{Result, Sweeper, report::Report};
 
@@ -33,7 +33,7 @@ impl<'a> Purge<'a> {
     }
 
     /// Removes all objects of a deleted incarnation. `current` is the tombstone or the manifest of a later incarnation.
-    pub(super) async fn run(mut self, current: &Manifest) -> Result<Attempt> {
+    pub(super) async fn run(mut self, current: &Manifest) -> Result<VisitOutcome> {
         let Self { sweeper, due, .. } = self;
         let is_own_tombstone = current.header.incarnation == due.incarnation;
         let named = current.catalog_entry(&due.stream.identity.name);
@@ -52,7 +52,7 @@ impl<'a> Purge<'a> {
         }
         if sweeper.options.dry_run {
             self.try_remove_objects(current).await?;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         for entry in entries {
             due.store
@@ -63,23 +63,23 @@ impl<'a> Purge<'a> {
             let now_ms = sweeper.clock.now_ms();
             due.stream.schedule_visit(due.incarnation, now_ms).await?;
             due.store.delete(&due.key).await?;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         due.stream.remove_outdated_versions(current).await?;
         if !due.is_final {
             // Uploads that were running when the stream was deleted may arrive after this visit.
             due.stream.schedule_final_visit(due.incarnation).await?;
             // The marker that the tombstone names would only repeat this visit.
-            if is_own_tombstone && current.due != due.key {
-                due.store.delete(&current.due).await?;
+            if is_own_tombstone && current.due_marker != due.key {
+                due.store.delete(&current.due_marker).await?;
             }
         }
         due.store.delete(&due.key).await?;
-        Ok(Attempt::Finished)
+        Ok(VisitOutcome::Finished)
     }
 
     /// Handles a creation that was interrupted before it wrote the manifest. A tombstone prevents that it is completed later.
-    pub(super) async fn end_interrupted_creation(self) -> Result<Attempt> {
+    pub(super) async fn end_interrupted_creation(self) -> Result<VisitOutcome> {
         let Self {
             sweeper,
             due,
@@ -88,7 +88,7 @@ impl<'a> Purge<'a> {
         if sweeper.options.dry_run {
             due.check_not_lost().await?;
             report.streams_purged += 1;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         let listed = due.catalog_entries().await?.into_iter().next();
         // Without chunks, a lost manifest looks like an interrupted creation, unless a feed still waits for changes of
@@ -119,7 +119,7 @@ impl<'a> Purge<'a> {
         {
             EntryState::Lost(lost) => Err(due.failed(lost)),
             EntryState::Live(_) | EntryState::BeingCreated | EntryState::Ended => {
-                Ok(Attempt::Changed)
+                Ok(VisitOutcome::Changed)
             }
         }
     }

@@ -70,7 +70,7 @@ impl Report {
     }
 
     /// Logs the result on one line. The template for AWS derives metrics from its fields.
-    pub fn log(&self) {
+    pub(crate) fn log(&self) {
         tracing::info!(
             markers = self.markers,
             streams_visited = self.streams_visited,

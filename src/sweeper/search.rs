@@ -2,7 +2,7 @@
 //!
 //! Once a commit has dropped an object, only a listing can find it, and the next regular search may be a year away. So a
 //! visit first writes a *search marker*, and deletes it when it has left nothing behind. An operator can ask for such
-//! markers, too. No manifest names them, and earlier releases take them for spare due markers.
+//! markers, too. No manifest names them.
 //!
 //! A search takes the steps of `orphans.rs`. Its marker goes last, so an interrupted search is repeated.
 
@@ -11,7 +11,7 @@ use futures::StreamExt;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::{self, key};
 use crate::store::{Purpose, Store};
-use crate::sweeper::due_stream::{Attempt, DueStream};
+use crate::sweeper::due_stream::{DueStream, VisitOutcome};
 use crate::sweeper::orphans::{Candidates, end_uploads};
 use crate::sweeper::permits::MemoryPermit;
 use crate::sweeper::{CONCURRENT_VISITS, Result, Sweeper, garbage, report::Report};
@@ -25,17 +25,17 @@ pub(super) struct Search<'a> {
 
 impl Search<'_> {
     /// Removes the orphans of a live stream, and then the search marker.
-    pub(super) async fn run(self, base: &Manifest, report: &mut Report) -> Result<Attempt> {
+    pub(super) async fn run(self, base: &Manifest, report: &mut Report) -> Result<VisitOutcome> {
         let Self { sweeper, due } = self;
         // The permit comes first, so that no erasure waits for a search that is only waiting itself.
         let mut memory = MemoryPermit::new(&sweeper.large_visits);
         if !sweeper.try_reserve_memory(&mut memory, base).await {
             report.more_is_due = true;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         let Some(_lock) = sweeper.cleanups.take(&base.hash).await else {
             report.more_is_due = true;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         };
         let now_ms = sweeper.clock.now_ms();
         let prefixes = sweeper.prefixes(base, due.incarnation);
@@ -43,11 +43,13 @@ impl Search<'_> {
         if sweeper.options.dry_run {
             candidates.count(report);
             report.streams_visited += 1;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         if !candidates.objects.is_empty() {
             // A new collection epoch needs a new due marker (I-14). The time of the next visit stays.
-            let at_ms = key::due_at_ms(&base.due).unwrap_or(0).max(now_ms);
+            let at_ms = key::visit_time_ms(&base.due_marker)
+                .unwrap_or(0)
+                .max(now_ms);
             let next_due = due.stream.schedule_visit_of(base, at_ms).await?;
             let raise_epoch = |now: &Manifest| {
                 let mut next = now.next();
@@ -55,9 +57,9 @@ impl Search<'_> {
                 next
             };
             let Some(committed) = due.name_marker(base, &next_due, raise_epoch).await? else {
-                return Ok(Attempt::Changed);
+                return Ok(VisitOutcome::Changed);
             };
-            due.store.delete(&base.due).await?;
+            due.store.delete(&base.due_marker).await?;
             candidates
                 .remove_orphans(&*due.store, &committed, report)
                 .await?;
@@ -67,7 +69,7 @@ impl Search<'_> {
         }
         due.store.delete(&due.key).await?;
         report.streams_visited += 1;
-        Ok(Attempt::Finished)
+        Ok(VisitOutcome::Finished)
     }
 }
 

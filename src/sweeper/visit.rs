@@ -27,7 +27,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
 use crate::storage::key;
 use crate::sweeper::compaction::Compaction;
-use crate::sweeper::due_stream::{ATTEMPTS_MAX, Attempt, DueStream, is_unchanged};
+use crate::sweeper::due_stream::{ATTEMPTS_MAX, DueStream, VisitOutcome, is_unchanged};
 use crate::sweeper::events::index::{IndexWork, may_have_segments};
 use crate::sweeper::events::upkeep::EventUpkeep;
 use crate::sweeper::garbage::GRACE_MS;
@@ -95,7 +95,7 @@ impl StepResults<'_> {
         let at_ms = for_extras.into_iter().flatten().fold(for_records, u64::min);
         // Round up to the next slot, so that the visit is not too early. If work remains, the next sweep continues it.
         if at_ms > now_ms {
-            key::due_not_before(at_ms)
+            key::visit_not_before(at_ms)
         } else {
             at_ms
         }
@@ -114,9 +114,9 @@ impl Visit<'_> {
         let mut missing = None;
         for _ in 0..ATTEMPTS_MAX {
             match self.try_visit(report).await {
-                Ok(Attempt::Finished) => return Ok(DoneBy::ThisSweep),
-                Ok(Attempt::Overtaken) => return Ok(DoneBy::OtherProcess),
-                Ok(Attempt::Changed) => {}
+                Ok(VisitOutcome::Finished) => return Ok(DoneBy::ThisSweep),
+                Ok(VisitOutcome::Overtaken) => return Ok(DoneBy::OtherProcess),
+                Ok(VisitOutcome::Changed) => {}
                 // Another sweeper may have removed the object. Then the manifest no longer refers to it.
                 Err(Error::Missing(key)) => missing = Some(key),
                 Err(error) => return Err(error),
@@ -129,16 +129,16 @@ impl Visit<'_> {
     }
 
     /// Makes one attempt: loads the stream, and chooses the work that its state needs.
-    async fn try_visit(&self, report: &mut Report) -> Result<Attempt> {
+    async fn try_visit(&self, report: &mut Report) -> Result<VisitOutcome> {
         let due = self.due;
         let found = due.reload().await?;
         match self.release_from_feed(found).await? {
             // A deleted stream gets its tombstone only when its feed has collected it, so try that again.
             Some(found) if found.doc.header.state == State::Deleting => {
                 Ok(if self.sweeper.options.dry_run {
-                    Attempt::Finished
+                    VisitOutcome::Finished
                 } else {
-                    Attempt::Changed
+                    VisitOutcome::Changed
                 })
             }
             None => {
@@ -158,11 +158,14 @@ impl Visit<'_> {
                     };
                     return Box::pin(search.run(&found.doc, report)).await;
                 }
-                let was_named = found.doc.due == due.key;
+                let was_named = found.doc.due_marker == due.key;
                 let attempt = self.visit_live(found, report).await?;
-                let is_replaced = due.stream.known().is_some_and(|now| now.doc.due != due.key);
-                if attempt == Attempt::Changed && was_named && is_replaced {
-                    return Ok(Attempt::Overtaken);
+                let is_replaced = due
+                    .stream
+                    .known()
+                    .is_some_and(|now| now.doc.due_marker != due.key);
+                if attempt == VisitOutcome::Changed && was_named && is_replaced {
+                    return Ok(VisitOutcome::Overtaken);
                 }
                 Ok(attempt)
             }
@@ -202,26 +205,26 @@ impl Visit<'_> {
         &self,
         found: Arc<ManifestVersion>,
         report: &mut Report,
-    ) -> Result<Attempt> {
+    ) -> Result<VisitOutcome> {
         let now_ms = self.sweeper.clock.now_ms();
         // This marker is spare if the manifest names another one that exists. If that one is missing, it was removed before
         // the commit that names it arrived, and this marker takes its place. A manifest that names no marker gets one,
         // because a writer may have uploaded a chunk after it wrote this marker.
         if found.doc.has_marker()
-            && found.doc.due != self.due.key
-            && self.due.store.get(&found.doc.due).await?.is_some()
+            && found.doc.due_marker != self.due.key
+            && self.due.store.get(&found.doc.due_marker).await?.is_some()
         {
             self.remove_spare_marker(now_ms).await?;
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         match self.end_if_over(&found, report).await? {
             // Another due marker leads to the objects of a stream that has ended.
-            Ending::Ended => return Ok(Attempt::Finished),
-            Ending::Changed => return Ok(Attempt::Changed),
+            Ending::Ended => return Ok(VisitOutcome::Finished),
+            Ending::Changed => return Ok(VisitOutcome::Changed),
             Ending::NotOver => {}
         }
         let attempt = Box::pin(self.maintain(found, report)).await?;
-        report.streams_visited += u64::from(attempt == Attempt::Finished);
+        report.streams_visited += u64::from(attempt == VisitOutcome::Finished);
         Ok(attempt)
     }
 
@@ -289,21 +292,25 @@ impl Visit<'_> {
     }
 
     /// Enforces the retention of a stream that lives on, compacts it, removes its orphans, and schedules the next visit.
-    async fn maintain(&self, found: Arc<ManifestVersion>, report: &mut Report) -> Result<Attempt> {
+    async fn maintain(
+        &self,
+        found: Arc<ManifestVersion>,
+        report: &mut Report,
+    ) -> Result<VisitOutcome> {
         let base = &found.doc;
         let mut memory = MemoryPermit::new(&self.sweeper.large_visits);
         // Retention, part 1: drop the chunks whose records are trimmed or expired. Then copy or merge others.
         let mut work = match self.expire_and_compact(&found, &mut memory, report).await? {
             Compacted::Done(work) => work,
             Compacted::Postponed(progress) => return self.postpone(base, progress).await,
-            Compacted::Outdated => return Ok(Attempt::Changed),
+            Compacted::Outdated => return Ok(VisitOutcome::Changed),
         };
         let mut orphans = Orphans::list_if_due(self.sweeper, &mut work).await?;
         let events = EventUpkeep::new(self.sweeper, report);
         let index = events.run(&mut work, orphans.take_states()).await?;
         if self.sweeper.options.dry_run {
             orphans.count(report);
-            return Ok(Attempt::Finished);
+            return Ok(VisitOutcome::Finished);
         }
         let express_leftovers = Leftovers::remove(self.sweeper, &work).await;
         orphans.schedule_searches(&work).await?;
@@ -315,7 +322,7 @@ impl Visit<'_> {
             has_orphans: orphans.has_any(),
         };
         let Some(committed) = self.commit_visit(base, &results).await? else {
-            return Ok(Attempt::Changed);
+            return Ok(VisitOutcome::Changed);
         };
         // Only now that the commit has raised the collection epoch can no writer commit one of the orphans (I-12).
         orphans.remove(&committed, report).await?;
@@ -379,7 +386,7 @@ impl Visit<'_> {
     }
 
     /// Ends a visit early, and leaves the rest to one that is due at once, behind the streams that are waiting.
-    async fn postpone(&self, base: &Manifest, mut progress: Progress) -> Result<Attempt> {
+    async fn postpone(&self, base: &Manifest, mut progress: Progress) -> Result<VisitOutcome> {
         progress.is_unfinished = true;
         let results = StepResults {
             progress,
@@ -389,7 +396,7 @@ impl Visit<'_> {
         };
         match self.commit_visit(base, &results).await? {
             Some(_) => self.finish(base).await,
-            None => Ok(Attempt::Changed),
+            None => Ok(VisitOutcome::Changed),
         }
     }
 
@@ -443,15 +450,15 @@ impl Visit<'_> {
     }
 
     /// Removes the old due marker, after the visit has committed a manifest that names the next one.
-    async fn finish(&self, base: &Manifest) -> Result<Attempt> {
+    async fn finish(&self, base: &Manifest) -> Result<VisitOutcome> {
         let due = self.due;
-        if base.due == due.key {
+        if base.due_marker == due.key {
             due.store.delete(&due.key).await?;
         } else {
             // The process that wrote this marker may still commit a version that names it.
             self.remove_spare_marker(self.sweeper.clock.now_ms())
                 .await?;
         }
-        Ok(Attempt::Finished)
+        Ok(VisitOutcome::Finished)
     }
 }

@@ -129,7 +129,9 @@ impl WorkList {
     async fn list_batch(&mut self, store: &dyn Store, now_ms: u64) -> Result<()> {
         let limit = self.visits_left.min(MARKERS_AT_ONCE);
         let mut due = self.list_oldest(store, now_ms, limit).await?;
-        self.oldest_ms = due.first().and_then(|oldest| key::due_at_ms(&oldest.key));
+        self.oldest_ms = due
+            .first()
+            .and_then(|oldest| key::visit_time_ms(&oldest.key));
         self.has_more = due.len() > limit;
         // The listing has not reached the sign that the store has feeds.
         self.may_have_feeds |= self.has_more;
@@ -204,12 +206,14 @@ impl WorkList {
             page.retain(|it| key::is_due_urgent(&it.key) && self.is_left(it, now_ms));
             urgent.append(&mut page);
             let Some(last) = last else { break };
-            let at_ms = key::due_at_ms(&last.key).unwrap_or(now_ms);
+            let at_ms = key::visit_time_ms(&last.key).unwrap_or(now_ms);
             pages.skip_past(last.key.max(key::due_urgents(at_ms)));
         }
         // New urgent markers are due at once, by a clock that may be a little behind.
         let recent_ms = now_ms.saturating_sub(key::DUE_SLOT_MS);
-        let first_ms = urgent.first().and_then(|first| key::due_at_ms(&first.key));
+        let first_ms = urgent
+            .first()
+            .and_then(|first| key::visit_time_ms(&first.key));
         self.urgent_from_ms = first_ms.unwrap_or(recent_ms).min(recent_ms);
         Ok(urgent)
     }
@@ -232,7 +236,7 @@ impl WorkList {
             ordinary.append(&mut page);
             let Some(last) = last else { break };
             if key::is_due_urgent(&last.key) {
-                let at_ms = key::due_at_ms(&last.key).unwrap_or(now_ms);
+                let at_ms = key::visit_time_ms(&last.key).unwrap_or(now_ms);
                 pages.skip_past(format!("{}~", key::due_urgents(at_ms)));
             }
         }
@@ -256,7 +260,7 @@ fn markers_after(start_after: Option<String>) -> Pages {
 }
 
 fn is_due(marker: &Listed, now_ms: u64) -> bool {
-    key::due_at_ms(&marker.key).is_some_and(|at_ms| at_ms <= now_ms)
+    key::visit_time_ms(&marker.key).is_some_and(|at_ms| at_ms <= now_ms)
 }
 
 /// Rotates markers by a random distance, unless all their visits begin at once anyway.

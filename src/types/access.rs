@@ -92,7 +92,7 @@ pub struct Operations {
 impl Operations {
     /// The set with these bits. Unknown ones are dropped, so that a newer token permits less in an older process.
     #[must_use]
-    pub fn from_bits(bits: u32) -> Self {
+    pub(crate) fn from_bits(bits: u32) -> Self {
         Self {
             bits: bits & Operation::ALL.iter().copied().collect::<Self>().bits,
             may_erase: false,
@@ -106,18 +106,18 @@ impl Operations {
 
     /// Bits of the operations, by their position in [`Operation::ALL`].
     #[must_use]
-    pub fn bits(self) -> u32 {
+    pub(crate) fn bits(self) -> u32 {
         self.bits
     }
 
     /// Whether the set contains an operation.
     #[must_use]
-    pub fn contains(self, operation: Operation) -> bool {
+    pub(crate) fn contains(self, operation: Operation) -> bool {
         self.bits & (1 << operation as u32) != 0
     }
 
     /// Operations in the order of [`Operation::ALL`].
-    pub fn iter(self) -> impl Iterator<Item = Operation> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = Operation> {
         Operation::ALL
             .iter()
             .copied()
@@ -143,17 +143,17 @@ pub struct Groups(u32);
 
 impl Groups {
     /// All groups.
-    pub const ALL: Self = Self(0b11_1111);
+    pub(crate) const ALL: Self = Self(0b11_1111);
 
     /// The groups with these bits.
     #[must_use]
-    pub fn from_bits(bits: u32) -> Self {
+    pub(crate) fn from_bits(bits: u32) -> Self {
         Self(bits & Self::ALL.0)
     }
 
     /// Bits of the groups.
     #[must_use]
-    pub fn bits(self) -> u32 {
+    pub(crate) fn bits(self) -> u32 {
         self.0
     }
 
@@ -165,7 +165,7 @@ impl Groups {
 
     /// Whether a part of a group is permitted.
     #[must_use]
-    pub fn permits(self, group: Group, mode: Mode) -> bool {
+    pub(crate) fn permits(self, group: Group, mode: Mode) -> bool {
         self.0 & (1 << (group as u32 * 2 + mode as u32)) != 0
     }
 }
@@ -185,7 +185,7 @@ pub enum Names {
 impl Names {
     /// Whether the set contains a name.
     #[must_use]
-    pub fn contain(&self, name: &str) -> bool {
+    pub(crate) fn contain(&self, name: &str) -> bool {
         match self {
             Self::None => false,
             Self::Exact(exact) => exact == name,
@@ -195,7 +195,7 @@ impl Names {
 
     /// Whether all names of this set are in `other`.
     #[must_use]
-    pub fn are_within(&self, other: &Self) -> bool {
+    pub(crate) fn are_within(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::None, _) => true,
             (Self::Exact(name), _) => other.contain(name),
@@ -206,7 +206,7 @@ impl Names {
 
     /// The text that all names of this set with the given prefix start with; `None` if there are none.
     #[must_use]
-    pub fn common_prefix<'a>(&'a self, prefix: &'a str) -> Option<&'a str> {
+    pub(crate) fn common_prefix<'a>(&'a self, prefix: &'a str) -> Option<&'a str> {
         match self {
             Self::Exact(own) | Self::Prefix(own) if own.starts_with(prefix) => Some(own),
             Self::Prefix(own) if prefix.starts_with(own) => Some(prefix),
@@ -232,7 +232,7 @@ pub struct Scope {
 
 /// Resource that an operation is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource<'a> {
+pub(crate) enum Resource<'a> {
     /// The whole store, or a listing, which shows permitted names only.
     Account,
     /// A basin or bucket.
@@ -246,15 +246,9 @@ pub enum Resource<'a> {
 impl Scope {
     /// Whether the operation is permitted for some resource.
     #[must_use]
-    pub fn permits(&self, operation: Operation) -> bool {
+    pub(crate) fn permits(&self, operation: Operation) -> bool {
         let (group, mode) = operation.group();
         self.operations.contains(operation) || self.groups.permits(group, mode)
-    }
-
-    /// Whether the operation is permitted for this resource.
-    #[must_use]
-    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.permits(operation) && self.covers(resource)
     }
 
     /// Whether the scope has the names of this resource.
@@ -271,7 +265,7 @@ impl Scope {
 
     /// Whether `other` permits everything that this scope permits.
     #[must_use]
-    pub fn is_within(&self, other: &Self) -> bool {
+    pub(crate) fn is_within(&self, other: &Self) -> bool {
         self.basins.are_within(&other.basins)
             && self.streams.are_within(&other.streams)
             && self.access_tokens.are_within(&other.access_tokens)
@@ -298,14 +292,14 @@ pub struct AccessToken {
 impl AccessToken {
     /// Whether the token has expired.
     #[must_use]
-    pub fn has_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ns
             .is_some_and(|at_ns| at_ns / 1_000_000 <= now_ms)
     }
 
     /// Text that is added to stream names in requests.
     #[must_use]
-    pub fn stream_prefix(&self) -> &str {
+    pub(crate) fn stream_prefix(&self) -> &str {
         match &self.scope.streams {
             Names::Prefix(prefix) if self.auto_prefix_streams => prefix,
             _ => "",
@@ -313,25 +307,18 @@ impl AccessToken {
     }
 }
 
-/// A token that was issued, and the key that proves who holds it.
+/// A token that was issued, with all that the store has of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IssuedToken {
+pub struct StoredToken {
     /// What the token permits.
-    pub token: AccessToken,
-    /// Public key that is derived from the token's secret text.
-    pub public_key: PublicKey,
-}
-
-/// An [`IssuedToken`] with all that the store has of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StoredToken {
     pub(crate) token: AccessToken,
+    /// Public key that is derived from the token's secret text.
     pub(crate) public_key: PublicKey,
-    /// Events that the token may read although its scope lacks [`Operation::Read`]. Code and releases that do not know
-    /// this field therefore let it read nothing.
+    /// Events that the token may read although its scope lacks [`Operation::Read`]. Code that ignores this field
+    /// therefore lets it read nothing.
     pub(crate) read_events: Option<Query>,
     /// Rights that the token has only for the events of a query. The scope of `token` then has no operation, so code
-    /// and releases that do not know this field let it do nothing.
+    /// that ignores this field lets it do nothing.
     pub(crate) only_events: Option<OnlyEvents>,
 }
 
@@ -344,6 +331,17 @@ pub(crate) struct OnlyEvents {
 }
 
 impl StoredToken {
+    /// A token that no query limits.
+    #[must_use]
+    pub fn new(token: AccessToken, public_key: PublicKey) -> Self {
+        Self {
+            token,
+            public_key,
+            read_events: None,
+            only_events: None,
+        }
+    }
+
     /// This token, with all its operations limited to the events of a query.
     pub(crate) fn limited_to(mut self, query: Query) -> Self {
         let scope = self.token.scope.clone();
@@ -395,27 +393,6 @@ impl StoredToken {
     fn may_use(&self, query: &Query) -> bool {
         self.only_query()
             .is_none_or(|permitted| query.is_within(permitted))
-    }
-}
-
-impl From<IssuedToken> for StoredToken {
-    fn from(IssuedToken { token, public_key }: IssuedToken) -> Self {
-        Self {
-            token,
-            public_key,
-            read_events: None,
-            only_events: None,
-        }
-    }
-}
-
-impl From<StoredToken> for IssuedToken {
-    fn from(
-        StoredToken {
-            token, public_key, ..
-        }: StoredToken,
-    ) -> Self {
-        Self { token, public_key }
     }
 }
 
@@ -486,13 +463,13 @@ mod tests {
                         (with(none, none, names), Resource::Token("abcd")),
                     ] {
                         assert_eq!(
-                            scope.allows(operation, resource),
+                            scope.permits(operation) && scope.covers(resource),
                             is_allowed,
                             "{scope:?} {resource:?}"
                         );
                     }
-                    assert!(!with(none, all, all).allows(operation, Resource::Stream("abcd", "s")));
-                    assert!(!with(all, none, all).allows(operation, Resource::Stream("abcd", "s")));
+                    assert!(!with(none, all, all).covers(Resource::Stream("abcd", "s")));
+                    assert!(!with(all, none, all).covers(Resource::Stream("abcd", "s")));
                 }
             }
         }

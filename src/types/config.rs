@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::encryption::Cipher;
 
 /// Default retention: 7 days.
-pub const RETENTION_AGE_SECS_DEFAULT: u64 = 604_800;
+pub(crate) const RETENTION_AGE_SECS_DEFAULT: u64 = 604_800;
 
 /// Trade-off between cost and latency of a stream. Stored configurations contain the number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -195,7 +195,7 @@ pub enum Patch<T> {
 impl<T> Patch<T> {
     /// Applies the change to the current value.
     #[must_use]
-    pub fn apply(self, current: Option<T>) -> Option<T> {
+    pub(crate) fn apply(self, current: Option<T>) -> Option<T> {
         match self {
             Self::Keep => current,
             Self::Clear => None,
@@ -221,7 +221,7 @@ pub struct StreamConfigPatch {
 
 impl StreamConfigPatch {
     /// Removes every value.
-    pub const CLEAR: Self = Self {
+    pub(crate) const CLEAR: Self = Self {
         storage_class: Patch::Clear,
         retention_policy: Patch::Clear,
         timestamping_mode: Patch::Clear,
@@ -234,7 +234,7 @@ impl StreamConfigPatch {
     /// To change a stream, convert its configuration to a layer, apply the patch, and resolve the result like that of a
     /// new stream. Removed settings then get their default value.
     #[must_use]
-    pub fn apply(self, current: StreamConfigLayer) -> StreamConfigLayer {
+    pub(crate) fn apply(self, current: StreamConfigLayer) -> StreamConfigLayer {
         StreamConfigLayer {
             storage_class: self.storage_class.apply(current.storage_class),
             retention_policy: self.retention_policy.apply(current.retention_policy),
@@ -317,7 +317,7 @@ pub struct BasinConfigPatch {
 impl BasinConfigPatch {
     /// Applies the changes.
     #[must_use]
-    pub fn apply(self, current: BasinConfig) -> BasinConfig {
+    pub(crate) fn apply(self, current: BasinConfig) -> BasinConfig {
         BasinConfig {
             default_stream_config: self
                 .default_stream_config

@@ -1,8 +1,50 @@
 //! Parses dates as people and other programs write them (*pure*).
+//!
+//! [`parse_rfc3339`] is the one parser, and the HTTP APIs accept nothing else. For flags and imports, [`parse_date`]
+//! rewrites other spellings as RFC 3339.
 
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::types::{error::Invalid, time::parse_rfc3339_ns};
+use crate::types::error::Invalid;
+
+/// Why a text is not a date with a time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DateError {
+    LacksZone,
+    Malformed,
+}
+
+impl DateError {
+    /// Says what is wrong with the text. `expected` names the forms that the caller accepts.
+    pub(crate) fn explain(self, expected: &str) -> &str {
+        match self {
+            Self::LacksZone => {
+                "it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`"
+            }
+            Self::Malformed => expected,
+        }
+    }
+}
+
+/// Parses a time such as `2026-01-31T12:00:00Z`.
+pub(crate) fn parse_rfc3339(text: &str) -> Result<OffsetDateTime, DateError> {
+    let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339);
+    match parse(text) {
+        Ok(time) => Ok(time),
+        Err(_) if parse(&format!("{text}Z")).is_ok() => Err(DateError::LacksZone),
+        Err(_) => Err(DateError::Malformed),
+    }
+}
+
+/// Parses RFC 3339, and what databases and languages make of it, such as `2026-01-31 13:00:00,5 +01`.
+pub(crate) fn parse_date(text: &str) -> Result<OffsetDateTime, DateError> {
+    parse_rfc3339(text).or_else(|error| parse_rfc3339(&as_rfc3339(text).ok_or(error)?))
+}
+
+/// Nanoseconds since 1970. An earlier time becomes 0, and a time after the year 2554 is `None`.
+pub(crate) fn unix_ns(time: OffsetDateTime) -> Option<u64> {
+    u64::try_from(time.unix_timestamp_nanos().max(0)).ok()
+}
 
 /// The start or end of a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,12 +58,19 @@ impl TimeBound {
     pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
         let text = text.trim();
         check_is_no_date_in_digits(text)?;
-        let number = text.parse().ok();
-        let ms = number
-            .or_else(|| date_ms(text))
-            .or_else(|| start_of_day_ms(text))
-            .ok_or_else(|| Invalid(why_no_time(text).to_owned()))?;
-        Ok(Self { ms })
+        if let Ok(ms) = text.parse() {
+            return Ok(Self { ms });
+        }
+        let expected = "it must be a day such as 2030-01-31, a time with its zone such as 2030-01-31T12:00:00Z, \
+                        or whole milliseconds since 1970";
+        let time = parse_rfc3339(&format!("{text}T00:00:00Z"))
+            .or_else(|_not_a_day| parse_date(text))
+            .map_err(|error| Invalid(error.explain(expected).to_owned()))?;
+        // Unlike a timestamp, a bound may have any year, such as 0001 or 9999 for an open end.
+        let ms = (time.unix_timestamp_nanos() + 999_999) / 1_000_000;
+        Ok(Self {
+            ms: u64::try_from(ms).unwrap_or(0),
+        })
     }
 }
 
@@ -32,15 +81,6 @@ pub(crate) fn check_is_no_date_in_digits(text: &str) -> Result<(), Invalid> {
             "a number counts as milliseconds since 1970, but this one looks like a date: write {date}"
         )))
     })
-}
-
-fn why_no_time(text: &str) -> &'static str {
-    if date_ms(&format!("{text}Z")).is_some() {
-        "it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`"
-    } else {
-        "it must be a day such as 2030-01-31, a time with its zone such as 2030-01-31T12:00:00Z, \
-         or whole milliseconds since 1970"
-    }
 }
 
 /// The day or time that digits such as `2026`, `202601` or `202601311200` spell.
@@ -55,33 +95,17 @@ fn date_in_digits(digits: &str) -> Option<String> {
     let year = whole.get(..4)?;
     let day = format!("{year}-{}-{}", pair(4)?, pair(6)?);
     let time = format!("{day}T{}:{}:{}Z", pair(8)?, pair(10)?, pair(12)?);
-    if !("1900"..="2100").contains(&year) || date_ms(&time).is_none() {
+    if !("1900"..="2100").contains(&year) || parse_rfc3339(&time).is_err() {
         return None;
     }
     Some(if digits.len() > DAY_DIGITS { time } else { day })
 }
 
-fn start_of_day_ms(day: &str) -> Option<u64> {
-    date_ms(&format!("{day}T00:00:00Z"))
-}
-
-/// Unlike a timestamp, a bound in RFC 3339 may have any year, such as 0001 or 9999 for an open end.
-fn date_ms(text: &str) -> Option<u64> {
-    let ns = match OffsetDateTime::parse(text, &Rfc3339) {
-        Ok(time) => u128::try_from(time.unix_timestamp_nanos()).unwrap_or(0),
-        Err(_) => parse_date_ns(text)?.into(),
-    };
-    u64::try_from(ns.div_ceil(1_000_000)).ok()
-}
-
-/// Parses RFC 3339, and what databases and languages make of it, such as `2026-01-31 13:00:00,5 +01`.
-pub(crate) fn parse_date_ns(text: &str) -> Option<u64> {
-    // Refuse dates before 1970, which the parser would silently turn into 0.
-    let (date, rest) = text
-        .split_once(['T', 't', ' '])
-        .filter(|(date, _)| *date >= "1970")?;
-    let (clock, zone) =
-        rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
+/// Rewrites the separators and the zone of a date as RFC 3339 has them.
+fn as_rfc3339(text: &str) -> Option<String> {
+    let (date, rest) = text.split_once(['T', 't', ' '])?;
+    let zone = rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":.,".contains(c));
+    let clock = rest.strip_suffix(zone)?.replace(',', ".");
     let seconds = if clock.len() == "12:00".len() {
         ":00"
     } else {
@@ -96,12 +120,8 @@ pub(crate) fn parse_date_ns(text: &str) -> Option<u64> {
             offset => offset.to_owned(),
         },
     };
-    let ns = parse_rfc3339_ns(&format!(
-        "{date}T{}{seconds}{offset}",
-        clock.replace(',', ".")
-    ))?;
     // PostgreSQL writes the era after the zone.
-    (!zone.ends_with(" BC")).then_some(ns)
+    (!zone.ends_with(" BC")).then(|| format!("{date}T{clock}{seconds}{offset}"))
 }
 
 #[cfg(test)]

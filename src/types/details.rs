@@ -13,73 +13,74 @@ use crate::types::record::{FencingToken, StreamPosition};
 #[derive(Clone, Debug)]
 pub struct StreamDetails {
     /// Time of creation, in milliseconds since the Unix epoch.
-    pub created_at_ms: u64,
+    pub(crate) created_at_ms: u64,
     /// Arrival time of the last record.
-    pub last_append_ms: Option<u64>,
+    pub(crate) last_append_ms: Option<u64>,
     /// Sequence number of the first record that was not trimmed.
-    pub first_seq_num: u64,
+    pub(crate) first_seq_num: u64,
     /// Position of the next record.
     pub tail: StreamPosition,
     /// Metered bytes of the stored records.
-    pub metered_bytes: u64,
+    pub(crate) metered_bytes: u64,
     /// Configuration.
-    pub config: StreamConfig,
+    pub(crate) config: StreamConfig,
     /// Cipher, if the stream is encrypted.
-    pub cipher: Option<Cipher>,
+    pub(crate) cipher: Option<Cipher>,
     /// Current fencing token.
-    pub fencing_token: FencingToken,
+    pub(crate) fencing_token: FencingToken,
     /// What only Durable Streams have.
-    pub durable: Option<DurableDetails>,
+    pub(crate) durable: Option<DurableDetails>,
 }
 
 /// The details of a stream and, if it is a feed, the reasons why it lacks changes.
 #[derive(Debug)]
-pub(crate) struct Description {
-    pub(crate) details: StreamDetails,
+pub struct Description {
+    /// The details that every API shows.
+    pub details: StreamDetails,
     pub(crate) feed_problems: Vec<String>,
 }
 
 /// What only Durable Streams have.
 #[derive(Clone, Debug)]
-pub struct DurableDetails {
+pub(crate) struct DurableDetails {
     /// Content type of all messages.
-    pub content_type: ContentType,
+    pub(crate) content_type: ContentType,
     /// Whether the stream is closed.
-    pub is_closed: bool,
+    pub(crate) is_closed: bool,
     /// Rule for when the stream expires.
-    pub lifetime: Lifetime,
+    pub(crate) lifetime: Lifetime,
     /// Time at which the stream expires if it is not used again.
-    pub expires_at_ms: Option<u64>,
+    pub(crate) expires_at_ms: Option<u64>,
     /// Last `Stream-Seq`.
-    pub writer_seq: Option<WriterSeq>,
+    pub(crate) writer_seq: Option<WriterSeq>,
     /// Last appends of the recent producers with their times, the latest last.
-    pub producers: Vec<(Producer, u64)>,
+    pub(crate) producers: Vec<(Producer, u64)>,
     /// Whether there are older producers.
-    pub has_older_producers: bool,
+    pub(crate) has_older_producers: bool,
     /// Source of a fork, and the number of its messages that were copied whole.
-    pub forked_from: Option<(RelatedStream, u64)>,
+    pub(crate) forked_from: Option<(RelatedStream, u64)>,
     /// Forks of this stream.
-    pub forks: Vec<RelatedStream>,
+    pub(crate) forks: Vec<RelatedStream>,
     /// Snapshot.
-    pub snapshot: Option<SnapshotDetails>,
+    pub(crate) snapshot: Option<SnapshotDetails>,
 }
 
 /// Source of a fork, or a fork.
 #[derive(Clone, Debug)]
-pub struct RelatedStream {
+pub(crate) struct RelatedStream {
     /// Name.
-    pub name: StreamName,
+    pub(crate) name: StreamName,
     /// Whether the related stream is in the same bucket as the described one.
-    pub is_in_same_bucket: bool,
+    pub(crate) is_in_same_bucket: bool,
 }
 
 /// Snapshot that replaces the first messages.
 #[derive(Clone, Debug)]
-pub struct SnapshotDetails {
+pub(crate) struct SnapshotDetails {
     /// Sequence number of the first message that the snapshot does not replace.
-    pub at: u64,
+    pub(crate) at: u64,
     /// Content type.
-    pub content_type: ContentType,
+    pub(crate) content_type: ContentType,
     /// Size.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 /// Formats a size, for example `512 B` or `1.5 MiB`.
 #[must_use]
-pub fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {
         return format!("{bytes} B");
@@ -49,7 +49,7 @@ pub(crate) fn records(range: &Range<u64>) -> String {
 
 /// Formats a number of seconds in the largest unit that needs no fraction, for example `7 days` or `90 seconds`.
 #[must_use]
-pub fn duration(secs: u64) -> String {
+pub(crate) fn duration(secs: u64) -> String {
     const UNITS: [(u64, &str); 3] = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
     let unit = UNITS
         .into_iter()
@@ -60,7 +60,7 @@ pub fn duration(secs: u64) -> String {
 
 /// Formats a number with its noun, for example `1 stream` or `2 streams`.
 #[must_use]
-pub fn count(number: u64, noun: &str) -> String {
+pub(crate) fn count(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }

@@ -4,15 +4,14 @@
 //! the event index finds the timers of a period. Times are rounded up, and a number that looks like seconds is refused,
 //! because its timer would fire at once. See `docs/design/timers.md`.
 //!
-//! As tags, the time is indexed by every release, and outlives an erasure. Their first byte occurs in no text, so no event can
-//! have them among its own tags.
+//! The tags outlive an erasure. Their first byte occurs in no text, so no event can have them among its own tags.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+use crate::types::date::parse_rfc3339;
 use crate::types::error::Invalid;
 use crate::types::limits::DUE_MS_MAX;
 use crate::types::query::TAG;
@@ -92,8 +91,11 @@ impl DueTime {
         if let Ok(ms) = text.parse() {
             return Self::from_ms(ms);
         }
-        let time =
-            parse_date(text).map_err(|why| Invalid(format!("`due_at` is `{text:.60}`; {why}")))?;
+        let expected = "it must be whole milliseconds since 1970, or a time with its zone, such as \"2030-01-31T12:00:00Z\"";
+        let time = parse_rfc3339(text).map_err(|error| {
+            let why = error.explain(expected);
+            Invalid(format!("`due_at` is `{text:.60}`; {why}"))
+        })?;
         let second = time.unix_timestamp() + i64::from(time.nanosecond() > 0);
         let ms = u64::try_from(second).unwrap_or(0) * 1_000;
         // A time this early becomes 0, which is just as overdue. Otherwise a read would show a number that an append
@@ -152,7 +154,7 @@ pub(crate) fn is_reserved(tag: &[u8]) -> bool {
     tag.starts_with(PREFIX)
 }
 
-/// Whether this is a reserved tag as an earlier release shows it, with its first byte replaced.
+/// Whether this is a reserved tag with its first byte replaced, as exports from before 0.1.7 have it.
 pub(crate) fn is_garbled(tag: &str) -> bool {
     let rest = tag.strip_prefix(char::REPLACEMENT_CHARACTER);
     rest.is_some_and(|rest| is_reserved(&[b"\xff", rest.as_bytes()].concat()))
@@ -162,23 +164,6 @@ fn tag(unit: char, number: u64) -> Bytes {
     [PREFIX, format!("{unit}{number}").as_bytes()]
         .concat()
         .into()
-}
-
-/// Parses a time in RFC 3339. The error says what is wrong with the text.
-fn parse_date(text: &str) -> Result<OffsetDateTime, &'static str> {
-    match OffsetDateTime::parse(text, &Rfc3339) {
-        Ok(time) => Ok(time),
-        Err(_) if lacks_zone(text) => {
-            Err("it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`")
-        }
-        Err(_) => Err(
-            "it must be whole milliseconds since 1970, or a time with its zone, such as \"2030-01-31T12:00:00Z\"",
-        ),
-    }
-}
-
-fn lacks_zone(text: &str) -> bool {
-    OffsetDateTime::parse(&format!("{text}Z"), &Rfc3339).is_ok()
 }
 
 #[cfg(test)]

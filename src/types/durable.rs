@@ -50,13 +50,13 @@ impl ContentType {
 
     /// Content type as the client sent it.
     #[must_use]
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Type and subtype in lower case, without parameters: `text/plain`.
     #[must_use]
-    pub fn media_type(&self) -> String {
+    pub(crate) fn media_type(&self) -> String {
         self.without_parameters().to_ascii_lowercase()
     }
 
@@ -66,7 +66,7 @@ impl ContentType {
 
     /// Whether both have the same media type.
     #[must_use]
-    pub fn matches(&self, other: &Self) -> bool {
+    pub(crate) fn matches(&self, other: &Self) -> bool {
         self.without_parameters()
             .eq_ignore_ascii_case(other.without_parameters())
     }
@@ -80,7 +80,7 @@ impl ContentType {
 
     /// Whether messages are text.
     #[must_use]
-    pub fn is_text(&self) -> bool {
+    pub(crate) fn is_text(&self) -> bool {
         self.media_type().starts_with("text/")
     }
 }
@@ -153,7 +153,7 @@ impl Producer {
 
     /// Producer id.
     #[must_use]
-    pub fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         &self.id
     }
 }
@@ -173,7 +173,7 @@ impl WriterSeq {
 
     /// Bytes as the client sent them.
     #[must_use]
-    pub fn as_bytes(&self) -> &Bytes {
+    pub(crate) fn as_bytes(&self) -> &Bytes {
         &self.0
     }
 }
@@ -204,7 +204,7 @@ pub enum Closing {
 /// Initial content that is too large for one commit is written in several appends. Clients see the stream after the
 /// last one. Each append names the incarnation that it belongs to, because another process may have replaced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CreationPart {
+pub(crate) enum CreationPart {
     /// An ordinary append.
     #[default]
     None,
@@ -218,19 +218,19 @@ pub enum CreationPart {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppendConditions {
     /// Content type of the records; `None` if there are none. Must match the content type of the stream.
-    pub content_type: Option<ContentType>,
+    pub(crate) content_type: Option<ContentType>,
     /// Why the request body is invalid. A duplicate, a closed stream and a wrong content type are reported first.
-    pub malformed: Option<String>,
+    pub(crate) malformed: Option<String>,
     /// Producer of the append, by which duplicates and gaps are detected.
-    pub producer: Option<Producer>,
+    pub(crate) producer: Option<Producer>,
     /// Must be greater than that of the previous append.
-    pub writer_seq: Option<WriterSeq>,
+    pub(crate) writer_seq: Option<WriterSeq>,
     /// Whether to close the stream.
-    pub closing: Closing,
+    pub(crate) closing: Closing,
     /// The stream must be in one of these states (header `If-Match`); `None` accepts any.
-    pub expected: Option<Vec<StateTag>>,
+    pub(crate) expected: Option<Vec<StateTag>>,
     /// Whether the records are initial content of a new stream.
-    pub creation_part: CreationPart,
+    pub(crate) creation_part: CreationPart,
 }
 
 /// Reason why an existing Durable Stream accepts neither reads nor appends.
@@ -313,13 +313,13 @@ pub enum Refusal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// Reason.
-    pub why: Refusal,
+    pub(crate) why: Refusal,
     /// Incarnation of the stream.
-    pub incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     /// Next sequence number to assign.
-    pub tail: u64,
+    pub(crate) tail: u64,
     /// Whether the stream is closed.
-    pub is_closed: bool,
+    pub(crate) is_closed: bool,
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ pub struct EncryptionKey(Zeroizing<String>);
 
 impl EncryptionKey {
     /// Size of a key.
-    pub const BYTES: usize = 32;
+    pub(crate) const BYTES: usize = 32;
 
     /// Checks the length of the text.
     pub fn new(text: &str) -> Result<Self, Invalid> {
@@ -73,7 +73,7 @@ impl EncryptionKey {
     }
 
     /// Decodes the key. The error does not contain it.
-    pub fn decode(&self) -> Result<Zeroizing<[u8; Self::BYTES]>, Invalid> {
+    pub(crate) fn decode(&self) -> Result<Zeroizing<[u8; Self::BYTES]>, Invalid> {
         // The 44 characters that `new` permits can decode to 33 bytes. With the extra byte, such a key is reported as too
         // long instead of as invalid base64.
         let mut decoded = Zeroizing::new([0; Self::BYTES + 1]);

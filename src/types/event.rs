@@ -20,7 +20,7 @@ use crate::types::feed::REBUILT_POSITION_MIN;
 use crate::types::id::parse_hex_id;
 use crate::types::limits::{EVENT_TAGS_MAX, TERM_BYTES_MAX};
 use crate::types::mark::{Mark, Positions};
-use crate::types::query::{ID, Query, Source, TAG, TYPE, Terms};
+use crate::types::query::{ID, Query, RecordLayout, TAG, TYPE, Terms};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::state::{Edition, SavedState, StateName};
 
@@ -124,8 +124,7 @@ impl TryFrom<NewEvent> for Record {
             )));
         }
         let mut headers = Vec::with_capacity(2 + tags.len() + metadata.len());
-        // Earlier releases show the headers of the due time as tags. They come first, because clients expect the tag of
-        // a command to be the last one.
+        // The tags of the due time come first, so that the tag of a command is the last one.
         if let Some(ms) = due_at {
             headers.extend(DueTime::from_ms(ms)?.headers());
             let tags_max = EVENT_TAGS_MAX - headers.len();
@@ -209,7 +208,7 @@ impl StoredEvent {
         version_in(&self.metadata)
     }
 
-    pub(crate) fn new(mut record: SequencedRecord, source: Source) -> Self {
+    pub(crate) fn new(mut record: SequencedRecord, source: RecordLayout) -> Self {
         let mut metadata = std::mem::take(&mut record.headers);
         let event = Self::without_metadata(record, &metadata, source);
         metadata.retain(event.metadata_filter());
@@ -237,7 +236,7 @@ impl StoredEvent {
     pub(crate) fn without_metadata(
         record: SequencedRecord,
         headers: &[Header],
-        source: Source,
+        source: RecordLayout,
     ) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let Terms {
@@ -430,15 +429,6 @@ pub enum Declined {
         /// Position of the stored event with that id; `None` if the earlier event is in the same batch.
         position: Option<u64>,
     },
-    /// Only Leat 0.1.8 returns this, for equal events with another due time. Later releases return
-    /// [`Declined::IdInUse`].
-    #[error(
-        "the event at position {position} has the `id` of the first event, but another `due_at`"
-    )]
-    OtherTimer {
-        /// Position of the event with that id.
-        position: u64,
-    },
     /// `after` is a position that the stream does not have.
     #[error(
         "`after` is {after}, but the stream has only {events} positions: use the `head` of a read of this stream"
@@ -455,7 +445,7 @@ pub enum Declined {
     )]
     OtherHistory,
     /// Events that the condition must check, or that the read asks for, are gone.
-    #[error("the events before position {oldest} {}, and any of them may have matched: to go on without them, `after` must be at least {}", why_gone(*oldest), oldest.saturating_sub(1))]
+    #[error("the events before position {oldest} {}, and any of them may have matched: {}to go on without them, `after` must be at least {}", why_gone(*oldest), cure_for_gone(*oldest), oldest.saturating_sub(1))]
     EventsGone {
         /// First position that is kept.
         oldest: u64,
@@ -478,6 +468,17 @@ pub(crate) fn why_gone(oldest: u64) -> &'static str {
         "were trimmed or have expired"
     } else {
         "have expired, or belong to the feed before a restore or repair, whose remaining events are in the stream `$former-feed-<id>`"
+    }
+}
+
+/// What may bring the events before the position `oldest` back. It comes before the advice to go on without them, which
+/// gives a ledger wrong balances.
+pub(crate) fn cure_for_gone(oldest: u64) -> &'static str {
+    if oldest < REBUILT_POSITION_MIN {
+        "check the retention; if a stream should have kept them, `leat repair --untrim POSITION BASIN STREAM` can bring them back \
+         (see docs/repair.md); "
+    } else {
+        ""
     }
 }
 

@@ -10,7 +10,7 @@ use crate::types::record::Header;
 /// Name of the metadata with the version. An event without it has the version 1.
 pub(crate) const VERSION: &str = "client-event-version";
 /// How many of the newest events of a type are read to find its current version. The last one alone may be erased, or
-/// come from an earlier release.
+/// come from an earlier version of the application.
 pub(crate) const SAMPLE_EVENTS: usize = 10;
 
 /// Whether the writer has named a version.

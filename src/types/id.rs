@@ -120,7 +120,7 @@ byte_id! {
 
 /// Identifies an append session within one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SessionId(pub u64);
+pub(crate) struct SessionId(pub u64);
 
 #[allow(
     clippy::disallowed_methods,
@@ -145,7 +145,7 @@ pub fn random_below(bound: u64) -> u64 {
 
 /// Random text of 16 hexadecimal digits, for request ids.
 #[must_use]
-pub fn random_hex() -> String {
+pub(crate) fn random_hex() -> String {
     HEXLOWER.encode(&random::<8>())
 }
 

@@ -24,7 +24,7 @@
 //! | [`durable`] | what Durable Streams have in addition: content type, lifetime, producers |
 //! | [`id`] | identifiers and random numbers |
 //! | [`time`], `store_time` | clocks and deadlines; what responses say about the time of the store |
-//! | `date` | the spellings of dates in flags and imports |
+//! | `date` | the parser of dates, and their spellings in flags and imports |
 //! | `machine` | lets the simulation replace the wall clock and the source of randomness |
 //! | [`usage`] | what is counted for metrics |
 //! | [`limits`], `capped` | limits of names, requests, streams and stored objects; lists whose parsers enforce them |
@@ -33,7 +33,7 @@
 //! | [`display`] | formatting of sizes and durations |
 //! | [`sample`] | an evenly spaced sample of a series, in bounded memory |
 //! | `same_json` | compares JSON texts without rounding their numbers |
-//! | `spelling`, `text` | misspelled names; byte order marks and encodings |
+//! | `spelling`, `text` | misspelled names; JSON and base64 as people write them |
 
 pub mod access;
 pub(crate) mod capped;
@@ -56,7 +56,7 @@ pub mod limits;
 pub mod machine;
 pub(crate) mod mark;
 pub mod name;
-pub(crate) mod overload;
+pub mod overload;
 pub(crate) mod owner_hint;
 pub mod query;
 pub mod record;

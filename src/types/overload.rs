@@ -1,29 +1,74 @@
-//! The reasons for a 429 that an operator must know of: a full memory budget, and a slow store.
-//!
-//! The released errors are exhaustive, and carry only a text. So these texts have names, by which the log recognises
-//! them. Any other text means that clients compete with each other.
+//! The reasons for a 429. An operator must know of a full memory budget and of a slow store, but not of clients that compete.
 
-pub(crate) const NO_MEMORY_FOR_READ: &str = "the server has no memory left for this read";
-pub(crate) const NO_MEMORY_FOR_SEARCH: &str = "the server has no memory left for this search";
-pub(crate) const NO_MEMORY_FOR_STATE: &str = "the server has no memory left for this state";
-pub(crate) const NO_MEMORY_FOR_ERASURE: &str = "the server has no memory left for this erasure";
-pub(crate) const SLOW_APPEND: &str = "the store was too slow to send the append in time";
-pub(crate) const SLOW_UPLOAD: &str = "the store did not accept an upload in time";
-pub(crate) const SLOW_COPY: &str = "the store did not copy a chunk in time";
+use std::borrow::Cow;
+
+/// Why a request must be sent again later.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Overload {
+    pub(crate) cause: Cause,
+    message: Cow<'static, str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Memory,
+    SlowStore,
+    /// Clients compete with each other.
+    Contention,
+}
+
+impl Overload {
+    const fn of(cause: Cause, message: &'static str) -> Self {
+        let message = Cow::Borrowed(message);
+        Self { cause, message }
+    }
+
+    /// An overload that is caused by other clients.
+    pub(crate) fn contention(message: impl Into<Cow<'static, str>>) -> Self {
+        Self {
+            cause: Cause::Contention,
+            message: message.into(),
+        }
+    }
+}
+
+pub(crate) const OTHERS_CAME_FIRST: Overload = Overload::of(
+    Cause::Contention,
+    "other writers came first until the deadline",
+);
+pub(crate) const NO_MEMORY_FOR_READ: Overload =
+    Overload::of(Cause::Memory, "the server has no memory left for this read");
+pub(crate) const NO_MEMORY_FOR_SEARCH: Overload = Overload::of(
+    Cause::Memory,
+    "the server has no memory left for this search",
+);
+pub(crate) const NO_MEMORY_FOR_STATE: Overload = Overload::of(
+    Cause::Memory,
+    "the server has no memory left for this state",
+);
+pub(crate) const NO_MEMORY_FOR_ERASURE: Overload = Overload::of(
+    Cause::Memory,
+    "the server has no memory left for this erasure",
+);
+pub(crate) const SLOW_APPEND: Overload = Overload::of(
+    Cause::SlowStore,
+    "the store was too slow to send the append in time",
+);
+pub(crate) const SLOW_UPLOAD: Overload = Overload::of(
+    Cause::SlowStore,
+    "the store did not accept an upload in time",
+);
+pub(crate) const SLOW_COPY: Overload =
+    Overload::of(Cause::SlowStore, "the store did not copy a chunk in time");
 /// This also happens on a healthy store, behind a writer that loses races. If the store fails, the earlier appends report it.
-pub(crate) const SLOW_QUEUE: &str =
-    "the append waited too long behind earlier ones, or for the store";
+pub(crate) const SLOW_QUEUE: Overload = Overload::of(
+    Cause::Contention,
+    "the append waited too long behind earlier ones, or for the store",
+);
 /// The cause is usually the batch, but a stalled store looks the same, and must not go unreported.
-pub(crate) const SLOW_ID_SEARCH: &str = "the search for the ids of this batch took too long, so nothing was stored: \
-    send smaller batches. If the stream was imported recently, also repeat `PUT /v1/streams/{stream}/index` until it is complete";
-
-pub(crate) fn is_lack_of_memory(why: &str) -> bool {
-    matches!(
-        why,
-        NO_MEMORY_FOR_READ | NO_MEMORY_FOR_SEARCH | NO_MEMORY_FOR_STATE | NO_MEMORY_FOR_ERASURE
-    )
-}
-
-pub(crate) fn is_slow_store(why: &str) -> bool {
-    matches!(why, SLOW_APPEND | SLOW_UPLOAD | SLOW_COPY | SLOW_ID_SEARCH)
-}
+pub(crate) const SLOW_ID_SEARCH: Overload = Overload::of(
+    Cause::SlowStore,
+    "the search for the ids of this batch took too long, so nothing was stored: \
+    send smaller batches. If the stream was imported recently, also repeat `PUT /v1/streams/{stream}/index` until it is complete",
+);

@@ -63,7 +63,7 @@ pub struct QueryItem {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
     /// In a condition, the number of matches that do not fail it. Reads and erasures refuse any other value than 0.
-    // A submission stores this field beside the query, because release 0.1.3 refuses unknown fields in a query.
+    // A submission stores this field beside the query.
     #[serde(skip)]
     pub tolerate: u32,
 }
@@ -358,7 +358,7 @@ impl FromIterator<QueryItem> for Query {
 
 /// Kind of stream that a record is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum RecordLayout {
     Stream,
     /// The first headers are those of the feed, and those of the original record follow.
     Feed,
@@ -382,7 +382,7 @@ impl<'a> Terms<'a> {
     /// The terms in the headers of a record, or `None` if it is a command.
     pub(crate) fn parse(
         headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-        source: Source,
+        source: RecordLayout,
     ) -> Option<Self> {
         Self::default().reuse_for(headers, source)
     }
@@ -392,7 +392,7 @@ impl<'a> Terms<'a> {
     pub(crate) fn reuse_for(
         mut self,
         headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-        source: Source,
+        source: RecordLayout,
     ) -> Option<Self> {
         self.tags.clear();
         let mut terms = Self {
@@ -409,11 +409,11 @@ impl<'a> Terms<'a> {
                 (b"tag", ..) => terms.tags.push(value),
                 (b"id", ..) => terms.id = terms.id.or(Some(value)),
                 (b"leat-lost", ..) => terms.is_lost |= value == b"true",
-                (b"leat-type", Source::Feed, 0) => {
+                (b"leat-type", RecordLayout::Feed, 0) => {
                     is_lost_event = value == b"lost";
                     is_reference = value == b"reference";
                 }
-                (b"leat-stream", Source::Feed, 1) => terms.stream = Some(value),
+                (b"leat-stream", RecordLayout::Feed, 1) => terms.stream = Some(value),
                 (b"leat-erased", ..) => is_lost_event = false,
                 _ => {}
             }
@@ -479,20 +479,14 @@ pub(crate) struct Guard {
     pub(crate) ids: Vec<Bytes>,
 }
 
-impl Guard {
-    /// Whether a later match may pass.
-    pub(crate) fn is_tolerant(&self) -> bool {
-        self.query
-            .as_ref()
-            .is_some_and(|query| query.tolerated() > 0)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn terms(headers: &[(&'static str, &'static str)], source: Source) -> Option<Terms<'static>> {
+    fn terms(
+        headers: &[(&'static str, &'static str)],
+        source: RecordLayout,
+    ) -> Option<Terms<'static>> {
         Terms::parse(
             headers
                 .iter()
@@ -505,7 +499,7 @@ mod tests {
     fn an_item_needs_one_of_its_types_and_all_of_its_tags() {
         let event = terms(
             &[("type", "a"), ("type", "b"), ("tag", "x"), ("tag", "y")],
-            Source::Stream,
+            RecordLayout::Stream,
         )
         .unwrap();
         let matches = |item: QueryItem| Query::from(item).matches(&event);
@@ -526,11 +520,17 @@ mod tests {
 
     #[test]
     fn commands_are_no_events_and_placeholders_match_every_query() {
-        assert!(terms(&[("", "trim")], Source::Stream).is_none());
-        assert!(Query::tag("x").matches(&terms(&[("leat-lost", "true")], Source::Stream).unwrap()));
-        assert!(Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Feed).unwrap()));
+        assert!(terms(&[("", "trim")], RecordLayout::Stream).is_none());
         assert!(
-            !Query::tag("x").matches(&terms(&[("leat-type", "lost")], Source::Stream).unwrap())
+            Query::tag("x")
+                .matches(&terms(&[("leat-lost", "true")], RecordLayout::Stream).unwrap())
+        );
+        assert!(
+            Query::tag("x").matches(&terms(&[("leat-type", "lost")], RecordLayout::Feed).unwrap())
+        );
+        assert!(
+            !Query::tag("x")
+                .matches(&terms(&[("leat-type", "lost")], RecordLayout::Stream).unwrap())
         );
         let copy = terms(
             &[
@@ -538,7 +538,7 @@ mod tests {
                 ("leat-stream", "a"),
                 ("leat-lost", "true"),
             ],
-            Source::Feed,
+            RecordLayout::Feed,
         )
         .unwrap();
         let matches = |stream| Query::from(QueryItem::tag("x").with_stream(stream)).matches(&copy);
@@ -554,8 +554,8 @@ mod tests {
             ("leat-type", "lost"),
         ];
         let of_stream = |stream: &str| Query::from(QueryItem::default().with_stream(stream));
-        assert!(of_stream("own").matches(&terms(&headers, Source::Feed).unwrap()));
-        assert!(!of_stream("forged").matches(&terms(&headers, Source::Feed).unwrap()));
-        assert!(!of_stream("own").matches(&terms(&headers, Source::Stream).unwrap()));
+        assert!(of_stream("own").matches(&terms(&headers, RecordLayout::Feed).unwrap()));
+        assert!(!of_stream("forged").matches(&terms(&headers, RecordLayout::Feed).unwrap()));
+        assert!(!of_stream("own").matches(&terms(&headers, RecordLayout::Stream).unwrap()));
     }
 }

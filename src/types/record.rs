@@ -18,7 +18,7 @@ use crate::types::limits::{
     DURABLE_APPEND_RECORDS_MAX, FENCING_TOKEN_BYTES_MAX, RECORD_METERED_BYTES_MAX,
     WAITING_HEADERS_MAX,
 };
-use crate::types::query::{Guard, Source, Terms};
+use crate::types::query::{Guard, RecordLayout, Terms};
 
 /// Header of a record. Names may repeat; their order is kept.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -33,7 +33,7 @@ pub struct Header {
 
 impl Header {
     /// The terms in the headers of a record, or `None` if it is a command.
-    pub(crate) fn terms(headers: &[Self], source: Source) -> Option<Terms<'_>> {
+    pub(crate) fn terms(headers: &[Self], source: RecordLayout) -> Option<Terms<'_>> {
         Terms::parse(
             headers.iter().map(|header| (&*header.name, &*header.value)),
             source,
@@ -76,7 +76,7 @@ pub struct SequencedRecord {
 
 /// Metered bytes of a record with these headers and this body.
 #[must_use]
-pub fn metered_bytes(headers: &[Header], body: &Bytes) -> u64 {
+pub(crate) fn metered_bytes(headers: &[Header], body: &Bytes) -> u64 {
     let of_headers: usize = headers.iter().map(|h| h.name.len() + h.value.len()).sum();
     metered_size(headers.len(), of_headers + body.len())
 }
@@ -205,7 +205,7 @@ impl Record {
 }
 
 /// Checks the number of records in a batch. Wire formats call it before they decode the records.
-pub fn check_record_count(count: usize) -> Result<(), Invalid> {
+pub(crate) fn check_record_count(count: usize) -> Result<(), Invalid> {
     if (1..=BATCH_RECORDS_MAX).contains(&count) {
         return Ok(());
     }
@@ -283,7 +283,7 @@ impl AppendInput {
     /// Creates an append of encrypted records. Its limits were checked, and its metered bytes counted, when the records
     /// were plain.
     #[must_use]
-    pub fn encrypted(
+    pub(crate) fn encrypted(
         records: Vec<Record>,
         metered_bytes: u64,
         match_seq_num: Option<u64>,
@@ -299,7 +299,7 @@ impl AppendInput {
 
     /// Creates an append to a Durable Stream. It has other limits than an S2 append, and may have no records, for
     /// example to close the stream.
-    pub fn with_conditions(
+    pub(crate) fn with_conditions(
         records: Vec<Record>,
         conditions: AppendConditions,
     ) -> Result<Self, Invalid> {
@@ -319,7 +319,7 @@ impl AppendInput {
 
     /// Creates an append of one record to a stream of Leat itself. The limits of clients do not apply to it.
     #[must_use]
-    pub fn internal(record: Record, match_seq_num: Option<u64>) -> Self {
+    pub(crate) fn internal(record: Record, match_seq_num: Option<u64>) -> Self {
         let metered_bytes = record.metered_bytes();
         Self {
             match_seq_num,
@@ -356,7 +356,7 @@ impl AppendInput {
 
     /// Records of the batch.
     #[must_use]
-    pub fn records(&self) -> &[Record] {
+    pub(crate) fn records(&self) -> &[Record] {
         &self.records
     }
 
@@ -371,7 +371,7 @@ impl AppendInput {
 
     /// Whether the records are encrypted.
     #[must_use]
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.is_encrypted
     }
 
@@ -477,19 +477,19 @@ pub struct ReadLimits {
 impl ReadLimits {
     /// Whether the limits allow no record at all.
     #[must_use]
-    pub fn is_zero(&self) -> bool {
+    pub(crate) fn is_zero(&self) -> bool {
         self.count == Some(0) || self.bytes == Some(0)
     }
 
     /// Whether there is no limit.
     #[must_use]
-    pub fn is_unbounded(&self) -> bool {
+    pub(crate) fn is_unbounded(&self) -> bool {
         self.count.is_none() && self.bytes.is_none() && self.until.is_none()
     }
 
     /// Remaining limits after the read has returned `batch`.
     #[must_use]
-    pub fn after(self, batch: &[SequencedRecord]) -> Self {
+    pub(crate) fn after(self, batch: &[SequencedRecord]) -> Self {
         let metered: u64 = batch.iter().map(SequencedRecord::metered_bytes).sum();
         Self {
             count: self.count.map(|n| n.saturating_sub(batch.len() as u64)),
@@ -516,7 +516,7 @@ pub struct ReadRequest {
 impl ReadRequest {
     /// Whether the read may start at the tail, where there is no record yet.
     #[must_use]
-    pub fn may_follow(&self) -> bool {
+    pub(crate) fn may_follow(&self) -> bool {
         self.limits.is_unbounded() || self.wait_secs.is_some_and(|secs| secs > 0)
     }
 

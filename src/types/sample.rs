@@ -5,19 +5,19 @@
 
 /// Every item, or every second, fourth and so on, so that there are not too many.
 #[derive(Clone, Debug)]
-pub struct Sample<T> {
+pub(crate) struct Sample<T> {
     /// The items that were kept.
-    pub items: Vec<T>,
+    pub(crate) items: Vec<T>,
     items_max: usize,
     /// Number of items that were added.
-    pub added: u64,
+    pub(crate) added: u64,
     step: u64,
 }
 
 impl<T> Sample<T> {
     /// Creates a sample of at most this many items.
     #[must_use]
-    pub fn new(items_max: usize) -> Self {
+    pub(crate) fn new(items_max: usize) -> Self {
         Self {
             items: Vec::new(),
             items_max,
@@ -27,7 +27,7 @@ impl<T> Sample<T> {
     }
 
     /// Adds the next item of the series.
-    pub fn add(&mut self, item: T) {
+    pub(crate) fn add(&mut self, item: T) {
         if self.added.is_multiple_of(self.step) {
             self.items.push(item);
         }

@@ -17,14 +17,14 @@ const RANDOM_BYTES: usize = 32;
 
 /// Creates the text of a new token.
 #[must_use]
-pub fn new_token(id: &TokenId) -> String {
+pub(crate) fn new_token(id: &TokenId) -> String {
     let bytes = [&random::<RANDOM_BYTES>()[..], id.as_str().as_bytes()].concat();
     format!("{START}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
 /// Id in the text of a token; `None` if the text is not that of an issued token.
 #[must_use]
-pub fn token_id(token: &[u8]) -> Option<TokenId> {
+pub(crate) fn token_id(token: &[u8]) -> Option<TokenId> {
     let bytes = BASE64_URL_SAFE_NO_PAD
         .decode(token.strip_prefix(START.as_bytes())?)
         .ok()?;
@@ -69,7 +69,7 @@ pub struct PublicKey(pub [u8; 32]);
 impl PublicKey {
     /// Whether the holder of the token has signed this message.
     #[must_use]
-    pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ED25519, self.0)
             .verify(message, signature)
             .is_ok()

@@ -13,18 +13,18 @@ pub struct BasinInfo {
     /// Basin name.
     pub name: BasinName,
     /// Time of creation.
-    pub created_at_ms: u64,
+    pub(crate) created_at_ms: u64,
     /// Time at which the deletion began, if the basin is being deleted.
-    pub deleted_at_ms: Option<u64>,
+    pub(crate) deleted_at_ms: Option<u64>,
 }
 
 /// Bucket in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedBucket {
+pub(crate) struct ListedBucket {
     /// Bucket name.
-    pub name: BucketName,
+    pub(crate) name: BucketName,
     /// Time of creation.
-    pub created_at_ms: u64,
+    pub(crate) created_at_ms: u64,
 }
 
 /// Stream in a listing.
@@ -33,9 +33,9 @@ pub struct StreamInfo {
     /// Stream name.
     pub name: StreamName,
     /// Time of creation.
-    pub created_at_ms: u64,
+    pub(crate) created_at_ms: u64,
     /// Cipher of its records.
-    pub cipher: Option<Cipher>,
+    pub(crate) cipher: Option<Cipher>,
 }
 
 /// Result of a request that creates a basin or stream, or ensures that it exists with a given configuration.
@@ -52,7 +52,7 @@ pub enum Provision {
 impl Provision {
     /// Value of the header `s2-provision-result`.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
             Self::Updated => "updated",

@@ -1,7 +1,7 @@
 //! Text and JSON as people and programs write them.
 //!
 //! Input from editors and other tools may have a byte order mark or wrapped base64, which these functions accept. For
-//! other mistakes, such as UTF-16 or comments in JSON, the error names the cause. They also decide whether the body of
+//! other mistakes, such as comments in JSON, the error names the cause. They also decide whether the body of
 //! an event travels as `data` or as `data_base64`, so that no byte is lost and no parser meets too deep a nesting.
 
 use std::borrow::Cow;
@@ -12,26 +12,14 @@ use serde_json::value::RawValue;
 
 use crate::types::{error::Invalid, limits::JSON_DEPTH_MAX};
 
-/// Removes the byte order mark from a text in UTF-8. Refuses UTF-16 and UTF-32 by name. Without a mark, it recognizes them
-/// if the first character is ASCII, as in JSON and PEM.
-pub(crate) fn without_bom(text: &[u8]) -> Result<&[u8], Invalid> {
-    let encoding = match text {
-        [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(rest),
-        [0xff, 0xfe, 0, 0, ..]
-        | [0, 0, 0xfe, 0xff, ..]
-        | [1..=0x7f, 0, 0, 0, ..]
-        | [0, 0, 0, 1..=0x7f, ..] => "UTF-32",
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0x7f, 0, ..] | [0, 1..=0x7f, ..] => "UTF-16",
-        _ => return Ok(text),
-    };
-    Err(Invalid(format!(
-        "the text is encoded as {encoding}; convert it to UTF-8"
-    )))
+/// Removes the byte order mark from a text in UTF-8.
+pub(crate) fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
 /// Parses JSON, which may begin with a byte order mark.
 pub(crate) fn parse_json<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, Invalid> {
-    let json = without_bom(json)?;
+    let json = without_bom(json);
     serde_json::from_slice(json).map_err(|error| explain_json(json, &error))
 }
 
@@ -131,6 +119,8 @@ pub(crate) fn explain_json(json: &[u8], error: &serde_json::Error) -> Invalid {
         _ if !error.is_syntax() => "",
         [b'/', b'/' | b'*', ..] | [b'#', ..] => "; JSON has no comments",
         [b'\'', ..] => "; JSON has double quotes only",
+        [0 | 0xfe | 0xff, ..] => "; JSON must be text in UTF-8",
+        [0xef, 0xbb, 0xbf, ..] => "; remove the byte order mark, which editors do not show",
         [b'`', b'`', b'`', ..] => "; remove the code fence of Markdown",
         [b'N', b'a', b'N', ..] | [b'I', b'n', b'f', ..] => "; JSON has neither NaN nor Infinity",
         _ => "",

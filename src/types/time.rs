@@ -14,11 +14,12 @@ use time::OffsetDateTime;
 use time::format_description::well_known::{Rfc2822, Rfc3339};
 use tokio::sync::watch;
 
+use crate::types::date::parse_rfc3339;
 use crate::types::machine;
 use crate::types::store_time::{Period, Reading, StoreTime, TOLERANCE_MS};
 
 /// Smaller differences between store and local clock are ignored, because stores report whole seconds.
-pub const OFFSET_IGNORED_MS: i64 = TOLERANCE_MS;
+pub(crate) const OFFSET_IGNORED_MS: i64 = TOLERANCE_MS;
 
 /// Difference between wall and steady clock that counts as a jump of one of them.
 const JUMP_MS: u64 = 1_000;
@@ -36,7 +37,7 @@ pub struct Clock(Arc<ClockState>);
 
 #[derive(Debug)]
 struct ClockState {
-    source: Source,
+    source: TimeSource,
     offset_ms: AtomicI64,
     /// Local time minus steady time at the last measurement.
     steady_offset_ms: AtomicU64,
@@ -45,7 +46,7 @@ struct ClockState {
 }
 
 #[derive(Debug)]
-enum Source {
+enum TimeSource {
     /// The clocks of the machine. The steady time is the monotonic time since this instant.
     System(Instant),
     /// Times that only a test changes.
@@ -59,19 +60,19 @@ impl Clock {
     /// Creates a clock that uses the local system clock.
     #[must_use]
     pub fn system() -> Self {
-        Self::new(Source::System(monotonic()))
+        Self::new(TimeSource::System(monotonic()))
     }
 
     /// Creates a clock for tests, which only changes with [`Clock::advance_ms`] and [`Clock::step_ms`].
     #[must_use]
     pub fn manual(start_ms: u64) -> Self {
-        Self::new(Source::Manual {
+        Self::new(TimeSource::Manual {
             local_ms: AtomicU64::new(start_ms),
             steady_ms: AtomicU64::new(0),
         })
     }
 
-    fn new(source: Source) -> Self {
+    fn new(source: TimeSource) -> Self {
         let clock = Self(Arc::new(ClockState {
             source,
             offset_ms: AtomicI64::new(0),
@@ -84,7 +85,7 @@ impl Clock {
 
     /// Moves a manual clock forward. Has no effect on the system clock.
     pub fn advance_ms(&self, by_ms: u64) {
-        if let Source::Manual {
+        if let TimeSource::Manual {
             local_ms,
             steady_ms,
         } = &self.0.source
@@ -96,7 +97,7 @@ impl Clock {
 
     /// Sets a manual clock to another time, as an administrator does. Has no effect on the system clock.
     pub fn step_ms(&self, by_ms: i64) {
-        if let Source::Manual { local_ms, .. } = &self.0.source {
+        if let TimeSource::Manual { local_ms, .. } = &self.0.source {
             local_ms.store(
                 self.local_ms().saturating_add_signed(by_ms),
                 Ordering::SeqCst,
@@ -109,15 +110,15 @@ impl Clock {
     }
 
     pub(crate) fn is_manual(&self) -> bool {
-        matches!(self.0.source, Source::Manual { .. })
+        matches!(self.0.source, TimeSource::Manual { .. })
     }
 
     /// Time of the local machine.
     #[must_use]
     pub fn local_ms(&self) -> u64 {
         match &self.0.source {
-            Source::System(_) => wall_ms(),
-            Source::Manual { local_ms, .. } => local_ms.load(Ordering::SeqCst),
+            TimeSource::System(_) => wall_ms(),
+            TimeSource::Manual { local_ms, .. } => local_ms.load(Ordering::SeqCst),
         }
     }
 
@@ -229,7 +230,7 @@ impl Clock {
     /// Whether the local time was changed since the last measurement, or the process was suspended. Then the time of the
     /// store must be measured again.
     #[must_use]
-    pub fn has_jumped(&self) -> bool {
+    pub(crate) fn has_jumped(&self) -> bool {
         self.steady_offset()
             .abs_diff(self.0.steady_offset_ms.load(Ordering::Relaxed))
             >= JUMP_MS
@@ -252,7 +253,7 @@ impl Clock {
     }
 
     /// Trusts the local time as it is now: after a measurement, or if the store does not report its own time.
-    pub fn accept_jump(&self) {
+    pub(crate) fn accept_jump(&self) {
         self.0.store_time.send_replace(None);
         self.0
             .steady_offset_ms
@@ -267,11 +268,11 @@ impl Clock {
     /// Reads the local clocks.
     pub(crate) fn read(&self) -> Reading {
         let steady_ms = match &self.0.source {
-            Source::System(start) => {
+            TimeSource::System(start) => {
                 u64::try_from(monotonic().saturating_duration_since(*start).as_millis())
                     .unwrap_or(u64::MAX)
             }
-            Source::Manual { steady_ms, .. } => steady_ms.load(Ordering::SeqCst),
+            TimeSource::Manual { steady_ms, .. } => steady_ms.load(Ordering::SeqCst),
         };
         Reading {
             wall_ms: self.local_ms(),
@@ -347,7 +348,7 @@ impl Deadline {
 
     /// The later of two deadlines.
     #[must_use]
-    pub fn max(self, other: Self) -> Self {
+    pub(crate) fn max(self, other: Self) -> Self {
         if other.at > self.at { other } else { self }
     }
 }
@@ -360,7 +361,7 @@ pub fn rfc3339(ms: u64) -> String {
 
 /// Formats nanoseconds since 1970 as an RFC 3339 time.
 #[must_use]
-pub fn rfc3339_ns(ns: u64) -> String {
+pub(crate) fn rfc3339_ns(ns: u64) -> String {
     format(ns.into())
 }
 
@@ -374,20 +375,13 @@ fn format(ns: i128) -> String {
 /// Parses an RFC 3339 time. Times before 1970 become 0.
 #[must_use]
 pub fn rfc3339_ms(text: &str) -> Option<u64> {
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    let at = parse_rfc3339(text).ok()?;
     Some(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
-}
-
-/// Parses an RFC 3339 time as nanoseconds since 1970. `None` if it is invalid or after the year 2554.
-#[must_use]
-pub fn parse_rfc3339_ns(text: &str) -> Option<u64> {
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    u64::try_from(at.unix_timestamp_nanos().max(0)).ok()
 }
 
 /// Parses the time of an HTTP header such as `Date`.
 #[must_use]
-pub fn http_date_ms(text: &str) -> Option<u64> {
+pub(crate) fn http_date_ms(text: &str) -> Option<u64> {
     let at = OffsetDateTime::parse(text, &Rfc2822).ok()?;
     u64::try_from(at.unix_timestamp()).ok()?.checked_mul(1_000)
 }

@@ -7,7 +7,7 @@ use crate::types::access::Operation;
 use crate::types::config::StorageClass;
 
 /// Length of the shortest interval, in seconds.
-pub const MINUTE_SECS: u64 = 60;
+pub(crate) const MINUTE_SECS: u64 = 60;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident = $number:literal $text:literal,)*) => {
@@ -116,13 +116,13 @@ counters! {
 impl Counter {
     /// Number in stored usage.
     #[must_use]
-    pub fn number(self) -> u32 {
+    pub(crate) fn number(self) -> u32 {
         self as u32
     }
 
     /// Parses the number in stored usage. Newer versions of Leat may have more counters.
     #[must_use]
-    pub fn from_number(number: u32) -> Option<Self> {
+    pub(crate) fn from_number(number: u32) -> Option<Self> {
         Self::ALL
             .iter()
             .copied()
@@ -131,7 +131,7 @@ impl Counter {
 
     /// Counter of an operation; `None` if the engine counts it. Streamed reads have another one.
     #[must_use]
-    pub fn of_operation(operation: Operation, is_streamed: bool) -> Option<Self> {
+    pub(crate) fn of_operation(operation: Operation, is_streamed: bool) -> Option<Self> {
         match operation {
             Operation::Read if is_streamed => Some(Self::StreamingReads),
             Operation::Read => Some(Self::UnaryReads),
@@ -145,19 +145,19 @@ impl Counter {
 
     /// Whether this is an operation on the account.
     #[must_use]
-    pub fn is_account_operation(self) -> bool {
+    pub(crate) fn is_account_operation(self) -> bool {
         (32..64).contains(&self.number())
     }
 
     /// Whether this is an operation on a basin.
     #[must_use]
-    pub fn is_basin_operation(self) -> bool {
+    pub(crate) fn is_basin_operation(self) -> bool {
         self.number() >= 64
     }
 
     /// Whether this counts requests to the store and not what clients do.
     #[must_use]
-    pub fn is_of_store(self) -> bool {
+    pub(crate) fn is_of_store(self) -> bool {
         matches!(
             self,
             Self::StoreWrites | Self::StoreReads | Self::StoreBytesWritten | Self::StoreBytesRead
@@ -166,7 +166,7 @@ impl Counter {
 
     /// Appends to streams of this class.
     #[must_use]
-    pub fn appends(class: StorageClass) -> Self {
+    pub(crate) fn appends(class: StorageClass) -> Self {
         match class {
             StorageClass::Standard => Self::StandardAppends,
             StorageClass::Express => Self::ExpressAppends,
@@ -175,7 +175,7 @@ impl Counter {
 
     /// Bytes appended to streams of this class.
     #[must_use]
-    pub fn appended_bytes(class: StorageClass) -> Self {
+    pub(crate) fn appended_bytes(class: StorageClass) -> Self {
         match class {
             StorageClass::Standard => Self::StandardBytes,
             StorageClass::Express => Self::ExpressBytes,
@@ -196,11 +196,11 @@ pub enum Interval {
 
 impl Interval {
     /// All intervals.
-    pub const ALL: [Self; 3] = [Self::Minute, Self::Hour, Self::Day];
+    pub(crate) const ALL: [Self; 3] = [Self::Minute, Self::Hour, Self::Day];
 
     /// Name in the S2 API.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Minute => "minute",
             Self::Hour => "hour",
@@ -210,7 +210,7 @@ impl Interval {
 
     /// Length in seconds.
     #[must_use]
-    pub fn secs(self) -> u64 {
+    pub(crate) fn secs(self) -> u64 {
         match self {
             Self::Minute => MINUTE_SECS,
             Self::Hour => 60 * MINUTE_SECS,

@@ -292,7 +292,7 @@
   invariant: I-13
   description: A stream gets its first due marker with the commit that names a chunk, and not before the upload.
   edits:
-    - file: src/engine/versions/due.rs
+    - file: src/engine/versions/due_markers.rs
       function: mark_for_upload
       old: next.has_marker()
       new: 'true'
@@ -304,7 +304,7 @@
     - file: src/service/s2/streams.rs
       old: '!config.expires_like(&manifest.config)'
       new: 'false'
-    - file: src/engine/versions/due.rs
+    - file: src/engine/versions/due_markers.rs
       old: planned_ms > at_ms.saturating_add(TOLERANCE_MS)
       new: planned_ms > at_ms.saturating_add(TOLERANCE_MS) && next.maintenance.copy.is_none()
     - *unchecked-commits
@@ -347,7 +347,7 @@
   invariant: I-17
   description: A submission whose outcome was lost with its deleted stream is repeated.
   edits:
-    - file: src/engine/contention/submission.rs
+    - file: src/engine/inbox/submitter.rs
       old: Err(unknown("the stream was deleted before the append was seen to be committed"))
       new: Ok(WaitOutcome::Passed)
 
@@ -365,7 +365,7 @@
   description: A submission whose upload has failed counts as refused, although an attempt may have stored it.
   test: many_writers::inbox::a_refusal_is_not_definite_if_an_earlier_attempt_may_have_stored_the_submission
   edits:
-    - file: src/engine/contention/submission.rs
+    - file: src/engine/inbox/submitter.rs
       old: 'matches!(written, Err(store::Error::Refused { .. }))'
       new: written.is_err()
 
@@ -608,6 +608,92 @@
       old: '!may_be_lost'
       new: 'true'
 
+- name: untrim-keeps-due-marker
+  invariant: I-3
+  description: An untrim keeps the due marker, so a sweeper that has seen the trim still drops the records.
+  test: backup::untrim::a_sweeper_that_has_seen_the_trim_drops_nothing
+  edits:
+    - file: src/engine/events/rewrite.rs
+      old: next.due_marker.clone_from(&self.due)
+      new: >-
+        if next.log.last_trim() < now.log.last_trim() { former_due = None; next.collection_epoch = now.collection_epoch }
+        else { next.due_marker.clone_from(&self.due) }
+    - *unchecked-commits
+
+- name: untrim-stays-in-journal
+  invariant: I-3
+  description: An untrim leaves the stream in its journal, whose entries have the former trim point.
+  test: backup::untrim::the_owner_of_a_journal_does_not_trim_the_stream_again
+  edits:
+    - file: src/engine/events/rewrite.rs
+      old: Box::pin(self.stream.update_known(change)).await?
+      new: >-
+        if self.earlier_marks == EarlierMarks::Ended { Box::pin(self.stream.update_stored(change)).await? }
+        else { Box::pin(self.stream.update_known(change)).await? }
+    - *unchecked-commits
+
+- name: untrim-keeps-event-index
+  invariant: I-3
+  description: An untrim keeps the event index, whose segments lack the records that return.
+  test: backup::untrim::queries_conditions_and_ids_see_the_returned_events_in_the_same_history
+  edits:
+    - file: src/engine/events/untrim.rs
+      old: next.header.renew_event_index()
+      new: ()
+    - *unchecked-commits
+
+- name: untrim-revives-erased-records
+  invariant: I-38
+  description: An untrim takes the records of a backup without applying the erasures since.
+  test: backup::untrim::records_that_were_erased_while_they_were_gone_stay_erased
+  edits:
+    - file: src/backup/untrim/saved_records.rs
+      old: version.erase(first, slots.collect())
+      new: slots.collect()
+    - file: src/backup/untrim/saved_records.rs
+      old: version.erase(chunk.base_seq, slots)
+      new: slots
+
+- name: untrim-misses-erasure
+  invariant: I-38
+  description: An untrim does not look for an erasure that has begun in spite of its marker.
+  test: backup::untrim::an_erasure_that_has_passed_the_marker_is_reported_or_reaches_the_returned_records
+  edits:
+    - file: src/backup/untrim/erasure_guard.rs
+      old: is_missed.then_some(Stop::MissedErasure)
+      new: None
+
+- name: feed-searched-before-tombstone
+  invariant: I-53
+  description: A restore searches a version of the feed that is older than the tombstone, and so misses the last records.
+  test: backup::later_records::a_stream_that_is_deleted_while_the_restore_begins_gets_its_last_records
+  edits:
+    - file: src/backup/feed_copies.rs
+      old: self.stream.refresh().await?
+      function: load
+      new: match self.stream.known() { Some(known) => Some(known), None => self.stream.refresh().await? }
+    - file: src/backup/feed_restore.rs
+      old: newest != Some(EventKind::Deleted)
+      new: 'false'
+
+- name: later-records-shown-as-new
+  invariant: I-53
+  description: A restore does not note that the feed has shown the records which it has supplied.
+  test: *damage
+  edits:
+    - file: src/backup/restorer.rs
+      old: restoration.note_repeats(shown)
+      new: if feed.is_none() { restoration.note_repeats(shown) }
+
+- name: difference-accepted-silently
+  invariant: I-53
+  description: A restore brings a stream back although its feed has later records that it cannot supply.
+  test: backup::later_records::a_feed_with_references_stops_the_restore_until_the_difference_is_accepted
+  edits:
+    - file: src/backup/restorer.rs
+      old: self.feed_use == FeedUse::Complete
+      new: 'false'
+
 - name: reset-ends-the-body
   invariant: none
   description: A request that is reset with NO_ERROR counts as complete, as in hyper 1.12, so half a message is stored.
@@ -769,7 +855,7 @@
   description: A stream that is recovered from an earlier copy keeps the id of its index.
   test: *events
   edits:
-    - file: src/storage/cas/header.rs
+    - file: src/storage/header/mod.rs
       function: restored
       old: 'self.features.event_index.map(EventIndex::renewed)'
       new: 'self.features.event_index'
@@ -779,7 +865,7 @@
   description: A repair that writes placeholders keeps the id of the index.
   test: *events
   edits:
-    - file: src/storage/cas/header.rs
+    - file: src/storage/header/mod.rs
       function: renew_event_index
       old: 'self.features.event_index.map(EventIndex::renewed)'
       new: 'self.features.event_index'
@@ -1198,7 +1284,7 @@
   test: *events
   edits:
     - file: src/storage/format/events/state.rs
-      old: 'format!("{}{edition}-", Self::folder(version))'
+      old: 'format!("{}{first_edition}-", Self::folder(version))'
       new: 'Self::folder(version)'
     - file: src/engine/events/states.rs
       old: 'stored.state.edition == keys.edition'
@@ -1561,8 +1647,8 @@
   test: *subscriptions
   edits:
     - file: src/service/subscriptions/receivers/payload.rs
-      old: (Source::Stream, FEED_HEADERS)
-      new: (Source::Stream, 0)
+      old: (RecordLayout::Stream, FEED_HEADERS)
+      new: (RecordLayout::Stream, 0)
 
 - name: refused-event-is-skipped
   invariant: none
@@ -1644,15 +1730,6 @@
       function: writer
       old: 'frame::TIMERS_WRITER'
       new: 'frame::DELAYING_WRITER'
-
-- name: saved-timers-for-earlier-releases
-  invariant: I-49
-  description: An earlier release can restore a subscription of timers.
-  test: *subscriptions
-  edits:
-    - file: src/backup/run.rs
-      old: 'doc.encode_saved()'
-      new: 'doc.encode()'
 
 - name: overdue-arrival-is-passed
   invariant: I-48
@@ -1762,8 +1839,8 @@
   test: simulation::seeds_pass_with::producers
   edits:
     - file: src/engine/append/writer/submit.rs
-      old: '!is_urgent(&version.doc)'
-      new: 'if early.is_some() { return Ok(()) } else { true }'
+      old: early.take_if(|producer| !is_early(&version.doc, producer))
+      new: 'if early.is_some() { return Ok(()) } else { early.take() }'
 
 - name: outcomes-in-listed-order
   invariant: I-52

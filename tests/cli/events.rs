@@ -589,13 +589,6 @@ async fn each_failure_is_one_line_and_no_redirect_is_followed() {
     for (answer, part) in [
         ((307, ""), "redirects are not followed"),
         ((403, "<html>\n<title>Blocked</title>\n"), "`Blocked`"),
-        (
-            (
-                404,
-                r#"{"code":"not_found","message":"the path `/v1/streams/s/events/query` does not exist"}"#,
-            ),
-            "takes no long queries",
-        ),
         ((403, &echo), "Bearer $LEAT_TOKEN"),
         (
             (404, r#"{"code":"c","message":"a\n\u001b"}"#),
@@ -743,10 +736,6 @@ async fn a_due_time_is_appended_and_read_and_never_dropped() {
         user.in_terminal("read", "")
             .contains("due at 2030-01-01T00:00:00Z")
     );
-
-    let refusal = r#"{"code":"bad_json","message":"events[0]: unknown field `due_at`"}"#;
-    let earlier = Script::of(&[(400, refusal)]).await;
-    earlier.user.fails(append, "", "knows no timers");
 }
 
 #[tokio::test]
@@ -781,15 +770,4 @@ async fn skip_stored_stores_each_id_once_and_invents_none() {
             .contains("Stored 0 of the events, and skipped 1.")
     );
     assert_eq!(user.positions("read"), [0, 1, 2]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn skip_stored_is_sent_only_if_set_and_its_refusal_is_shown() {
-    let unknown = r#"{"code":"bad_json","message":"body: unknown field `skip_stored`"}"#;
-    let script = Script::of(&[(200, r#"{"first":0,"last":0}"#), (400, unknown)]).await;
-    script.user.ok("append --type read --id a", "");
-    assert!(!script.requests()[0].1.contains("skip_stored"));
-    let words = "append --skip-stored --type read --id a";
-    script.user.fails(words, "", "unknown field `skip_stored`");
-    assert_eq!(script.requests().len(), 2);
 }

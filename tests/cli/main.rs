@@ -14,6 +14,7 @@ mod backup;
 mod bucket_settings;
 mod completions;
 mod credentials;
+mod encodings;
 mod events;
 mod help;
 mod migration;

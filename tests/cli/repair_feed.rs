@@ -1,31 +1,24 @@
-//! Restores into an existing feed, with the commands of "Restore a stream of a feed" in `docs/repair.md`.
+//! The cures for a wrong deletion, trim, retention or erasure, with the commands that `docs/repair.md` prints.
 
 use std::path::Path;
 use std::process::Output;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::support::client::Client;
 use crate::support::server::{Server, ServerOptions, without_settings};
-use crate::sweep_and_inspect::{files, text};
+use crate::sweep_and_inspect::text;
 use crate::transfer::Folder;
 
 const MANUAL: &str = include_str!("../../docs/repair.md");
-const HEADING: &str = "Restore a stream of a feed";
 const RESTORE: &str = "restore --from ./leat-backup demo-basin orders";
+const UNTRIM: &str = "repair --untrim 0 demo-basin orders";
+const EXPORT: &str = "export demo-basin orders";
+const CREATED_AGAIN: &str = "A stream that was created again";
 const TOKEN: &str = "root-token-of-this-test";
-/// Disarms the line of a trim, as the manual says.
-const EDIT_TRIM: &str = r#"sed -E '/"trim"/s/"body":"[^"]*"/"body":"AAAAAAAAAAA="/' newer.jsonl > edited && mv edited newer.jsonl"#;
 
-/// The blocks of commands in the section.
-struct Steps {
-    restore_to_scratch: &'static str,
-    export_feed: &'static str,
-    export_stream: &'static str,
-    replace: &'static str,
-    clean_up: &'static str,
-}
-
+/// The blocks of commands in a section of the manual.
 fn blocks_under(heading: &str) -> Vec<&'static str> {
     let (_, rest) = MANUAL.split_once(&format!("## {heading}\n")).unwrap();
     let (section, _) = rest.split_once("\n## ").unwrap();
@@ -35,15 +28,10 @@ fn blocks_under(heading: &str) -> Vec<&'static str> {
         .collect()
 }
 
-fn steps() -> Steps {
-    let blocks = blocks_under(HEADING);
-    assert_eq!(blocks.len(), 5);
-    Steps {
-        restore_to_scratch: blocks[0],
-        export_feed: blocks[1],
-        export_stream: blocks[2],
-        replace: blocks[3],
-        clean_up: blocks[4],
+#[track_caller]
+fn assert_says(printed: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(printed.contains(part), "{part}: {printed}");
     }
 }
 
@@ -56,19 +44,14 @@ struct Shop {
 }
 
 impl Shop {
-    async fn with_feed(settings: Value) -> Self {
-        Self::with(json!({}), settings).await
-    }
-
-    async fn with(stream_config: Value, mut feed_settings: Value) -> Self {
+    async fn with_feed(mut feed_settings: Value) -> Self {
         let folder = Folder::new();
         let server = ServerOptions::on_folder(&folder.0.path().join("leat-data"))
             .variables(&[("LEAT_ROOT_TOKEN".to_owned(), TOKEN.to_owned())])
             .flag("--webhook-hosts", "127.0.0.1")
             .start();
         let client = Client::on(&server, "demo-basin").with_token(TOKEN);
-        let config =
-            json!({"create_stream_on_append": true, "default_stream_config": stream_config});
+        let config = json!({"create_stream_on_append": true});
         client.create_basin(config).await;
         feed_settings["retention_policy"] = json!({"age": 604_800});
         let feed = client.put("/basins/demo-basin/feed").json(&feed_settings);
@@ -117,6 +100,17 @@ impl Shop {
     async fn command(&self, name: &str, body: &str) {
         let input = json!({"records": [{"headers": [["", name]], "body": body}]});
         self.client.append("orders", input).await.is(200);
+    }
+
+    /// Trims the records before a position.
+    async fn trim(&self, position: u8) {
+        let body = format!("\0\0\0\0\0\0\0{}", char::from(position));
+        self.command("trim", &body).await;
+    }
+
+    async fn erase(&self, request: Value) {
+        let erasure = self.client.post("/streams/orders/erase");
+        erasure.json(&request).send().await.is(200);
     }
 
     async fn delete(&self) {
@@ -188,76 +182,197 @@ impl Shop {
 }
 
 #[tokio::test]
-async fn the_plan_and_the_report_warn_only_of_streams_that_return_into_an_existing_feed() {
+async fn a_deleted_stream_returns_with_the_newer_records_of_its_feed() {
     let shop = Shop::with_feed(json!({})).await;
-    let warnings = |command: &str| shop.folder.ok(command, "").matches(HEADING).count();
-    assert_eq!(warnings(&format!("{RESTORE} --yes")), 0, "it exists");
-    assert_eq!(
-        warnings("restore --from ./leat-backup --store ./new --yes"),
-        0
-    );
-
+    let records = shop.folder.ok(EXPORT, "");
     shop.delete().await;
     let plan = shop.folder.ok(&format!("{RESTORE} --dry-run"), "");
-    for part in ["views then differ", "count them twice", HEADING, "orders"] {
-        assert!(plan.contains(part), "{part}: {plan}");
-    }
-    assert_eq!(
-        warnings("restore --from ./leat-backup demo-basin --dry-run"),
-        1
-    );
-    assert_eq!(warnings(&format!("{RESTORE} --yes")), 2);
+    assert_says(&plan, &["has records 0 to 1", "2 to 4 from the feed"]);
 
+    shop.paste(&blocks_under("A wrong deletion")[1..]);
+    assert_eq!(shop.folder.ok(EXPORT, ""), records);
+    shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+}
+
+#[tokio::test]
+async fn a_stream_that_would_differ_from_its_feed_is_restored_only_on_request() {
+    let shop = Shop::with_feed(json!({"bodies": false})).await;
     shop.delete().await;
-    let removal = shop.client.delete("/basins/demo-basin/feed").send().await;
-    removal.is(204);
-    assert_eq!(warnings(&format!("{RESTORE} --yes")), 0, "it has no feed");
+    let refusal = shop.folder.fails(&format!("{RESTORE} --yes"), "", "");
+    assert_says(&refusal, &["only a reference", "--accept-difference"]);
+    shop.client.get("/streams/orders").send().await.is(404);
+
+    let command = format!("{RESTORE} --accept-difference --yes");
+    assert_says(&shop.folder.ok(&command, ""), &["differs from the feed"]);
+    assert_eq!(shop.amounts("orders").await, json!([1000, 1]));
 }
 
 #[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn a_deleted_stream_returns_with_the_newer_records_of_its_feed() {
-    let steps = steps();
-    for is_already_restored in [false, true] {
+async fn no_feed_goes_back_to_the_backup_and_warns() {
+    let shop = Shop::with_feed(json!({})).await;
+    shop.delete().await;
+    let report = shop.folder.ok(&format!("{RESTORE} --no-feed --yes"), "");
+    assert_says(&report, &["its views can differ from the streams"]);
+    assert_eq!(shop.amounts("orders").await, json!([1000, 1]));
+}
+
+#[tokio::test]
+async fn a_restore_names_the_generation_with_the_earlier_stream_of_a_name() {
+    let mut shop = Shop::with_feed(json!({})).await;
+    let earlier = shop.generation.clone();
+    shop.delete().await;
+    shop.book("orders", json!({"data": 7})).await;
+    let refusal = shop.folder.fails(&format!("{RESTORE} --yes"), "", "");
+    assert_says(&refusal, &["another stream has its name", CREATED_AGAIN]);
+
+    shop.back_up();
+    let report = shop.folder.ok(&format!("{RESTORE} --yes"), "");
+    assert_says(&report, &[&format!("--at {earlier}"), CREATED_AGAIN]);
+}
+
+#[tokio::test]
+async fn trimmed_records_return_with_consent_and_the_feed_counts_them_once() {
+    let shop = Shop::with_feed(json!({})).await;
+    let records = shop.folder.ok(EXPORT, "");
+    shop.trim(5).await;
+    let first = || shop.folder.column(EXPORT, "seq_num")[0].take();
+    // A trim takes effect after ten seconds.
+    while first() == 0 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let plan = shop.folder.ok(&format!("{UNTRIM} --dry-run"), "");
+    assert_says(&plan, &["To bring back", "records 0 to 4"]);
+    shop.folder.fails(UNTRIM, "y\n", "nothing was changed");
+    assert_eq!(first(), 5);
+    shop.folder
+        .ok("repair --untrim 3 demo-basin orders --yes", "");
+    assert_eq!(first(), 3);
+
+    // The second run finds nothing to do.
+    for heading in ["A wrong trim", "A wrong retention"] {
+        shop.paste(&blocks_under(heading));
+        assert!(shop.folder.ok(EXPORT, "").starts_with(&records));
+    }
+    shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+}
+
+#[test]
+fn an_untrim_fails_at_records_that_no_source_has_and_writes_no_useless_placeholders() {
+    let folder = Folder::new();
+    folder.ok("import demo-basin orders", r#"{"seq_num":2,"body":"c"}"#);
+    for flags in ["--yes", "--fill-gaps --yes"] {
+        let why = "cannot be read from position 0";
+        let report = folder.fails(&format!("{UNTRIM} {flags}"), "", why);
+        assert_says(&report, &["records 0 to 1", "add --from"]);
+    }
+    assert_eq!(folder.column(EXPORT, "body"), json!(["c"]));
+}
+
+#[tokio::test]
+async fn wrong_uses_of_untrim_are_refused() {
+    let shop = Shop::with_feed(json!({})).await;
+    for flags in [
+        "--untrim 0 demo-basin",
+        "--untrim 0 --bucket demo-basin orders",
+        "--untrim 0 --new-history demo-basin orders",
+        "--fill-gaps demo-basin orders",
+    ] {
+        let output = shop.folder.run(&format!("repair {flags}"), "");
+        assert_eq!(output.status.code(), Some(2), "{flags}");
+    }
+    let missing = "repair --untrim 0 demo-basin missing --yes";
+    shop.folder.fails(missing, "", "leat restore");
+}
+
+#[tokio::test]
+#[ignore = "needs curl: run `just conformance`"]
+async fn a_wrong_erasure_is_undone_and_the_plan_lists_the_rightful_one() {
+    let shop = Shop::with_feed(json!({})).await;
+    shop.erase(json!({"query": [{"tags": ["private"]}]})).await;
+    shop.erase(json!({"positions": [0]})).await;
+    let own_steps = blocks_under("A wrong erasure");
+    let plan = text(&shop.try_paste(own_steps[0]));
+    assert_says(&plan, &["private", "at position 1", "at position 0"]);
+
+    shop.paste(&own_steps[1..]);
+    shop.erase(json!({"positions": [1]})).await;
+    let bodies = json!(["1000", "", "-300", "", "20"]);
+    assert_eq!(shop.folder.column(EXPORT, "body"), bodies);
+}
+
+#[tokio::test]
+#[ignore = "needs curl: run `just conformance`"]
+async fn a_replaced_stream_keeps_its_newer_records_with_or_without_a_feed() {
+    for has_feed in [true, false] {
         let shop = Shop::with_feed(json!({})).await;
-        let records = shop.folder.ok("export demo-basin orders", "");
-        shop.delete().await;
-        if is_already_restored {
-            shop.folder.ok(&format!("{RESTORE} --yes"), "");
+        if !has_feed {
+            let removal = shop.client.delete("/basins/demo-basin/feed");
+            removal.send().await.is(204);
         }
-        shop.paste(&[steps.restore_to_scratch, steps.export_feed, steps.replace]);
-        shop.paste(&[steps.clean_up]);
-        assert_eq!(shop.folder.ok("export demo-basin orders", ""), records);
-        shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+        let records = shop.folder.ok(EXPORT, "");
+        shop.paste(&blocks_under("Replace a stream"));
+        assert_eq!(shop.folder.ok(EXPORT, ""), records);
+        if has_feed {
+            shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+        }
     }
 }
 
 #[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn a_trimmed_stream_returns_with_the_newer_records_of_its_export() {
-    let steps = steps();
+#[ignore = "needs curl: run `just conformance`"]
+async fn an_untrimmed_stream_can_be_replaced() {
     let shop = Shop::with_feed(json!({})).await;
-    shop.command("trim", "\0\0\0\0\0\0\0\u{2}").await;
-    shop.paste(&[steps.restore_to_scratch, steps.export_stream, EDIT_TRIM]);
-    shop.paste(&[steps.replace, steps.clean_up]);
+    shop.trim(2).await;
+    shop.folder.ok(&format!("{UNTRIM} --yes"), "");
+    shop.paste(&blocks_under("Replace a stream"));
     shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
 }
 
 #[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn a_stream_that_was_trimmed_to_its_end_returns_with_the_records_of_its_feed() {
-    let steps = steps();
+#[ignore = "needs curl: run `just conformance`"]
+async fn the_records_of_a_second_stream_follow_the_first_and_count_once_in_a_rebuilt_feed() {
     let shop = Shop::with_feed(json!({})).await;
-    shop.command("trim", "\0\0\0\0\0\0\0\u{5}").await;
-    shop.paste(&[steps.restore_to_scratch, steps.export_feed, EDIT_TRIM]);
-    shop.paste(&[steps.replace, steps.clean_up]);
-    shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
+    shop.delete().await;
+    shop.book("orders", json!({"data": 7})).await;
+    let steps = blocks_under(CREATED_AGAIN);
+    shop.paste(&[steps[0], &steps[1].replace("--start-at 2", "--start-at 5")]);
+    shop.paste(&blocks_under("Rebuild a feed"));
+    for stream in ["orders", "$all"] {
+        assert_eq!(shop.amounts(stream).await, json!([1000, 1, -300, 20, 7]));
+    }
 }
 
 #[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
+#[ignore = "needs curl: run `just conformance`"]
+async fn the_steps_stop_if_the_deletion_is_refused_and_use_no_earlier_export() {
+    let shop = Shop::with_feed(json!({})).await;
+    for (heading, block) in [
+        ("A wrong erasure", 1),
+        ("Replace a stream", 1),
+        (CREATED_AGAIN, 0),
+    ] {
+        let commands = blocks_under(heading)[block];
+        let with_wrong_token = format!("LEAT_TOKEN=wrong\n{commands}");
+        shop.assert_stops(&with_wrong_token, "401").await;
+        shop.assert_stops(commands, "mkdir").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs curl: run `just conformance`"]
+async fn a_replacement_imports_nothing_and_keeps_the_export_if_the_restore_fails() {
+    let mut shop = Shop::with_feed(json!({})).await;
+    let steps = blocks_under("Replace a stream");
+    "2000-01-01T00:00:00Z".clone_into(&mut shop.generation);
+    assert!(!shop.try_paste(steps[1]).status.success());
+    shop.client.get("/streams/orders").send().await.is(404);
+    let export = shop.folder.0.path().join("before-replace/orders.jsonl");
+    assert!(export.exists());
+}
+
+#[tokio::test]
+#[ignore = "needs curl: run `just conformance`"]
 async fn own_subscriptions_return_as_they_were_saved_and_take_their_noted_positions() {
-    let steps = steps();
     let mut shop = Shop::with_feed(json!({})).await;
     let [older, newer] =
         ["older", "newer"].map(|name| format!("/basins/demo-basin/subscriptions/{name}"));
@@ -271,126 +386,10 @@ async fn own_subscriptions_return_as_they_were_saved_and_take_their_noted_positi
     let noted = json!({"position": 6});
     shop.client.patch(&older).json(&noted).send().await.is(200);
 
-    shop.paste(&[steps.restore_to_scratch, steps.export_feed, steps.replace]);
+    shop.paste(&blocks_under("Replace a stream"));
     shop.client.get(&newer).send().await.is(404);
     let restored = shop.client.get(&older).send().await.is(200).json();
     assert_eq!(restored["position"], 5);
     let moved = shop.client.patch(&older).json(&noted).send().await;
     assert_eq!(moved.is(200).json()["position"], 6);
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_without_a_scratch_store_import_nothing_if_the_restore_fails() {
-    let blocks = blocks_under("A wrong retention or trim");
-    let mut shop = Shop::with_feed(json!({})).await;
-    shop.paste(&[blocks[1]]);
-    shop.folder.ok("sweep", "");
-    // Without its first records, the file could create the stream alone.
-    shop.paste(&["tail -n 2 newer.jsonl > rest.jsonl && mv rest.jsonl newer.jsonl"]);
-    "2000-01-01T00:00:00Z".clone_into(&mut shop.generation);
-    let output = shop.try_paste(blocks[2]);
-    assert!(!output.status.success(), "{}", text(&output));
-    shop.client.get("/streams/orders").send().await.is(404);
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_stop_if_the_file_is_empty() {
-    let steps = steps();
-    let shop = Shop::with_feed(json!({})).await;
-    shop.paste(&[steps.restore_to_scratch, ": > newer.jsonl"]);
-    shop.assert_stops(steps.replace, "newer.jsonl").await;
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_stop_each_time_if_the_import_has_replaced_timestamps() {
-    let steps = steps();
-    let shop = Shop::with(json!({"timestamping": {"mode": "arrival"}}), json!({})).await;
-    shop.paste(&[steps.restore_to_scratch, steps.export_feed]);
-    for _ in 0..2 {
-        shop.assert_stops(steps.replace, "Replaced 3 timestamps")
-            .await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_stop_if_the_sweep_fails_and_use_no_earlier_file() {
-    let steps = steps();
-    let shop = Shop::with_feed(json!({})).await;
-    shop.paste(&[steps.restore_to_scratch, steps.export_feed]);
-    shop.book("orders", json!({"data": 7})).await;
-    let failing_sweep = r#"leat() { [ "$1" != sweep ] && command leat "$@"; }"#;
-    let commands = [failing_sweep, steps.export_feed, steps.replace].join("\n");
-    shop.assert_stops(&commands, "newer.jsonl").await;
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_stop_if_the_deletion_is_refused_and_go_on_with_the_right_token() {
-    let steps = steps();
-    let shop = Shop::with_feed(json!({})).await;
-    let with_wrong_token = |commands| format!("LEAT_TOKEN=wrong\n{commands}");
-    shop.paste(&[steps.restore_to_scratch, steps.export_feed]);
-    shop.assert_stops(&with_wrong_token(steps.replace), "401")
-        .await;
-    shop.paste(&[steps.replace, steps.clean_up]);
-    shop.assert_both_have(json!([1000, 1, -300, 20, 5])).await;
-
-    let export_and_delete = blocks_under("A wrong retention or trim")[1];
-    shop.assert_stops(&with_wrong_token(export_and_delete), "401")
-        .await;
-    shop.paste(&["rm newer.jsonl", export_and_delete]);
-    shop.client.read("orders", "seq_num=0").await.is(404);
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_scratch_store_gets_no_erased_data_and_is_deleted() {
-    let steps = steps();
-    let shop = Shop::with_feed(json!({})).await;
-    let erasure = shop.client.post("/streams/orders/erase");
-    let query = json!({"query": [{"tags": ["private"]}]});
-    erasure.json(&query).send().await.is(200);
-    shop.delete().await;
-    shop.paste(&[steps.restore_to_scratch, steps.export_feed, steps.replace]);
-    let export = "export demo-basin orders --store ./scratch";
-    let bodies = json!(["1000", "", "-300", "", "20"]);
-    assert_eq!(shop.folder.column(export, "body"), bodies);
-    shop.assert_both_have(json!([1000, null, -300, 20, 5]))
-        .await;
-
-    shop.paste(&[steps.clean_up]);
-    for path in files(shop.folder.0.path(), "") {
-        let path = path.to_str().unwrap();
-        assert!(
-            !path.contains("/scratch") && !path.contains(".jsonl"),
-            "{path}"
-        );
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_stop_if_the_scratch_store_has_not_got_the_saved_stream() {
-    let steps = steps();
-    let shop = Shop::with_feed(json!({})).await;
-    shop.paste(&[steps.export_feed]);
-    assert!(!shop.try_paste(steps.replace).status.success());
-    let in_feed = shop.amounts("$all").await;
-    assert_eq!(in_feed, json!([4, 1000, 1, -300, 20]));
-}
-
-#[tokio::test]
-#[ignore = "needs curl and jq: run `just conformance`"]
-async fn the_steps_stop_if_the_feed_has_only_references() {
-    let steps = steps();
-    let shop = Shop::with_feed(json!({"bodies": false})).await;
-    shop.paste(&[steps.restore_to_scratch]);
-    let said = text(&shop.try_paste(steps.export_feed));
-    assert!(said.contains("the feed lacks record 0"), "{said}");
-    assert!(!shop.try_paste(steps.replace).status.success());
-    assert_eq!(shop.amounts("orders").await, json!([1000, 1, -300, 20]));
 }

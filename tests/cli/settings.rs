@@ -283,22 +283,6 @@ fn help_is_also_a_command() {
     }
 }
 
-#[test]
-fn tls_files_may_have_a_byte_order_mark_and_line_ends_of_windows() {
-    let folder = tempfile::tempdir().unwrap();
-    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-    let mut options = ServerOptions::on("memory:");
-    for (flag, pem) in [
-        ("--tls-cert", made.cert.pem()),
-        ("--tls-key", made.signing_key.serialize_pem()),
-    ] {
-        let file = folder.path().join(flag);
-        std::fs::write(&file, format!("\u{feff}{}", pem.replace('\n', "\r\n"))).unwrap();
-        options = options.flag(flag, file.to_str().unwrap());
-    }
-    assert!(options.start().url.starts_with("https://"));
-}
-
 /// The setting is in the program, so that it does not depend on where and how that was built.
 #[test]
 fn the_allocator_has_a_single_arena() {

@@ -1,6 +1,7 @@
 //! Today's code verifies, restores, continues and prunes the backup of each release that has one.
 
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
+use leat::store::list_all;
 
 use crate::feeds::assert_busy_feed;
 use crate::fixture::{
@@ -94,6 +95,28 @@ async fn a_backup_is_verified_and_restored_with_its_tokens_feeds_and_subscriptio
             mailer["status"] == "paused" && mailer["prefix"] == "order-",
             "{mailer}"
         );
+    }
+}
+
+#[apply(simulated_test!)]
+async fn the_first_backup_after_an_upgrade_saves_no_stream_again_for_its_format() {
+    const PACK_HEADER_BYTES: usize = 12;
+    let store = Upgraded::open("484f20bd").await;
+    let (archive, _) = in_memory(&store.fixture.backup, &store.clock).await;
+    let objects = async || list_all(&*archive, "objects/".to_owned()).await.unwrap();
+    let before = objects().await;
+    let saved = Backup::new(archive.clone())
+        .save(&store.service(), None, Copies::Changes)
+        .await
+        .unwrap();
+    assert_eq!(saved.generation.damage.count, 0, "{saved}");
+    for new in objects().await {
+        if before.iter().all(|old| old.key != new.key) {
+            let object = archive.get(&new.key).await.unwrap().unwrap();
+            let pack = zstd::stream::decode_all(&object.bytes[PACK_HEADER_BYTES..]).unwrap();
+            let manifests = pack.windows(5).filter(|start| start == b"LEATM");
+            assert_eq!(manifests.count(), 0, "{saved}");
+        }
     }
 }
 

@@ -44,9 +44,10 @@ impl Webhooks for Receiver {
 pub(crate) async fn deliver(store: &Upgraded, basin: &str) -> Value {
     let service = store.service();
     let receiver = Arc::new(Receiver::default());
-    service.set_webhooks(receiver.clone());
+    service.subscriptions().set_webhooks(receiver.clone());
     let basin = (&BasinName::try_from(basin).unwrap()).into();
     service
+        .subscriptions()
         .deliver(&basin, Deadline::after(Duration::from_secs(60)))
         .await
         .unwrap();

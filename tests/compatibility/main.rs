@@ -34,8 +34,6 @@ mod feeds;
 mod fixture;
 mod folder;
 mod handlers;
-mod library;
-mod library_67c712e;
 mod record;
 mod templates;
 mod timers;

@@ -1,4 +1,7 @@
 //! The template for AWS keeps the names of each release. `tests/conformance/python/deployment.py` also updates a stack.
+//!
+//! CloudFormation identifies a resource by its name, so a stack would get an empty bucket if that name changed. Only the
+//! template of the last release is kept. It has passed this test, so it has the names of all releases before it.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -94,7 +94,9 @@ async fn a_new_subscription_removes_the_answers_of_a_deleted_one_and_backups_rep
         client.root("DELETE", RENEWALS).send().await.is(204);
         let settings = json!({"url": "renewals", "stream": "contracts"});
         let service = store.service();
-        service.set_webhooks(Arc::new(Receiver::default()));
+        service
+            .subscriptions()
+            .set_webhooks(Arc::new(Receiver::default()));
         let create = store.client_of(service).root("PUT", RENEWALS);
         create.json(&settings).send().await.is(201);
         let read = client.root("GET", "/v1/streams/$leat-parked/records?seq_num=0");

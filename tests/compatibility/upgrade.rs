@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use leat::api::{self, ApiOptions, Auth, RootToken};
-use leat::inspect::{Inspector, Report};
+use leat::runtime::progress::Progress;
 use leat::service::{Options, Service};
 use leat::storage::format::store_record::StoreRecord;
 use leat::storage::startup::{self, NamedStore, OpenMode};
 use leat::storage::{key, placement::Placement};
 use leat::store::{LocalStore, Store, WithExpress, list_all};
 use leat::sweeper::{self, Sweeper};
+use leat::tools::inspect::Listing;
+use leat::tools::inspect::{Inspector, Report};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 
@@ -232,7 +234,7 @@ impl Upgraded {
 
     pub(crate) async fn problems(&self) -> Vec<String> {
         self.inspector()
-            .verify(None, None)
+            .verify(None, None, Progress::default())
             .await
             .unwrap()
             .problems
@@ -442,7 +444,7 @@ async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_unti
     assert!(
         store
             .inspector()
-            .inspect(None, None)
+            .inspect(None, None, Listing::All, Progress::default())
             .await
             .unwrap()
             .to_string()
@@ -461,7 +463,12 @@ async fn basins_of_the_first_release_are_shown_and_reported_without_a_write_unti
 async fn an_access_token_reads_from_the_open_journal_and_the_express_store() {
     for release in ["87075dc", "67c712e", "b62a749", "ac5da25"] {
         let store = Upgraded::open(release).await;
-        let Report::Store(report) = store.inspector().inspect(None, None).await.unwrap() else {
+        let Report::Store(report) = store
+            .inspector()
+            .inspect(None, None, Listing::All, Progress::default())
+            .await
+            .unwrap()
+        else {
             panic!("a store")
         };
         assert!(

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use leat::engine::Options;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::s2::StreamRef;
 use leat::storage::cas::header::Document;
 use leat::storage::format::identity::Identity;
@@ -14,6 +14,7 @@ use leat::types::config::{
 use leat::types::encryption::{Cipher, EncryptionKey};
 use leat::types::record::{AppendAck, AppendInput};
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{
     Cluster, Process, SMALL, basin, batch, from_seq, name, record, target,
 };
@@ -37,13 +38,18 @@ async fn set_cipher(process: &Process, cipher: Option<Cipher>) {
     };
     process
         .service
+        .basins()
         .reconfigure_basin(&basin(), patch)
         .await
         .expect("changed");
 }
 
 async fn append(process: &Process, input: AppendInput) -> Result<AppendAck, Error> {
-    process.service.append(&with_key("s"), input).await
+    process
+        .service
+        .records()
+        .append(&with_key("s"), input)
+        .await
 }
 
 async fn bodies(process: &Process) -> Vec<Bytes> {
@@ -51,7 +57,7 @@ async fn bodies(process: &Process) -> Vec<Bytes> {
     loop {
         match process
             .service
-            .read(&with_key("s"), from_seq(all.len() as u64))
+            .read_once(&with_key("s"), from_seq(all.len() as u64))
             .await
         {
             Ok(batch) => all.extend(batch.records.into_iter().map(|record| record.body)),
@@ -70,6 +76,7 @@ async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_
     for cipher in [None, Some(Cipher::Aegis256), Some(Cipher::Aes256Gcm), None] {
         set_cipher(&b, cipher).await;
         b.service
+            .streams()
             .create_stream(&basin(), &name("s"), Default::default(), None)
             .await
             .expect("created");
@@ -89,6 +96,7 @@ async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_
             ),
         }
         b.service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .await
             .expect("deleted");
@@ -125,6 +133,7 @@ async fn other_processes_commit_encrypted_batches_of_the_largest_size() {
         sizes.sort_unstable();
         assert_eq!(sizes, [&[1; 8][..], &[5], &[1024 * 1024 - 8; 4]].concat());
         a.service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .await
             .expect("deleted");
@@ -163,6 +172,7 @@ async fn chunks_are_merged_and_copied_without_the_key() {
         };
         process
             .service
+            .streams()
             .create_stream(&basin(), &name("s"), config, None)
             .await
             .expect("created");
@@ -185,6 +195,7 @@ async fn chunks_are_merged_and_copied_without_the_key() {
         };
         process
             .service
+            .streams()
             .reconfigure_stream(&basin(), &name("s"), patch)
             .await
             .expect("changed");
@@ -207,11 +218,13 @@ async fn a_stream_with_aes_256_gcm_has_at_most_four_billion_records() {
     };
     process
         .service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .expect("created");
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), Default::default(), None)
         .await
         .expect("created");

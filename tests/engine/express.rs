@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::{Operation, WithExpress, list_all, memory};
 use leat::types::config::{
     Patch, RetentionPolicy, StorageClass, StreamConfigLayer, StreamConfigPatch,
@@ -34,6 +34,7 @@ fn to(class: StorageClass) -> StreamConfigPatch {
 async fn set_class(process: &Process, class: StorageClass) -> Result<(), Error> {
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), to(class))
         .await
         .map(|_| ())
@@ -48,11 +49,13 @@ async fn with_stream(cluster: &Cluster) -> Process {
     };
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("standard"), standard, None)
         .await
         .expect("created");
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), express(), None)
         .await
         .expect("created");
@@ -158,6 +161,7 @@ async fn appends_go_on_while_a_stream_moves() {
             for number in first..first + 50 {
                 let body = format!("{process}{number}");
                 let ack = by
+                    .records()
                     .append(
                         &crate::helpers::cluster::target("s"),
                         batch(vec![record(body.as_bytes())]),
@@ -287,6 +291,7 @@ async fn stops(step: Step, fault: Fault, skip: usize, case: &str) -> bool {
         let service = process.service.clone();
         async move {
             service
+                .streams()
                 .create_stream(&basin(), &name("s"), express(), None)
                 .await
                 .map(|_| ())
@@ -314,6 +319,7 @@ async fn stops(step: Step, fault: Fault, skip: usize, case: &str) -> bool {
             Step::Leave => set_class(&dying, StorageClass::Standard).await.is_ok(),
             Step::Delete => dying
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .is_ok(),
@@ -429,7 +435,7 @@ async fn streams_that_the_express_store_has_lost_continue_from_a_copy() {
     let config = |dry_run| leat::config::RecoverConfig { dry_run, yes: true };
     let busy = lost.process().faults;
     busy.inject(Operation::Replace, "manifest/", 1, Fault::Conflict);
-    leat::recover::run(Arc::new(busy), config(false), &mut Vec::new())
+    leat::tools::recover::run(Arc::new(busy), config(false), &mut Vec::new())
         .await
         .expect_err("it is still lost");
     for (dry_run, says) in [
@@ -438,7 +444,7 @@ async fn streams_that_the_express_store_has_lost_continue_from_a_copy() {
         (false, "has all streams"),
     ] {
         let mut out = Vec::new();
-        leat::recover::run(lost.store.clone(), config(dry_run), &mut out)
+        leat::tools::recover::run(lost.store.clone(), config(dry_run), &mut out)
             .await
             .expect("recovered");
         let out = String::from_utf8(out).expect("text");
@@ -601,7 +607,7 @@ async fn a_server_that_runs_during_the_recovery_continues_with_the_restored_stre
         dry_run: false,
         yes: true,
     };
-    leat::recover::run(cluster.store.clone(), config, &mut Vec::new())
+    leat::tools::recover::run(cluster.store.clone(), config, &mut Vec::new())
         .await
         .expect("recovered");
     let restored = cluster.process().bodies("s").await.len();

@@ -9,6 +9,7 @@ use leat::backup::Copies;
 use leat::store::Operation;
 use leat::sweeper;
 use leat::types::access::AccessToken;
+use leat::types::access::StoredToken;
 use leat::types::name::{BasinName, ContainerName, NamePart as _, TokenId, TokenIdPart};
 use leat::types::secret::SigningKey;
 use leat::types::stream::ListRequest;
@@ -81,7 +82,7 @@ fn basin_of(tenant: u64) -> BasinName {
 /// Creates tenants whose timers are due in a month. Returns their basins.
 async fn create_tenants(cluster: &Cluster, layout: Layout, count: u64) -> Vec<BasinName> {
     let service = cluster.process().service;
-    service.set_webhooks(Arc::new(NoCalls));
+    service.subscriptions().set_webhooks(Arc::new(NoCalls));
     let api = router(service.clone(), ApiOptions::default());
     let mut basins = Vec::new();
     for tenant in 0..count {
@@ -92,6 +93,7 @@ async fn create_tenants(cluster: &Cluster, layout: Layout, count: u64) -> Vec<Ba
             Layout::Basin | Layout::BasinWithFeed => (basin_of(tenant), "shop"),
         };
         service
+            .basins()
             .ensure_basin(&basin, for_good(None))
             .await
             .expect("created");
@@ -137,7 +139,8 @@ async fn issue_expired_tokens(cluster: &Cluster, count: u64) {
             scope: Default::default(),
         };
         service
-            .issue_access_token(token, key.public_key())
+            .tokens()
+            .issue_access_token(&StoredToken::new(token, key.public_key()))
             .await
             .expect("issued");
     }
@@ -157,6 +160,7 @@ async fn deliver(function: &Process, basins: &[BasinName]) {
             let deadline = Deadline::after(Duration::from_secs(20));
             function
                 .service
+                .subscriptions()
                 .deliver(&basin, deadline)
                 .await
                 .expect("delivered");
@@ -165,9 +169,8 @@ async fn deliver(function: &Process, basins: &[BasinName]) {
 }
 
 async fn delete(process: &Process, basins: &[BasinName]) {
-    let deletions = basins
-        .iter()
-        .map(|basin| process.service.delete_basin(basin));
+    let deletion = process.service.basin_deletion();
+    let deletions = basins.iter().map(|basin| deletion.delete_basin(basin));
     futures::future::try_join_all(deletions)
         .await
         .expect("accepted");
@@ -182,7 +185,8 @@ async fn list_one_token(process: &Process) {
     };
     process
         .service
-        .list_access_tokens(request)
+        .tokens()
+        .list_access_tokens(request, None)
         .await
         .expect("listed");
 }
@@ -213,9 +217,18 @@ async fn run_jobs(layout: Layout, tenants: u64) -> Vec<Cost> {
     }
 
     let server = &distant(&cluster);
-    server.service.set_webhooks(Arc::new(NoCalls));
+    server
+        .service
+        .subscriptions()
+        .set_webhooks(Arc::new(NoCalls));
     let (stop, stopped) = watch::channel(false);
-    let deliveries = tokio::spawn(server.service.clone().run_deliveries(stopped));
+    let deliveries = tokio::spawn(
+        server
+            .service
+            .subscriptions()
+            .clone()
+            .run_deliveries(stopped),
+    );
     costs.push(measure("start of a server", server, async {}).await);
     let minute = sleep(Duration::from_secs(60));
     costs.push(measure("checks of a server", server, minute).await);
@@ -282,6 +295,7 @@ async fn a_basin_deletes_128_streams_at_a_time_and_a_process_twice_as_many() {
     for (tenant, running) in [(0, 128), (1, 256), (2, 256)] {
         let basin = basin_of(tenant);
         writer
+            .basins()
             .ensure_basin(&basin, for_good(None))
             .await
             .expect("created");
@@ -297,6 +311,7 @@ async fn a_basin_deletes_128_streams_at_a_time_and_a_process_twice_as_many() {
         }
         process
             .service
+            .basin_deletion()
             .delete_basin(&basin)
             .await
             .expect("accepted");

@@ -35,6 +35,8 @@ async fn history(process: &Process, interval: Interval) -> History {
     let scope = Scope::Container(basin().to_string());
     process
         .service
+        .metering()
+        .query()
         .usage(scope, lately(process), interval)
         .await
         .expect("readable")
@@ -104,11 +106,11 @@ async fn a_killed_process_loses_only_what_it_has_not_written() {
         (3, 5),
         "a process knows its own usage at once"
     );
-    one.service.write_usage().await;
+    one.service.metering().writer().write_usage().await;
     assert_eq!(appends(&other).await, 8);
     append(&one, 7).await;
     drop(one);
-    other.service.write_usage().await;
+    other.service.metering().writer().write_usage().await;
     assert_eq!(appends(&cluster.process()).await, 8);
 }
 
@@ -116,7 +118,7 @@ async fn a_killed_process_loses_only_what_it_has_not_written() {
 async fn with_pending_usage(cluster: &Cluster) -> Process {
     let process = cluster.process_with_basin().await;
     append(&process, 1).await;
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     append(&process, 2).await;
     process
 }
@@ -135,7 +137,7 @@ async fn a_query_beside_a_write_counts_everything_once() {
                 };
                 let write = async {
                     tokio::time::sleep(time / 4).await;
-                    process.service.write_usage().await;
+                    process.service.metering().writer().write_usage().await;
                 };
                 assert_eq!(tokio::join!(query, write).0, 3, "{operation:?} {fault:?}");
             }
@@ -149,7 +151,7 @@ async fn a_query_does_not_wait_for_the_end_of_a_slow_write() {
     process.faults.hold(Operation::Replace, "manifest/");
     tokio::select! {
         biased;
-        () = process.service.write_usage() => panic!("the write has ended first"),
+        () = process.service.metering().writer().write_usage() => panic!("the write has ended first"),
         counted = appends(&process) => assert_eq!(counted, 1),
     }
 }
@@ -162,7 +164,7 @@ async fn a_write_does_not_wait_for_a_slow_query() {
     tokio::select! {
         biased;
         _ = history(&process, Interval::Hour) => panic!("the query has ended first"),
-        () = process.service.write_usage() => {}
+        () = process.service.metering().writer().write_usage() => {}
         () = tokio::time::sleep(Duration::from_secs(1)) => panic!("the write waits"),
     }
     assert_eq!(appends(&cluster.process()).await, 3);
@@ -176,8 +178,8 @@ async fn busy_hours(cluster: &Cluster) -> Vec<(u64, i64)> {
     for hour in 1..=3 {
         append(&one, hour).await;
         append(&other, 1).await;
-        one.service.write_usage().await;
-        other.service.write_usage().await;
+        one.service.metering().writer().write_usage().await;
+        other.service.metering().writer().write_usage().await;
         expected.push((
             Interval::Hour.start_of(cluster.clock.now_ms() / 1_000),
             hour as i64 + 1,
@@ -185,7 +187,7 @@ async fn busy_hours(cluster: &Cluster) -> Vec<(u64, i64)> {
         cluster.clock.advance_ms(HOUR_MS);
     }
     append(&one, 9).await;
-    one.service.write_usage().await;
+    one.service.metering().writer().write_usage().await;
     expected.push((Interval::Hour.start_of(cluster.clock.now_ms() / 1_000), 9));
     expected
 }
@@ -246,7 +248,7 @@ async fn several_sweepers_sum_up_each_hour_once() {
     let sweepers: Vec<_> = (0..4).map(|_| cluster.process()).collect();
     let sums = sweepers
         .iter()
-        .map(|sweeper| sweeper.service.sum_up_usage());
+        .map(|sweeper| sweeper.service.metering().sum_up());
     for outcome in futures::future::join_all(sums).await {
         outcome.expect("summed up, or left to another sweeper");
     }
@@ -262,19 +264,31 @@ async fn hours_whose_sums_are_damaged_are_summed_up_again() {
     let cluster = small();
     let expected = busy_hours(&cluster).await;
     let process = cluster.process();
-    process.service.sum_up_usage().await.expect("summed up");
+    process
+        .service
+        .metering()
+        .sum_up()
+        .await
+        .expect("summed up");
     // With so many buckets, the last record is too large for the manifest.
     for bucket in 0..30 {
         let bucket = BucketName::try_from(format!("bucket-{bucket}").as_str()).expect("valid");
         process
             .service
+            .durable()
+            .buckets()
             .create_bucket(&bucket)
             .await
             .expect("created");
     }
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     cluster.clock.advance_ms(HOUR_MS);
-    process.service.sum_up_usage().await.expect("summed up");
+    process
+        .service
+        .metering()
+        .sum_up()
+        .await
+        .expect("summed up");
     let hours = load::<Manifest>(&*cluster.store, &UsageStream::Hours.identity())
         .await
         .expect("readable");
@@ -294,7 +308,8 @@ async fn hours_whose_sums_are_damaged_are_summed_up_again() {
     cluster
         .process()
         .service
-        .sum_up_usage()
+        .metering()
+        .sum_up()
         .await
         .expect("summed up");
     let by_hour = amounts(
@@ -315,9 +330,14 @@ async fn the_requests_of_a_query_do_not_depend_on_the_number_of_streams() {
                 .await
                 .expect("appended");
         }
-        process.service.write_usage().await;
+        process.service.metering().writer().write_usage().await;
         cluster.clock.advance_ms(HOUR_MS);
-        process.service.sum_up_usage().await.expect("summed up");
+        process
+            .service
+            .metering()
+            .sum_up()
+            .await
+            .expect("summed up");
         let reader = cluster.process();
         let (in_manifests, in_metrics) = sizes(&cluster).await;
         assert_eq!(in_metrics, Some(in_manifests));
@@ -361,6 +381,7 @@ async fn the_size_of_a_basin_follows_appends_removals_and_deletions() {
             let gone = name(&format!("c{}", round - 1));
             process
                 .service
+                .streams()
                 .delete_stream(&basin(), &gone)
                 .await
                 .expect("deleted");
@@ -368,7 +389,7 @@ async fn the_size_of_a_basin_follows_appends_removals_and_deletions() {
         // Records expire after 7 days.
         cluster.clock.advance_ms(50 * HOUR_MS);
         process.sweep().await.expect("swept");
-        process.service.write_usage().await;
+        process.service.metering().writer().write_usage().await;
         let (in_manifests, in_metrics) = sizes(&cluster).await;
         assert!(in_manifests > 0);
         assert_eq!(in_metrics, Some(in_manifests), "in round {round}");
@@ -389,7 +410,7 @@ async fn a_basin_of_unknown_size_is_counted_by_the_sweeper() {
     cluster.clock.advance_ms(HOUR_MS);
     let process = cluster.process();
     process.append("s1", &["more"]).await.expect("appended");
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     assert_eq!(
         sizes(&cluster).await.1,
         None,
@@ -400,7 +421,7 @@ async fn a_basin_of_unknown_size_is_counted_by_the_sweeper() {
     let (in_manifests, in_metrics) = sizes(&cluster).await;
     assert_eq!(in_metrics, Some(in_manifests));
     process.append("s2", &["and more"]).await.expect("appended");
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     let (in_manifests, in_metrics) = sizes(&cluster).await;
     assert_eq!(in_metrics, Some(in_manifests));
 }
@@ -415,17 +436,23 @@ async fn the_size_of_a_basin_is_corrected_after_a_month() {
     };
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), kept, None)
         .await
         .expect("created");
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     // A process is killed before it writes its usage.
     append(&cluster.process(), 50).await;
     let hour = async || {
         append(&process, 1).await;
-        process.service.write_usage().await;
+        process.service.metering().writer().write_usage().await;
         cluster.clock.advance_ms(HOUR_MS);
-        process.service.sum_up_usage().await.expect("summed up");
+        process
+            .service
+            .metering()
+            .sum_up()
+            .await
+            .expect("summed up");
         sizes(&cluster).await
     };
     let (in_manifests, in_metrics) = hour().await;
@@ -452,6 +479,8 @@ async fn buckets_of_durable_streams_count_like_basins() {
     };
     process
         .service
+        .durable()
+        .creator()
         .create_durable(&stream, &creation)
         .await
         .expect("created");
@@ -463,15 +492,18 @@ async fn buckets_of_durable_streams_count_like_basins() {
         };
         process
             .service
-            .append_durable(&stream, append)
+            .durable()
+            .append(&stream, append)
             .await
             .expect("appended");
     }
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     let reader = cluster.process();
     let scope = Scope::Container("chats".to_owned());
     let history = reader
         .service
+        .metering()
+        .query()
         .usage(scope, lately(&reader), Interval::Hour)
         .await
         .expect("readable");
@@ -486,10 +518,10 @@ async fn usage_takes_one_request_a_minute_and_none_without_clients() {
     let cluster = Cluster::timed();
     let process = cluster.process_with_basin().await;
     append(&process, 1).await;
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     let before = process.meter.counts();
     append(&process, 5).await;
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     assert_eq!(
         process.meter.counts() - before,
         Counts {
@@ -503,8 +535,13 @@ async fn usage_takes_one_request_a_minute_and_none_without_clients() {
         .await
         .expect("written");
     let before = process.meter.counts();
-    process.service.check_store().await.expect("reachable");
-    process.service.write_usage().await;
+    process
+        .service
+        .readiness()
+        .check_store()
+        .await
+        .expect("reachable");
+    process.service.metering().writer().write_usage().await;
     let since = process.meter.counts() - before;
     assert_eq!(
         (since.replace, since.create),
@@ -522,7 +559,7 @@ async fn the_metrics_of_a_busy_server_cost_less_than_a_quarter_of_a_dollar_a_mon
     let before = process.meter.counts();
     for minute in 0..24 * 60 {
         append(&process, 1).await;
-        process.service.write_usage().await;
+        process.service.metering().writer().write_usage().await;
         process.service.wait_until_idle().await;
         if minute % 10 == 0 {
             process
@@ -556,6 +593,8 @@ async fn every_request_of_a_basin_is_in_its_costs() {
     let counted = async || {
         let history = process
             .service
+            .metering()
+            .query()
             .usage(Scope::Store, lately(&process), Interval::Hour)
             .await;
         let history = history.expect("readable");
@@ -589,11 +628,16 @@ async fn a_query_of_many_days_takes_few_requests() {
     let mut expected = BTreeMap::new();
     for hour in 0..9 * 24 {
         append(&process, 1 + hour % 3).await;
-        process.service.write_usage().await;
+        process.service.metering().writer().write_usage().await;
         let day = Interval::Day.start_of(cluster.clock.now_ms() / 1_000);
         *expected.entry(day).or_insert(0) += 1 + hour as i64 % 3;
         cluster.clock.advance_ms(HOUR_MS);
-        process.service.sum_up_usage().await.expect("summed up");
+        process
+            .service
+            .metering()
+            .sum_up()
+            .await
+            .expect("summed up");
     }
     let reader = cluster.process();
     let by_day = amounts(
@@ -612,7 +656,7 @@ async fn a_query_of_many_days_takes_few_requests() {
 async fn the_size_of_a_basin_is_known_if_usage_was_written_before_its_first_use() {
     let cluster = Cluster::timed();
     let process = cluster.process_with_basin().await;
-    process.service.write_usage().await;
+    process.service.metering().writer().write_usage().await;
     append(&process, 2).await;
     let history = history(&process, Interval::Hour).await;
     let sizes: Vec<_> = history.sizes().map(|(_, bytes)| bytes).collect();

@@ -103,7 +103,7 @@ async fn book_behind(function: &Function, gateway: Gateway) {
         hall.erase(erase.clone()).await.map(drop),
     ] {
         assert!(
-            matches!(&denied, Err(EventError::Store(Error::Invalid(why))) if why.contains("token")),
+            matches!(&denied, Err(EventError::Store(Error::Denied { reason: leat::DenialReason::Permission, message: why, .. })) if why.contains("token")),
             "{denied:?}"
         );
     }

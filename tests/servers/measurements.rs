@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use leat::service::durable::Precondition;
 use leat::service::durable::{Append, Creation, DurableRef, ForkOf, MissingBucket, ReadFrom};
 use leat::service::{Options, Service, s2::StreamRef};
 use leat::storage::key;
@@ -42,6 +43,7 @@ async fn place(prefix: &str) -> Place {
     let basin = BasinName::try_from("sweep-basin").unwrap();
     let service = Service::new(store.clone(), clock.clone(), Options::default());
     service
+        .basins()
         .create_basin(&basin, BasinConfig::default(), None)
         .await
         .unwrap();
@@ -94,6 +96,7 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
                 ..Default::default()
             };
             service
+                .streams()
                 .create_stream(&basin, &name, config, None)
                 .await
                 .unwrap();
@@ -106,7 +109,11 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
                 None,
             );
             let target = StreamRef::new(basin, name);
-            service.append(&target, input.unwrap()).await.unwrap();
+            service
+                .records()
+                .append(&target, input.unwrap())
+                .await
+                .unwrap();
         }
     };
     stream::iter(0..STREAMS)
@@ -124,12 +131,14 @@ async fn measure_a_sweep_of_many_streams_of_which_few_are_due() {
             };
             place
                 .service
+                .streams()
                 .reconfigure_stream(&place.basin, &name, patch)
                 .await
                 .unwrap();
         } else {
             place
                 .service
+                .streams()
                 .delete_stream(&place.basin, &name)
                 .await
                 .unwrap();
@@ -170,6 +179,7 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
     };
     place
         .service
+        .streams()
         .create_stream(&place.basin, &name, config, None)
         .await
         .unwrap();
@@ -184,6 +194,7 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
         };
         place
             .service
+            .records()
             .append(&target, AppendInput::new(vec![record], None, None).unwrap())
             .await
             .unwrap();
@@ -202,9 +213,13 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
             },
             wait_secs: None,
         };
-        let mut session = service.read_session(&target, request).await.unwrap();
+        let mut session = service
+            .records()
+            .read_session(&target, request)
+            .await
+            .unwrap();
         let mut bytes = 0;
-        while let Some(event) = session.next().await {
+        while let Some(event) = session.next_event().await {
             if let leat::service::s2::ReadEvent::Batch(batch) = event.unwrap() {
                 bytes += batch.records.iter().map(|r| r.body.len()).sum::<usize>();
             }
@@ -229,6 +244,7 @@ async fn measure_the_compaction_of_a_stream_of_small_chunks() {
     };
     place
         .service
+        .streams()
         .reconfigure_stream(&place.basin, &name, patch)
         .await
         .unwrap();
@@ -268,6 +284,8 @@ async fn measure_a_fork_of_a_long_stream() {
     };
     place
         .service
+        .durable()
+        .creator()
         .create_durable(&at("source"), &Creation::default())
         .await
         .unwrap();
@@ -278,7 +296,8 @@ async fn measure_a_fork_of_a_long_stream() {
         let content_type = Some(ContentType::octet_stream());
         place
             .service
-            .append_durable(
+            .durable()
+            .append(
                 &at("source"),
                 Append {
                     content_type,
@@ -299,6 +318,8 @@ async fn measure_a_fork_of_a_long_stream() {
         beyond: 0,
     };
     service
+        .durable()
+        .creator()
         .create_durable(
             &at("fork"),
             &Creation {
@@ -318,13 +339,14 @@ async fn measure_a_fork_of_a_long_stream() {
     let before = place.store.counts();
     let started = Instant::now();
     let mut reader = service
-        .read_durable(&at("fork"), ReadFrom::Start)
+        .durable()
+        .read(&at("fork"), ReadFrom::Start, Precondition::NONE)
         .await
         .unwrap();
     let mut bytes = 0;
     while !reader.is_at_tail() {
         bytes += reader
-            .messages(u64::MAX)
+            .read_messages(u64::MAX)
             .await
             .unwrap()
             .iter()

@@ -486,7 +486,7 @@ pub(crate) async fn one_of_several_concurrent_creates_succeeds(backend: &Backend
 pub(crate) async fn every_backend_passes_the_consistency_probe(backend: &Backend) {
     let metered = Metered::new(Arc::clone(&backend.store));
     let begun = monotonic();
-    let store_ms = probe(&metered, "suite", Deadline::after(Duration::from_secs(20)))
+    let (store_ms, _quirks) = probe(&metered, "suite", Deadline::after(Duration::from_secs(20)))
         .await
         .unwrap();
     assert!(store_ms.abs_diff(Clock::system().local_ms()) < 5_000);

@@ -15,7 +15,6 @@
 mod support;
 
 mod behaviours;
-mod folder_releases;
 mod folder_sequences;
 mod local_folder;
 mod sockets;

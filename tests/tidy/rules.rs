@@ -11,7 +11,6 @@ const FILE_LINES_MAX: usize = 600;
 /// paths that contains it.
 const LAYERS: &[&[&str]] = &[
     &["main", "lib"],
-    &["compat"],
     &["commands"],
     &["library"],
     &["serve", "lambda", "tools"],
@@ -65,6 +64,21 @@ const FORBIDDEN: [(&str, &str, &str); 8] = [
         "types::config",
         "a store has objects, not configurations of streams",
     ),
+];
+
+/// The commit protocol, which works for any document.
+const CAS: &str = "storage::cas";
+/// All that the commit protocol may import, so that it knows nothing of streams, feeds, events or erasures.
+const CAS_IMPORTS: [&str; 9] = [
+    CAS,
+    "storage::Error",
+    "storage::frame",
+    "store",
+    "runtime",
+    "types::id::CommitId",
+    "types::id::Incarnation",
+    "types::limits",
+    "types::time",
 ];
 
 /// The modules with routes. Only `api/mod.rs` imports them, so that they are independent.
@@ -138,7 +152,6 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/library/reactions/*",
             "src/runtime/proxy.rs",
             "src/store/*",
-            "src/compat/aws_client.rs",
         ],
     ),
     (
@@ -200,7 +213,7 @@ const CONFINED: [(&str, &[&str]); 40] = [
         "tracing_opentelemetry",
         &["src/runtime/telemetry/traces.rs"],
     ),
-    ("object_store", &["src/store/*", "src/compat/aws_client.rs"]),
+    ("object_store", &["src/store/*"]),
     ("lambda_runtime", &["src/lambda*"]),
     (
         "aws_config",
@@ -241,7 +254,6 @@ const CONFINED: [(&str, &[&str]); 40] = [
             "src/runtime/telemetry/exporter.rs",
             "src/runtime/telemetry/mod.rs",
             "src/commands/server.rs",
-            "src/compat/metrics.rs",
             "src/api/*",
         ],
     ),
@@ -315,16 +327,7 @@ fn layer(path: &[String]) -> Option<(usize, &'static str)> {
         .max_by_key(|(_, name)| name.len())
 }
 
-/// Whether a path is in a line `pub use crate::compat::<module>::*;`, by which a module offers its released items.
-fn is_compat_reexport(source: &Source, named: &Named) -> bool {
-    let [first, _module, .., last] = named.segments.as_slice() else {
-        return false;
-    };
-    let line = || format!("pubusecrate::{};", named.segments.join("::"));
-    first == "compat" && last == "*" && source.code().get(&named.line) == Some(&line())
-}
-
-/// The paths to items of this crate, without the leading `crate`. Re-exports of `compat` are left out: they are no dependencies.
+/// The paths to items of this crate, without the leading `crate`.
 fn own_paths(source: &Source) -> Vec<Named> {
     let inside = |mut named: Named| {
         (named.segments.first()? == "crate").then(|| {
@@ -332,12 +335,7 @@ fn own_paths(source: &Source) -> Vec<Named> {
             named
         })
     };
-    source
-        .paths()
-        .into_iter()
-        .filter_map(inside)
-        .filter(|named| !is_compat_reexport(source, named))
-        .collect()
+    source.paths().into_iter().filter_map(inside).collect()
 }
 
 /// Runs every rule.
@@ -350,7 +348,8 @@ pub fn check(sources: &[Source]) -> Vec<String> {
     }
     broken.extend(check_purity(sources));
     broken.extend(check_cycles(sources));
-    broken.extend(check_append_folders(sources));
+    broken.extend(check_order(sources, "engine"));
+    broken.extend(check_order(sources, "engine::append"));
     broken
 }
 
@@ -399,9 +398,7 @@ pub fn check_layers(source: &Source) -> Vec<String> {
     };
     for named in own_paths(source) {
         let line = named.line;
-        if names(&named.segments, "compat") && !names(&module, "compat") {
-            broken.push(format!("{path}:{line}: the only allowed use of `compat` is the line `pub use crate::compat::<module>::*;`"));
-        } else if let Some((target_level, target)) = layer(&named.segments)
+        if let Some((target_level, target)) = layer(&named.segments)
             && target != own
             && target_level <= level
         {
@@ -416,6 +413,11 @@ pub fn check_layers(source: &Source) -> Vec<String> {
                 ));
             }
         }
+        if names(&module, CAS) && !CAS_IMPORTS.iter().any(|it| names(&named.segments, it)) {
+            broken.push(format!(
+                "{path}:{line}: `{CAS}` knows only versions, incarnations, states and commit ids: put the rest into `storage::header`"
+            ));
+        }
         for (importer, imported, reason) in FORBIDDEN {
             if names(&source.module, importer) && names(&named.segments, imported) {
                 broken.push(format!(
@@ -427,34 +429,36 @@ pub fn check_layers(source: &Source) -> Vec<String> {
     broken
 }
 
-/// Checks that each folder of `engine/append` imports only those below it in the table of that module's comment.
-pub fn check_append_folders(sources: &[Source]) -> Vec<String> {
-    const MODULE: &str = "engine::append";
-    const MAP: &str = "src/engine/append/mod.rs";
-    let map = sources.iter().filter(|source| source.path == MAP);
+/// Checks that each child of a module imports only those below it in the table of that module's comment.
+pub fn check_order(sources: &[Source], module: &str) -> Vec<String> {
+    let map_path = format!("src/{}/mod.rs", module.replace("::", "/"));
+    let depth = module.split("::").count();
+    let map = sources.iter().filter(|source| source.path == map_path);
     let folders: Vec<_> = map
         .flat_map(|source| source.text.lines())
         .filter_map(|line| line.strip_prefix("//! | `")?.split('`').next())
         .collect();
     let row = |path: &[String]| {
-        let folder = path.get(2).filter(|_| names(path, MODULE))?;
+        let folder = path.get(depth).filter(|_| names(path, module))?;
         folders.iter().position(|listed| listed == folder)
     };
     let mut broken = Vec::new();
     for source in sources {
         let path = &source.path;
-        if !names(&source.module, MODULE) || path == MAP {
+        if !names(&source.module, module) || *path == map_path {
             continue;
         }
         let Some(own) = row(&source.module) else {
-            broken.push(format!("{path}:1: add its folder to the table in {MAP}"));
+            broken.push(format!(
+                "{path}:1: add its folder to the table in {map_path}"
+            ));
             continue;
         };
         for named in own_paths(source) {
             // An item that the module re-exports has no row, and could come from any folder.
-            if names(&named.segments, MODULE) && row(&named.segments) < Some(own) {
+            if names(&named.segments, module) && row(&named.segments) < Some(own) {
                 broken.push(format!(
-                    "{path}:{}: `{}` may import only from the folders below it in {MAP}",
+                    "{path}:{}: `{}` may import only from the folders below it in {map_path}",
                     named.line, folders[own]
                 ));
             }

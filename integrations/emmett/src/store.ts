@@ -169,7 +169,11 @@ async function scan<Read extends Event, Stored extends Event>(
     const page = await stream.read({ seqNum: next }, { count: Math.min(end - next, 1_000) });
     const first = page.records[0]?.seqNum ?? page.tail ?? next;
     if (first > next) {
-      throw new MissingEventsError(`The events of ${name} up to version ${first} have expired or were trimmed.`);
+      throw new MissingEventsError(
+        `The events of ${name} up to version ${first} have expired or were trimmed. ` +
+          "Check the retention of the stream. If they should have been kept, " +
+          '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/repair.md).',
+      );
     }
     tail = page.records.length > 0 ? page.tail : first;
     for (const record of page.records) {

@@ -225,6 +225,7 @@ test("expired and lost events are errors, not a wrong state", async () => {
   }, MissingEventsError);
   await store.appendToStream("short", added(2));
   await assert.rejects(store.readStream("short"), MissingEventsError);
+  await assert.rejects(store.readStream("short"), /Check the retention.*--untrim/);
   await call("POST", `streams/repaired/records?basin=${basin}`, { records: [{ headers: [["leat-lost", "true"]] }] });
   await assert.rejects(store.readStream("repaired"), MissingEventsError);
 });

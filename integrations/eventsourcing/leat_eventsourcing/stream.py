@@ -7,6 +7,7 @@ from typing import NamedTuple
 from uuid import uuid4
 
 from eventsourcing.persistence import DataError, InterfaceError, OperationalError
+from leat_events.transport import recovery_advice
 
 from .basins import create_stream
 from .client import FOREVER, RECORDS_MAX, Client, Json, Request, compact, stream_path
@@ -166,4 +167,5 @@ class Stream:
         return Page([Record.from_json(record) for record in batch["records"]], tail["seq_num"] if tail else None)
 
     def _missing(self, count: int) -> DataError:
-        return DataError(f"The first {count} records of {self.name!r} have expired or were trimmed")
+        fact = f"The first {count} records of {self.name!r} have expired or were trimmed"
+        return DataError(f"{fact}. {recovery_advice(self.name)}")

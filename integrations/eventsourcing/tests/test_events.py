@@ -144,7 +144,7 @@ class Events(LeatCase):
         call("PATCH", f"streams/Test?basin={self.basin}", {"retention_policy": {"age": 1}})
         self.recorder.insert_events(events(1, 2))
         for desc in [False, True]:
-            with self.assertRaisesRegex(DataError, "have expired"):
+            with self.assertRaisesRegex(DataError, "have expired.*--untrim"):
                 wait_until(lambda desc=desc: not self.recorder.select_events("a", desc=desc))
         self.assertRaises(DataError, self.recorder.insert_events, events(1))
 

@@ -27,7 +27,7 @@ from eventsourcing.system import (
     System,
 )
 from eventsourcing.tests.projection import Counters
-from leat_events.connections import Connections
+from leat_events.http.connections import Connections
 from leat_events.transport import Response
 from support import EVENTS, WAIT_SECONDS, LeatCase, call, wait_until
 
@@ -143,7 +143,7 @@ class Notifications(LeatCase):
         for select in [lambda: recorder.select_notifications(None, 1), lambda: recorder.select_events("a")]:
             with self.assertRaisesRegex(DataError, "have expired"):
                 wait_until(lambda select=select: not select())
-        self.assertRaisesRegex(DataError, "have expired", save, recorder, "a", 1)
+        self.assertRaisesRegex(DataError, "have expired.*--untrim", save, recorder, "a", 1)
 
     def test_a_lost_event_is_an_error_until_the_reader_starts_after_it(self):
         recorder = self.new_factory().application_recorder()

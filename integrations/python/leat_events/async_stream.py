@@ -398,7 +398,7 @@ class AsyncEventStream(Handlers):
     async def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
 
-        Raises `LeatError` with `not_supported` before Leat 0.1.5.
+        Raises `LeatError` if Leat refuses the request, or does not answer in time.
         """
         await self._states.drop()
 
@@ -669,7 +669,7 @@ class AsyncEventStream(Handlers):
         for flag, value in flags.items():
             if not isinstance(value, bool):
                 raise TypeError(f"{flag} must be True or False, but is {value!r}")
-        # Leat 0.1.15 refuses this field.
+        # During a rolling upgrade, a server of 0.1.15 refuses this field.
         if not copies_only:
             del flags["copies_only"]
         bound = self._routes.bind(() if query is None else query)

@@ -26,10 +26,8 @@ ErrorCode = Literal[
     "gateway",
     "id_in_use",
     "invalid",
-    "marks_unsupported",
     "no_answer",
     "no_index",
-    "not_supported",
     "other_edition",
     "other_history",
     "other_subscription",
@@ -70,7 +68,7 @@ class LeatError(Exception):
 
     def is_temporary(self) -> bool:
         """Whether the same call may succeed later."""
-        is_passing = self.code in ("no_answer", "transaction_conflict", "marks_unsupported", "timed_out")
+        is_passing = self.code in ("no_answer", "transaction_conflict", "timed_out")
         # Each conflict of Leat has a code. Lambda Web Functions send a 409 without one until their endpoint is active.
         is_inactive = self.status == 409 and self.code == "gateway"
         # Gateways have statuses of their own, such as 499 or 521. Only 501 says that the request is never supported.

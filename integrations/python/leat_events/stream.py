@@ -323,7 +323,7 @@ class EventStream(Handlers):
     def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
 
-        Raises `LeatError` with `not_supported` before Leat 0.1.5.
+        Raises `LeatError` if Leat refuses the request, or does not answer in time.
         """
         finish(self._core.drop_states())
 

@@ -1,7 +1,7 @@
 """What this package offers to `leat_eventsourcing`, with a blocking form of `Api`.
 
-Any release of that package can be installed beside this one, so the names in `__all__` must keep working. Apart from
-them and the public names, it imports only from `errors` and `connections`.
+Both packages must have the same version. Apart from the names in `__all__` and the public ones, `leat_eventsourcing`
+imports only from `errors`.
 """
 
 from collections.abc import Callable, Iterator
@@ -9,8 +9,9 @@ from threading import Event
 from typing import Self, TypeVar
 
 from .common.runtime import Blocking, finish
+from .common.surrogates import mended
 from .events.read import Span
-from .events.routes import Routes, condition_of, count_up_to
+from .events.routes import Routes, condition_of, count_up_to, recovery_advice
 from .http import api
 from .http.api import (
     FOREVER,
@@ -18,13 +19,11 @@ from .http.api import (
     RECORDS_MAX,
     REQUEST_BYTES_MAX,
     URL,
-    URL_QUERY_BYTES_MAX,
     Answer,
     Api,
     Json,
     Request,
     compact,
-    fits_url,
     parse_object,
     read_request,
     route_of,
@@ -37,7 +36,6 @@ __all__ = [
     "RECORDS_MAX",
     "REQUEST_BYTES_MAX",
     "URL",
-    "URL_QUERY_BYTES_MAX",
     "Answer",
     "Append",
     "Json",
@@ -50,8 +48,9 @@ __all__ = [
     "condition_of",
     "count_up_to",
     "finish",
-    "fits_url",
+    "mended",
     "read_request",
+    "recovery_advice",
     "route_of",
 ]
 

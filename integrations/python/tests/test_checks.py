@@ -274,11 +274,7 @@ class Checks(Case):
             commands = [pool.submit(command, number) for number in range(8)]
         self.assertEqual([command.exception() is None for command in commands], [True, False] * 4)
 
-    def test_an_earlier_release_cannot_drop_states(self):
-        with patch.object(Api, "exchange", side_effect=LeatError("method not allowed", 405, code="method_not_allowed")):
-            self.assert_fails("not_supported", self.stream.drop_states)
-
-    def test_a_gateway_that_blocks_a_method_is_not_taken_for_an_earlier_release(self):
+    def test_drop_states_fails_if_a_gateway_blocks_its_method(self):
         with patch.object(Api, "exchange", side_effect=LeatError("a page of a gateway", 405)):
             self.assert_fails("gateway", self.stream.drop_states)
 

@@ -125,7 +125,9 @@ class Client(ClientCase):
         call("PATCH", f"streams/shop?basin={self.basin}", {"retention_policy": {"age": 1}})
         wait_until(lambda: not call("GET", f"streams/shop/events?basin={self.basin}")["events"])
         for read, argument in [(self.stream.read, A), (self.stream.last, A), (self.stream.state, seats)]:
-            self.assertEqual(self.assert_fails("events_gone", read, argument).oldest, 2)
+            error = self.assert_fails("events_gone", read, argument)
+            self.assertEqual(error.oldest, 2)
+            self.assertRegex(str(error), "Check the retention.*--untrim.*, which leaves out the missing events$")
         self.assertEqual(self.stream.read(A, after=cursor).events, [])
 
     def test_an_erased_event_is_an_error_unless_it_is_delivered_or_skipped(self):

@@ -14,6 +14,7 @@ from uuid import uuid4
 
 import leat_events
 from leat_events.common.code_hash import fingerprint
+from leat_events.common.sources import distribution_of
 
 FOLDS_AGAIN, DOES_NOT = "folds again", "does not"
 
@@ -312,6 +313,9 @@ class Processes(FolderCase):
         archive = Path(self.enterContext(tempfile.TemporaryDirectory()), "program")
         zipped = self.load("def apply(): return 4", lambda: shutil.make_archive(str(archive), "zip", self.folder))
         self.assertEqual(fingerprint([zipped.apply]), fingerprint([self.load("\ndef apply(): return 4").apply]))
+
+    def test_the_code_of_the_client_is_no_part_of_the_hash_of_a_model(self):
+        self.assertEqual(distribution_of(leat_events.capacity.__module__), "python")
 
     def test_all_packages_of_an_installed_application_count(self):
         hashes = []

@@ -96,8 +96,8 @@ def records(*kinds):
     return {"Records": [record(position, **kind) for position, kind in enumerate(kinds)]}
 
 
-def of_old_leat(headers):
-    """The headers as Leat 0.1.6 sends them, which does not know `leat-next`."""
+def without_attempt(headers):
+    """The headers behind a gateway that drops `leat-attempt`."""
     return {name: value for name, value in headers.items() if name != "leat-attempt"}
 
 
@@ -307,13 +307,13 @@ class Handlers(TestCase):
         handler = self.stream.lambda_handler(self.logged(react))
 
         def outcome_of(limit, *context, **request_context):
-            headers = of_old_leat(self.headers) | {"leat-timeout-ms": limit}
+            headers = without_attempt(self.headers) | {"leat-timeout-ms": limit}
             return call_lambda(handler, headers, self.body, *context, **request_context)[0], self.take_tried()
 
         self.assertEqual(outcome_of("50000"), (504, [0, 1, 2]))
         self.assertEqual(seen, [(False, 29), (False, 9), (True, 0)])
         self.assertEqual(outcome_of("10000"), (504, [0]))
-        # Leat 0.1.4 names no limit, and waits for at most 30 seconds.
+        # Without the header, the handler assumes the largest timeout, which is 30 seconds.
         self.assertEqual(outcome_of(""), (504, [0, 1]))
         self.assertEqual(outcome_of("30000", remaining(20.4)), (504, [0]))
         # A cold start has used the time, but the time in a sample event means nothing.
@@ -493,13 +493,13 @@ class Handlers(TestCase):
         status, headers, _ = call_lambda(handler, self.headers, self.body, remaining(0))
         self.assertEqual((status, headers.get("leat-next")), (504, None))
 
-    def test_leat_0_1_6_is_made_to_halve_a_batch_in_which_an_outage_follows_some_progress(self):
+    def test_without_leat_attempt_an_outage_after_some_progress_makes_leat_halve_the_batch(self):
         handler = self.stream.wsgi_handler(self.failing(UnavailableError(retry_after=9)))
-        status, headers, _ = call_wsgi(handler, of_old_leat(self.headers), self.body)
+        status, headers, _ = call_wsgi(handler, without_attempt(self.headers), self.body)
         self.assertEqual((status, headers.get("retry-after")), (504, None))
         self.assertRaises(RuntimeError, self.store.deliver, "mails", handler)
         sent, body = self.capture()
-        status, headers, _ = call_wsgi(handler, of_old_leat(sent), body)
+        status, headers, _ = call_wsgi(handler, without_attempt(sent), body)
         self.assertEqual((status, headers.get("retry-after")), (503, "9"))
 
     def test_an_event_that_cannot_be_read_fails_at_its_turn_and_the_log_names_it(self):
@@ -519,7 +519,7 @@ class Handlers(TestCase):
             if (event.position, context.attempt) == (1, 1):
                 raise ValueError("once")
 
-        call_wsgi(self.stream.wsgi_handler(self.logged(react)), of_old_leat(self.headers), self.body)
+        call_wsgi(self.stream.wsgi_handler(self.logged(react)), without_attempt(self.headers), self.body)
         self.writer.subscribe("others", queue="jobs", start=0)
         handler = self.stream.sqs_handler(self.logged(react))
         self.assertRaises(ValueError, self.store.deliver, "others", handler)

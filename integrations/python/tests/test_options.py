@@ -20,9 +20,8 @@ from support import (
     wait_until,
 )
 
-from leat_events import AsyncEventStream, BadEventError, Cursor, Event, EventStream, LeatError, MemoryStore, Model
+from leat_events import AsyncEventStream, BadEventError, Cursor, Event, EventStream, MemoryStore, Model
 from leat_events.common.runtime import Blocking
-from leat_events.http.api import Api
 from leat_events.http.connections import Connections
 
 A = [{"tags": ["a"]}]
@@ -252,14 +251,6 @@ class Queries(InMemory, ClientCase):
         with self.assertLogs("leat_events") as logs:
             subscribe("paid", change_query=True)
         self.assertIn(dropped, logs.output[0])
-
-    def test_the_refusals_of_a_current_server_name_no_release(self):
-        self.stream.subscribe("mails", queue="jobs")
-        error = self.assert_fails("other_subscription", self.stream.subscribe, "mails", queue="jobs", query=A)
-        self.assertNotRegex(str(error), r"Leat \d")
-        refusal = LeatError("query parameter `until` must be a whole number", 400, code="bad_query")
-        with patch.object(Api, "exchange", side_effect=refusal):
-            self.assert_fails("bad_query", self.stream.read, as_of=datetime.now(UTC))
 
 
 @everywhere

@@ -465,7 +465,8 @@ class Subscriptions(ClientCase):
             (self.stream.receive, request, "mails"),
             (self.stream.receive_sqs, [reference], "jobs"),
         ]:
-            self.assert_fails("events_gone", receive, *arguments, subscription=name, erased="skip", lost="skip")
+            error = self.assert_fails("events_gone", receive, *arguments, subscription=name, erased="skip", lost="skip")
+            self.assertRegex(str(error), "--untrim.*on_expired, which leaves out the missing events")
             self.assertEqual(receive(*arguments, subscription=name, on_expired=gaps.append).events, [])
         self.assertEqual(gaps, [Gap("mails", 2, 2), Gap("jobs", 0, 1)])
 

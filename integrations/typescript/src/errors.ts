@@ -22,7 +22,6 @@ export type ErrorCode =
   | "gateway"
   | "id_in_use"
   | "invalid"
-  | "marks_unsupported"
   | "no_answer"
   | "no_index"
   | "not_supported"

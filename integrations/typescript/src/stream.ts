@@ -239,11 +239,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#client.connection.refreshes.request();
   }
 
-  /**
-   * Drops all saved states of the stream. Each client then folds its models again, beginning with its next read.
-   *
-   * @throws {LeatError} `not_supported` before Leat 0.1.5.
-   */
+  /** Drops all saved states of the stream. Each client then folds its models again, beginning with its next read. */
   async dropStates(options: { signal?: AbortSignal } = {}): Promise<void> {
     checkCallOptions(this.#client, "dropStates", options);
     return this.#client.states.drop(options.signal);
@@ -608,7 +604,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * JSON.
    *
    * @throws {TypeError} if the query matches every event, or at an unknown option.
-   * @throws {LeatError} `not_supported` if Leat cannot limit a link to a query.
+   * @throws {LeatError} `not_supported` if the signed link lacks the query, and so would read all events.
    */
   link(query: Query<E["type"]>, options?: LinkOptions): Promise<Link>;
   /**

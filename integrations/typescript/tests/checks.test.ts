@@ -305,15 +305,10 @@ test("a fold whose own events keep being erased fails when its time is over", as
   );
 });
 
-test("a gateway that blocks a method is not taken for an earlier release", async () => {
+test("dropStates fails if a gateway blocks its method", async () => {
   const { faulty } = await setUp();
   const blocked = async () => new Response("Not allowed", { status: 405 });
   await assert.rejects(faulty([blocked]).dropStates(), { code: "gateway" });
-});
-
-test("an earlier release cannot drop states", async () => {
-  const { faulty } = await setUp();
-  await assert.rejects(faulty([refuse(405, "method_not_allowed")]).dropStates(), { code: "not_supported" });
 });
 
 testOfLeat("a write follows a redirect only if that keeps its method", async (context) => {

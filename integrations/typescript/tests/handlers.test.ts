@@ -52,8 +52,8 @@ function stopClock(context: TestContext): (durationMs: number) => void {
 
 const post = (call: Call, signal?: AbortSignal) => new Request(HOOK, { method: "POST", ...call, signal });
 const within = (call: Call, limit: string) => ({ ...call, headers: { ...call.headers, "leat-timeout-ms": limit } });
-/** The call as Leat 0.1.6 sends it, which does not know `leat-next`. */
-const ofOldLeat = (call: Call) => ({
+/** The call behind a gateway that drops `leat-attempt`. */
+const withoutAttempt = (call: Call) => ({
   ...call,
   headers: Object.fromEntries(Object.entries(call.headers).filter(([name]) => name !== "leat-attempt")),
 });
@@ -154,7 +154,7 @@ test("the store in memory parks only for the status 422 with a position of the b
 
 test("no reaction begins after the time limit, also if no timer could fire", async (context) => {
   const { stream, capture, tried, logged } = await setUp(context);
-  const call = ofOldLeat(await capture());
+  const call = withoutAttempt(await capture());
   const pass = stopClock(context);
   const handler = stream.lambdaHandler(logged(() => pass(20_000)));
   const outcomeOf = async (...given: Parameters<typeof handler>) => [
@@ -163,7 +163,7 @@ test("no reaction begins after the time limit, also if no timer could fire", asy
   ];
   assert.deepEqual(await outcomeOf(lambdaEvent(within(call, "10000"))), [504, [0]]);
   assert.deepEqual(await outcomeOf(lambdaEvent(within(call, "50000"))), [200, [0, 1, 2]]);
-  // Leat 0.1.4 names no limit, and waits for at most 30 seconds.
+  // Without the header, the handler assumes the largest timeout, which is 30 seconds.
   assert.deepEqual(await outcomeOf(lambdaEvent(within(call, ""))), [504, [0, 1]]);
   assert.deepEqual(await outcomeOf(lambdaEvent(call), remaining(20_400)), [504, [0]]);
   // A cold start has used the time, but the time in a sample event means nothing.
@@ -415,12 +415,12 @@ test("a call that has no time left blames no event", async (context) => {
   assert.deepEqual([statusCode, headers["leat-next"]], [504, undefined]);
 });
 
-test("Leat 0.1.6 is made to halve a batch in which an outage follows some progress", async (context) => {
+test("without leat-attempt, an outage after some progress makes Leat halve the batch", async (context) => {
   const { stream, call } = await setUp(context);
   const answerIfDownAt = async (down: number) => {
     const outage = new UnavailableError("429", { retryAfterMs: 9_000 });
     const handler = stream.fetchHandler({ mails: ({ position }) => position === down && Promise.reject(outage) });
-    const { status, headers } = await handler(post(ofOldLeat(call)));
+    const { status, headers } = await handler(post(withoutAttempt(call)));
     return [status, headers.get("retry-after")];
   };
   assert.deepEqual(await answerIfDownAt(0), [503, "9"]);
@@ -445,7 +445,7 @@ test("a reaction sees its attempt, if the sender names it", async (context) => {
     attempts.push(attempt);
     if (position === 1 && attempt === 1) throw new Error("once");
   });
-  await stream.fetchHandler(reactions)(post(ofOldLeat(call)));
+  await stream.fetchHandler(reactions)(post(withoutAttempt(call)));
   assert.deepEqual(attempts.splice(0), [undefined, undefined, undefined]);
   await stream.subscribe("jobs", { queue: "jobs", from: "start" });
   const handler = stream.sqsHandler({ jobs: reactions.mails! });

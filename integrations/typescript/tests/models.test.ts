@@ -260,7 +260,13 @@ testOfLeat("a stream that is created again, or whose events expire, drops the ca
   ) {
     await sleep(200);
   }
-  await assert.rejects(stream.state(sum), { code: "events_gone", oldest: 2 });
+  const message =
+    /Check the retention.*--untrim POSITION BASIN STREAM.*from: "oldest", which leaves out the missing events/;
+  await assert.rejects(stream.state(sum), { code: "events_gone", oldest: 2, message });
+  await assert.rejects(
+    stream.decide(sum.query, () => []),
+    { code: "events_gone", oldest: 2, message },
+  );
 });
 
 test("a fold whose edition keeps changing ends, and is neither cached nor saved", async () => {

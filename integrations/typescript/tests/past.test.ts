@@ -66,13 +66,6 @@ test("asOf includes the events of its millisecond", async () => {
   assert.deepEqual(numbers(await stream.read(MINE, { asOf: times[2] })), [1, 2]);
 });
 
-test("a server that refuses the value of a parameter is not taken for an earlier release", async () => {
-  const { faulty } = await setUp();
-  const message = "query parameter `until` must be a whole number";
-  const refusal = async () => Response.json({ code: "bad_query", message }, { status: 400 });
-  await assert.rejects(faulty([refusal]).read(MINE, { asOf: new Date() }), { code: "bad_query" });
-});
-
 test("a state of the past neither uses, caches nor saves a state", async () => {
   const { stream, open } = await setUp();
   await stream.append(added(...Array(30).fill(1)));
@@ -114,7 +107,7 @@ test("a time in another unit, or as a position, is reported", async (context) =>
   assert.equal(mock.callCount(), 0);
   for (const timeMs of [seconds, 1_000_000 * seconds]) {
     const folding = open().state(sum, { asOf: new Date(timeMs) });
-    // Like Leat 0.1.6, the store in memory leaves it at the warning.
+    // The store in memory accepts such a time, so there is only the warning.
     await (memory ? folding : assert.rejects(folding, { code: "invalid", message: /must be in milliseconds/ }));
   }
   for (const before of [seconds, 1_000 * seconds]) await open().read(MINE, { before });

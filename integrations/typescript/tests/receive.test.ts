@@ -285,11 +285,18 @@ test("a message from elsewhere, in the other format, or with a reference to anot
   assert.equal((await receive(message([], { resent: true }))).isResent, true);
 });
 
+test("a gap in a feed is not answered with the advice to untrim", async () => {
+  const gone = async () => Response.json({ code: "events_gone", message: "", oldest: 9 }, { status: 409 });
+  const feed = new EventStream({ url: "http://leat.invalid", basin: "unit-tests", stream: "$all", fetch: gone });
+  await assert.rejects(feed.read(), /trimmed\. Check the retention of the feed\. To go on anyway/);
+});
+
 test("a reference whose event is gone counts as expired", async () => {
   const gone = async () => Response.json({ code: "events_gone", message: "", oldest: 9 }, { status: 409 });
   const stream = new EventStream({ url: "http://leat.invalid", basin: "unit-tests", stream: "events", fetch: gone });
   const body = message([{ position: 5, timestamp: 1, type: "added", tags: [], reference: true }]);
   await assert.rejects(stream.receiveSqs(body, MAILS), { code: "events_gone", position: 5, oldest: 6 });
+  await assert.rejects(stream.receiveSqs(body, MAILS), /--untrim.*onExpired, which leaves out the missing events/);
   const gaps: object[] = [];
   const { events } = await stream.receiveSqs(body, { ...MAILS, onExpired: (gap) => gaps.push(gap) });
   assert.deepEqual([events, gaps], [[], [{ subscription: "mails", position: 5, count: 1 }]]);

@@ -362,7 +362,7 @@ testOfLeat("a read that would miss expired events names the cursor with which it
   assert.deepEqual(await stream.last([], { after: next }), { event: undefined, cursor: next });
   const fromTime = new Date("2020-01-01");
   const advice = await stream.read([], { fromTime }).then(() => "", String);
-  const after = JSON.parse(/read after (.*)\.$/.exec(advice)![1]!);
+  const after = JSON.parse(/read after (.*), which leaves out the missing events\.$/.exec(advice)![1]!);
   assert.deepEqual(await stream.read([], { fromTime, after }), { events: [], cursor: next });
 });
 

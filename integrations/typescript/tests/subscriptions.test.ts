@@ -130,8 +130,9 @@ test("subscribing again writes only what differs, also from several processes", 
 
 test("subscribing again does not write a queue that Leat shows by its URL", async () => {
   const { faulty, options } = await setUp();
+  const queue = "https://sqs.example/1/jobs";
   const shown = async () =>
-    Response.json({ stream: options.stream, format: "events", queue: "https://sqs.example/1/jobs", position: 0 });
+    Response.json({ stream: options.stream, format: "events", when: "arrival", queue, position: 0 });
   const faults = [shown, refuse(403, "permission_denied")];
   await faulty(faults).subscribe("a", { queue: "jobs" });
   await assert.rejects(faulty([shown, ...faults]).subscribe("a", { queue: "obs" }), { code: "permission_denied" });
@@ -365,7 +366,7 @@ test("wrong options are named", async (context) => {
   for (const options of refused) {
     await assert.rejects(stream.subscribe("a", { url, ...options }), { code: "invalid", status: 422 });
   }
-  const ofRecords = async () => Response.json({ stream: "a/ü ?", url, position: 7 });
+  const ofRecords = async () => Response.json({ stream: "a/ü ?", when: "arrival", url, position: 7 });
   await assert.rejects(faulty([ofRecords]).subscribe("a", { url }), {
     code: "other_subscription",
     message: /"records".*from: 7/,

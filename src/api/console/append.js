@@ -65,7 +65,7 @@ export function appendTo(stream, { found, key, kind }, done) {
   place.querySelector("input, textarea").focus()
 }
 
-/** The last event alone may be erased, or from an earlier release. */
+/** The last event alone may be erased, or from an earlier version of the application. */
 const SAMPLE_EVENTS = 10
 
 /** The newest events of a type, with which the form compares a new one. */

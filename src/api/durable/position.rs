@@ -111,8 +111,7 @@ pub(crate) fn range_tag(
         Reach::End => END,
     };
     let Range { start, end } = range;
-    // The epoch is hidden in the second field, which no version of Leat parses, so older servers still understand this
-    // ETag.
+    // The epoch is in the second field, which Leat only compares and never parses.
     format!("\"{incarnation}:{start:x}.{epoch:x}:{end:x}{reach}\"")
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn put(
     let audit = Audit::stream(&access, Operation::Trim, &stream.bucket, &stream.name)
         .detail(at.to_string());
     let snapshots = service.durable().snapshots();
-    let put = snapshots.put_snapshot_if(&stream, &snapshot, &condition);
+    let put = snapshots.put_snapshot(&stream, &snapshot, &condition);
     let tail = audit.run(put).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT)
         .next_offset(tail)

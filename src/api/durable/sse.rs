@@ -136,7 +136,7 @@ impl EventsRequest {
     /// Opens a stream at the start of the request, with the memory of its connection.
     pub(crate) async fn open(&self, stream: &DurableRef) -> DurableResult<StreamReader> {
         let durable = self.service.durable();
-        let reader = durable.read_if(stream, self.from, &self.condition).await?;
+        let reader = durable.read(stream, self.from, &self.condition).await?;
         Ok(reader.with_memory(self.memory.as_ref()))
     }
 

@@ -259,7 +259,7 @@ pub(crate) async fn delete(
     );
     let condition = precondition::of_deletion(&deletion.parts.uri, &deletion.parts.headers)?;
     let durable = service.durable();
-    let delete = durable.deletion().delete_durable_if(&stream, &condition);
+    let delete = durable.deletion().delete_durable(&stream, &condition);
     audit.run(delete).await?;
     Ok(ResponseBuilder::empty(StatusCode::NO_CONTENT).build())
 }

@@ -2,7 +2,7 @@
 //!
 //! A read without `after` begins at the oldest event that is left, so a command could decide on a part of the history.
 //! And generated clients turn the `null` of an empty stream into 0, which skips the first event. The position -1 avoids
-//! both mistakes. Only a read that has sent -1 gets it back, because released clients expect `null`.
+//! both mistakes. Only a read that has sent -1 gets it back, because clients expect `null`.
 
 use std::fmt;
 

@@ -77,8 +77,7 @@ fn headers_max(json: &[u8]) -> usize {
         metadata: Option<Count>,
     }
 
-    let append = without_bom(json).map(serde_json::from_slice);
-    let Ok(Ok(Append { events })) = append else {
+    let Ok(Append { events }) = serde_json::from_slice(without_bom(json)) else {
         // Malformed JSON needs a bound, too: the real parser may allocate all headers before it reaches the error.
         return values_max(json);
     };

@@ -16,7 +16,7 @@ use crate::types::mark::Mark;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastPosition {
     pub(super) after: After,
-    /// The history to which the position belongs. A bare position, as earlier releases sent it, has none.
+    /// The history to which the position belongs. A bare position has none.
     pub(super) history: Option<History>,
     /// The mark up to which the client knows the erasures. Only a read with `since` has one.
     pub(super) mark: Option<Mark>,

@@ -1,6 +1,6 @@
 //! The responses of the events API: pages, outcomes of appends, and the status of an index (*pure*).
 //!
-//! Released clients depend on these fields, and for a page also on their order. The size estimate of a page is what
+//! Clients depend on these fields, and for a page also on their order. The size estimate of a page is what
 //! `pages.rs` charges to the memory budget, so it must grow with any large new field.
 
 use std::fmt;

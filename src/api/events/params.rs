@@ -54,7 +54,7 @@ pub(super) struct Params {
     /// Whether the read has a filter that only a feed can apply.
     pub(super) needs_feed: bool,
     /// Whether the read only asks for a number of events in a range, without a history or a wait. Such a slice is empty
-    /// beyond the end of the stream instead of an error, on which the Python package of 0.1.3 relies.
+    /// beyond the end of the stream instead of an error.
     pub(super) is_slice: bool,
 }
 

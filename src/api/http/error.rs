@@ -128,6 +128,10 @@ impl Code {
 pub(crate) enum Reason {
     /// The server runs with `--read-only`.
     ReadOnly,
+    /// The request would change a feed.
+    ReadOnlyFeed,
+    /// The basin has deletion protection.
+    Protected,
     /// The query may match events that the token or link does not permit.
     QueryNotPermitted,
     /// Leat cannot have issued the `history` of the request.
@@ -166,7 +170,7 @@ impl HttpError {
             .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
             .unwrap_or("no message");
         let error = Box::<dyn std::error::Error>::from(message);
-        // Searches that were written for earlier releases expect both texts in the field `message`.
+        // The field `message` has both texts, so that a search of the log finds either.
         let message = format!("a request handler panicked: {message}");
         failure::report_error(Cause::Internal, &message, &*error);
         Self::internal()

@@ -140,8 +140,10 @@ pub(crate) fn report_service_error(error: &ServiceError) {
         E::Unavailable { .. } => (Cause::Unavailable, STORE_FAILED),
         // The store may be healthy: a concurrent deletion can also hide the outcome of an append.
         E::Indefinite { .. } => (Cause::Unavailable, "the outcome of a change is unknown"),
-        E::RateLimited(why) if overload::is_slow_store(why) => (Cause::Unavailable, STORE_FAILED),
-        E::RateLimited(why) if overload::is_lack_of_memory(why) => (Cause::Memory, NO_MEMORY),
+        E::RateLimited(why) if why.cause == overload::Cause::SlowStore => {
+            (Cause::Unavailable, STORE_FAILED)
+        }
+        E::RateLimited(why) if why.cause == overload::Cause::Memory => (Cause::Memory, NO_MEMORY),
         E::RateLimited(_) | E::Unfinished(_) | E::TransactionConflict(_) => {
             (Cause::Busy, "a client must retry its request")
         }
@@ -217,9 +219,9 @@ mod tests {
                 overload::NO_MEMORY_FOR_READ,
                 overload::SLOW_UPLOAD,
                 overload::SLOW_QUEUE,
-                "other writers came first",
+                overload::OTHERS_CAME_FIRST,
             ] {
-                report_service_error(&ServiceError::RateLimited(why.to_owned()));
+                report_service_error(&ServiceError::RateLimited(why));
             }
             report_out_of_memory();
             report_service_error(&ServiceError::StreamNotFound("s".to_owned()));

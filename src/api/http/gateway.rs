@@ -96,7 +96,7 @@ impl GatewayLimits {
 
 /// Request extension: the gateway's event does not contain a valid HTTP request. The text says why.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MalformedRequest {
+pub(crate) enum MalformedRequest {
     /// The path or the method is invalid.
     Path(String),
     /// The query is invalid.
@@ -172,7 +172,7 @@ pub(crate) fn response_too_large(bytes: usize, bytes_max: usize) -> HttpError {
 }
 
 /// Completes when the deadline has passed, by the monotonic or the wall clock.
-pub async fn sleep_until(deadline: Deadline) {
+pub(crate) async fn sleep_until(deadline: Deadline) {
     loop {
         let left = deadline.remaining();
         if left.is_zero() {

@@ -8,6 +8,7 @@
 
 mod access_tokens;
 mod append_body;
+mod append_request;
 mod append_session;
 mod basins;
 mod details;

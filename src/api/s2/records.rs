@@ -1,45 +1,38 @@
 //! The S2 API's handlers for records: append, read and check the tail.
 //!
-//! Headers select the format: JSON, protobuf, server-sent events, or a session of frames. Appends and checks of the
-//! tail may be forwarded to the server that owns the stream. Append sessions need HTTP/2, and do not work on Lambda.
-//!
-//! An append can contain a trim command, which deletes records, so such a request is checked like a deletion and
-//! audited. A condition in the query or in a header is refused, since ignoring it would make the append unconditional.
+//! Headers select the format: JSON, protobuf, server-sent events, or a session of frames. The extractor [`LocalRequest`]
+//! forwards appends and checks of the tail to the server that owns the stream, and [`AppendRequest`] checks and parses
+//! an append.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderName, HeaderValue, StatusCode, Version, request::Parts};
+use http::{HeaderName, HeaderValue, StatusCode, request::Parts};
 
-use crate::api::destructive::check_query_in;
 use crate::api::http::compression;
 use crate::api::http::error::HttpError;
-use crate::api::http::forward::{self, Transfer};
 use crate::api::http::gateway::{GatewayLimits, wait_deadline};
-use crate::api::http::request::foreign_names::{Advice, Write};
 use crate::api::http::request::uri::Query;
 use crate::api::http::respond::{json, json_bytes, to_json};
 use crate::api::http::response::throttle::Throttle;
-use crate::api::http::security::access::{Access, content};
+use crate::api::http::security::access::Access;
 use crate::api::outage::check_briefly;
-use crate::api::s2::append_body::{self, AppendError, append_checking_retention};
-use crate::api::s2::forwarded_session::ForwardedSession;
+use crate::api::s2::append_body::{AppendError, append_checking_retention};
+use crate::api::s2::append_request::{AppendContent, AppendRequest, LocalRequest};
 use crate::api::s2::read_session::{self, EventsRequest};
-use crate::api::s2::respond::{self, AppendReply};
+use crate::api::s2::respond;
 use crate::api::s2::trim_audit::TrimAudit;
-use crate::api::s2::wire::proto;
 use crate::api::s2::wire::records::{ParsedAppend, ReadBatch};
-use crate::api::s2::wire::{Format, sse::EventId};
+use crate::api::s2::wire::{Format, proto, sse::EventId};
 use crate::api::s2::{append_session, read_params::ReadParams};
 use crate::api::state::{Api, drained};
-use crate::api::v1::error::{Code, Error, Result, TailResponse};
+use crate::api::v1::error::{Error, Result, TailResponse};
 use crate::api::v1::extract::{BasinHeader, InPath, stream_ref};
 use crate::api::v1::headers::{self, BodyKind, ResponseKind};
 use crate::runtime::memory::{Held, Share, keep_until_sent};
 use crate::service::s2::{ReadSession, StreamRef};
 use crate::service::{Service, WaitKind};
 use crate::types::access::Operation;
-use crate::types::limits::REQUEST_BODY_BYTES_MAX;
-use crate::types::name::{BasinName, StreamName};
+use crate::types::name::StreamName;
 use crate::types::record::{self, ReadRequest};
 use crate::types::time::monotonic;
 
@@ -52,142 +45,51 @@ const NO_START: HeaderValue = HeaderValue::from_static(
      add ?seq_num=0 to read from the beginning",
 );
 
-/// Forwards an append or a check of the tail if another server owns the stream, and returns that server's response.
-async fn forward(
-    api: &Api,
-    access: &Access,
-    basin: &BasinName,
-    name: &StreamName,
-    request: &mut Request,
-) -> Option<Response> {
-    let transfer = match headers::body_kind(request.headers()) {
-        // An append session needs HTTP/2. The local handler reports that error.
-        BodyKind::Session if request.version() < Version::HTTP_2 => return None,
-        BodyKind::Session => {
-            let session = ForwardedSession::new(api.options.draining.clone());
-            Transfer::Session(Box::new(session))
-        }
-        BodyKind::Proto | BodyKind::Json => {
-            Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX))
-        }
-    };
-    forward::forward(
-        api.options.forwarder.as_ref(),
-        access,
-        basin,
-        name,
-        transfer,
-        request,
-    )
-    .await
-}
-
 /// `GET /v1/streams/{stream}/records/tail`
-pub(crate) async fn check_tail(
-    State(api): State<Api>,
-    access: Access,
-    BasinHeader(basin): BasinHeader,
-    InPath(name): InPath<StreamName>,
-    mut request: Request,
-) -> Result<Response> {
-    if let Some(response) = forward(&api, &access, &basin, &name, &mut request).await {
-        return Ok(response);
-    }
-    let (service, name) = access
-        .reading(Operation::CheckTail, &basin)
-        .stream(&name, request.uri())
-        .await?;
-    let tail = service
-        .records()
-        .check_tail(&StreamRef::new(basin, name))
-        .await?;
+pub(super) async fn check_tail(local: LocalRequest) -> Result<Response> {
+    let reading = local.access.reading(Operation::CheckTail, &local.basin);
+    let (service, name) = reading.stream(&local.name, local.request.uri()).await?;
+    let stream = StreamRef::new(local.basin, name);
+    let tail = service.records().check_tail(&stream).await?;
     Ok(json(StatusCode::OK, &TailResponse { tail }))
 }
 
 /// `POST /v1/streams/{stream}/records`
 ///
-/// Checks the request, decodes its batch, and responds once `Records::append` has committed the batch. An append
-/// session gets its response at once, and acknowledges each batch in it.
-pub(crate) async fn append(
-    State(api): State<Api>,
-    access: Access,
-    BasinHeader(basin): BasinHeader,
-    InPath(name): InPath<StreamName>,
-    mut request: Request,
-) -> Result<Response> {
-    if let Some(response) = forward(&api, &access, &basin, &name, &mut request).await {
-        return Ok(response);
-    }
-    let (parts, body) = request.into_parts();
-    let (service, name) = access.stream(&[Operation::Append], &basin, &name)?;
-    let stream = stream_ref(basin, name, &parts.headers)?;
-    headers::check_foreign(&parts.headers, Write::Records)?;
-    parts.uri.query().map_or(Ok(()), check_no_condition)?;
-
-    let ParsedAppend { input, retention } = match headers::body_kind(&parts.headers) {
-        BodyKind::Json => append_body::read_json(&api, &parts.headers, body).await?,
-        BodyKind::Proto => append_body::read_proto(&api, &parts.headers, body).await?,
-        BodyKind::Session => {
-            check_session_support(&parts)?;
-            let session = Box::pin(service.records().append_session(&stream))
-                .await
-                .map_err(Error::of_append)?;
-            let coding = compression::accepted_coding(&parts.headers);
+/// Responds once the batch is committed. An append session gets its response at once, and acknowledges each batch in it.
+pub(super) async fn append(State(api): State<Api>, request: AppendRequest) -> Result<Response> {
+    let AppendRequest {
+        service,
+        access,
+        stream,
+        content,
+    } = request;
+    match content {
+        AppendContent::Batch(ParsedAppend { input, retention }, reply) => {
+            let audit = TrimAudit::begin(&access, &stream, &input);
+            let appended = match retention {
+                None => {
+                    let appended = service.records().append(&stream, input).await;
+                    appended.map_err(AppendError::Service)
+                }
+                // A retention in the body is a mistake, which must not create a stream with another retention.
+                Some(retention) => {
+                    let checked = append_checking_retention(&service, &stream, input, retention);
+                    Box::pin(checked).await
+                }
+            };
+            audit.end(&appended);
+            Ok(reply.acknowledge(appended?))
+        }
+        AppendContent::Session(body, coding) => {
+            let opened = Box::pin(service.records().append_session(&stream)).await;
+            let session = opened.map_err(Error::of_append)?;
             let audit = TrimAudit::line(&access, &stream);
-            return Ok(append_session::respond(
+            Ok(append_session::respond(
                 &api, session, access, audit, body, coding,
-            ));
-        }
-    };
-    if input.trim_point().is_some() {
-        // A trim deletes records, so a query parameter that would be ignored is refused.
-        check_query_in(&stream.basin, &parts.uri, &[])?;
-    }
-    // This frees the request before the wait for the commit.
-    let reply = AppendReply::reusing(parts);
-    content::check_records(&access, &input)?;
-
-    let audit = TrimAudit::begin(&access, &stream, &input);
-    let appended = match retention {
-        None => service
-            .records()
-            .append(&stream, input)
-            .await
-            .map_err(AppendError::Service),
-        // A retention in the body is a mistake, which must not create a stream with another retention.
-        Some(retention) => {
-            Box::pin(append_checking_retention(
-                service, &stream, input, retention,
             ))
-            .await
         }
-    };
-    audit.end(&appended);
-    Ok(reply.acknowledge(appended?))
-}
-
-/// Refuses an append session on Lambda or over HTTP/1, where a request cannot be answered while it is still being sent.
-fn check_session_support(parts: &Parts) -> Result<()> {
-    if GatewayLimits::of(&parts.extensions).is_some() {
-        return Err(needs_server());
     }
-    if parts.version < Version::HTTP_2 {
-        return Err(needs_http_2());
-    }
-    Ok(())
-}
-
-/// Refuses a condition in the query of an append.
-fn check_no_condition(query: &str) -> Result<()> {
-    Query::new(query).pairs().try_for_each(|(name, value)| {
-        let own = (name == "match_seq_num").then_some(Advice::Condition(Write::Records));
-        let checked = own
-            .or_else(|| Advice::in_append(&name))
-            .map(|advice| advice.check("query parameter", &name, value));
-        checked
-            .unwrap_or(Ok(()))
-            .map_err(|why| Error::new(Code::BadQuery, why.to_string()))
-    })
 }
 
 /// `GET /v1/streams/{stream}/records`
@@ -336,20 +238,4 @@ pub(crate) async fn first_batch(
         }
     };
     Ok((batch, session.take_held()))
-}
-
-fn needs_server() -> Error {
-    Error::new(
-        Code::NotImplemented,
-        "AWS Lambda does not support append sessions, because it passes on a request only when it is complete; use \
-         single appends, or run `leat serve` on the same bucket",
-    )
-}
-
-fn needs_http_2() -> Error {
-    Error::new(
-        Code::NotImplemented,
-        "an append session needs HTTP/2, because it returns acknowledgements while the client is still sending; \
-         connect with HTTP/2, or use single appends",
-    )
 }

@@ -65,9 +65,7 @@ impl From<Declined> for DeclinedBody {
             Declined::ConditionFailed { position } => {
                 ("condition_failed", [("position", position)].into())
             }
-            Declined::IdInUse { position } | Declined::OtherTimer { position } => {
-                ("id_in_use", [("position", position)].into())
-            }
+            Declined::IdInUse { position } => ("id_in_use", [("position", position)].into()),
             Declined::IdInUseInBatch { index, position } => {
                 let mut numbers = BTreeMap::from([("index", index as u64)]);
                 numbers.extend(position.map(|position| ("position", position)));
@@ -193,10 +191,16 @@ impl From<ServiceError> for Error {
             E::BasinDeletionPending(_) => Self::new(Code::BasinDeletionPending, message),
             E::AlreadyExists { .. } => Self::new(Code::ResourceAlreadyExists, message),
             E::TransactionConflict(_) => Self::new(Code::TransactionConflict, message),
-            E::Denied(Denial::ReadOnlyServer) => HttpError::new(Code::PermissionDenied, message)
-                .with_reason(Reason::ReadOnly)
-                .into(),
-            E::Denied(_) => Self::new(Code::PermissionDenied, message),
+            E::Denied(denial) => HttpError {
+                reason: match denial {
+                    Denial::Protected { .. } => Some(Reason::Protected),
+                    Denial::ReadOnly(_) => Some(Reason::ReadOnlyFeed),
+                    Denial::ReadOnlyServer => Some(Reason::ReadOnly),
+                    Denial::FeedNotCovered => None,
+                },
+                ..HttpError::new(Code::PermissionDenied, message)
+            }
+            .into(),
             E::OtherHistory => Declined::OtherHistory.into(),
             E::Invalid(_) => Self::new(Code::Invalid, message),
             E::InvalidKey { .. } => Self::new(
@@ -334,11 +338,7 @@ mod tests {
                 416,
                 r#"{"tail":{"seq_num":3,"timestamp":18446744073709551615}}"#,
             ),
-            (
-                E::RateLimited("slow".into()),
-                429,
-                r#""code":"rate_limited""#,
-            ),
+            (E::contended("slow".into()), 429, r#""code":"rate_limited""#),
             (
                 E::Unavailable {
                     message: "m".into(),

@@ -103,7 +103,7 @@ impl Settings {
             is_known: true,
             settings: self,
         };
-        Deserializer::from_slice(without_bom(json).unwrap_or(json)).deserialize_map(request)
+        Deserializer::from_slice(without_bom(json)).deserialize_map(request)
     }
 
     /// The setting that has exactly this name, in any style of spelling.

@@ -93,8 +93,7 @@ pub(crate) fn parse<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<T> {
 
 /// Like [`parse`], for a caller that examines the unknown fields if there are any.
 pub(crate) fn parse_extensible<'de, T: Deserialize<'de>>(json: &'de [u8]) -> Result<Extensible<T>> {
-    let json =
-        without_bom(json).map_err(|why| Error::new(Code::BadJson, format!("body: {why}")))?;
+    let json = without_bom(json);
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let parsed = classify_failure(|| serde_path_to_error::deserialize(&mut deserializer));
     let value = parsed.map_err(|(failure, error)| bad_json(json, failure, &error))?;

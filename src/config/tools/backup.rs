@@ -8,7 +8,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use clap::Args;
 
-use crate::backup::{Copies, Expired, Mode, Schedule, Selection};
+use crate::backup::{Copies, Expired, FeedUse, Mode, Schedule, Selection};
 use crate::config::args::{CommonArgs, ReportArgs};
 use crate::config::{check::Checker, tools::Tool};
 use crate::runtime::telemetry::OutputFormat;
@@ -38,6 +38,7 @@ Examples:
   leat restore --from ./leat-backup demo-basin                      what a basin has lost
   leat restore --from ./leat-backup --at 2026-11-30 demo-basin a    a stream from an earlier day
 
+If the basin still has its feed, a stream also gets its records after the backup from there.
 Streams that exist are never changed, so the command is safe to run again.
 Exit codes: 0 success, 1 something was not restored or not confirmed, 2 wrong usage.";
 
@@ -166,6 +167,12 @@ pub(crate) struct RestoreArgs {
     /// Bring back records that were erased after the backup, instead of erasing them again
     #[arg(long)]
     undo_erasures: bool,
+    /// Restore a stream even if its feed cannot supply all records that it got after the backup
+    #[arg(long, conflicts_with = "no_feed")]
+    accept_difference: bool,
+    /// Go back to the backup, instead of taking the later records from the feed
+    #[arg(long)]
+    no_feed: bool,
 
     /// Show what would be done, but change nothing
     #[arg(long)]
@@ -213,6 +220,7 @@ pub(crate) struct RestoreConfig {
     pub(crate) at_ms: Option<u64>,
     pub(crate) expired: Expired,
     pub(crate) undoes_erasures: bool,
+    pub(crate) feed_use: FeedUse,
     pub(crate) dry_run: bool,
     pub(crate) yes: bool,
 }
@@ -308,7 +316,15 @@ impl RestoreArgs {
         } else {
             Expired::Remove
         };
+        let feed_use = if self.no_feed {
+            FeedUse::Ignore
+        } else if self.accept_difference {
+            FeedUse::AcceptDifference
+        } else {
+            FeedUse::Complete
+        };
         let config = RestoreConfig {
+            feed_use,
             selection,
             at_ms,
             expired,

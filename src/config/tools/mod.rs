@@ -1,7 +1,6 @@
 //! The subcommands for backup, export, import, retention and repair, and their validated settings.
 //!
-//! Each submodule turns the flags of its command into a [`Tool`]. New commands belong here and not in the public
-//! [`Role`](crate::config::Role), where another variant would break the programs that match on it.
+//! Each submodule turns the flags of its command into a [`Tool`].
 
 pub(crate) mod backup;
 pub(crate) mod events;
@@ -35,7 +34,7 @@ pub(crate) enum ToolArgs {
     Restore(backup::RestoreArgs),
     #[command(skip)]
     BackupFunction(backup::FunctionArgs),
-    /// After damage to objects: fix streams in place, with or without a backup
+    /// After damage or a wrong trim: fix streams in place, with or without a backup
     #[command(after_help = repair::EXAMPLES)]
     Repair(repair::RepairArgs),
 }

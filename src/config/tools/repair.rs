@@ -5,6 +5,7 @@
 
 use clap::Args;
 
+use crate::backup::{Gaps, Untrim};
 use crate::config::tools::backup::{Action, BackupConfig, backup_url};
 use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
 use crate::runtime::telemetry::OutputFormat;
@@ -20,6 +21,9 @@ Examples:
 
   Repair one stream:
     leat repair --store s3://my-bucket/leat my-basin orders/42
+
+  After a wrong trim or retention, make all records of a stream readable again:
+    leat repair --store s3://my-bucket/leat --from s3://my-backup/leat --untrim 0 my-basin orders
 
   After an earlier copy of the store was restored:
     leat repair --store s3://my-bucket/leat --new-history";
@@ -46,6 +50,13 @@ pub(crate) struct RepairArgs {
     #[arg(long, requires = "container")]
     bucket: bool,
 
+    /// Make the trimmed or expired records of one stream readable again, from this position on. They come from the store,
+    /// the backup or the feed
+    #[arg(long, value_name = "POSITION", requires = "stream", conflicts_with_all = ["bucket", "new_history", "accept_feed"])]
+    untrim: Option<u64>,
+    /// With --untrim: put placeholders in the place of records that are lost, so that the older ones can return
+    #[arg(long, requires = "untrim")]
+    fill_gaps: bool,
     /// Also give the streams a new history, so that all readers detect that an earlier copy was restored
     #[arg(long)]
     new_history: bool,
@@ -74,6 +85,8 @@ pub(crate) struct RepairConfig {
     pub(crate) stream: Option<StreamName>,
     /// The backup that has the lost data. It is only read, as for a listing.
     pub(crate) backup: Option<BackupConfig>,
+    /// The request of `--untrim`, without its backup, which is not open yet.
+    pub(crate) untrim: Option<Untrim>,
     pub(crate) new_history: bool,
     pub(crate) accept_feed: bool,
     pub(crate) dry_run: bool,
@@ -82,9 +95,26 @@ pub(crate) struct RepairConfig {
 
 impl RepairArgs {
     pub(super) fn check(self, checker: &mut Checker<'_>) -> (Tool, CommonArgs) {
+        let container = checker.container(self.container.as_deref(), self.bucket);
+        let stream = checker.stream(self.stream.as_deref());
+        let untrim = match (self.untrim, &container, &stream) {
+            (Some(position), Some(ContainerName::Basin(basin)), Some(stream)) => Some(Untrim {
+                basin: basin.clone(),
+                stream: stream.clone(),
+                position,
+                backup: None,
+                gaps: if self.fill_gaps {
+                    Gaps::Fill
+                } else {
+                    Gaps::Stop
+                },
+            }),
+            _ => None,
+        };
         let config = RepairConfig {
-            container: checker.container(self.container.as_deref(), self.bucket),
-            stream: checker.stream(self.stream.as_deref()),
+            container,
+            stream,
+            untrim,
             backup: self.from.map(|url| BackupConfig {
                 url: backup_url(checker, "--from", &url),
                 profile: self.backup_profile,

@@ -5,18 +5,18 @@
 //! comments on flags are `--help` texts.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
 use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
+use crate::runtime::text_input::read_text;
 use crate::types::event::History;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
 use crate::types::query::{Query, QueryItem};
-use crate::types::{encryption::EncryptionKey, error::Invalid, text::without_bom};
+use crate::types::{encryption::EncryptionKey, error::Invalid};
 
-/// How much of a key file is read. This is far more than a key with a byte order mark and line ends.
+/// The largest key file. This is far more than a key with a byte order mark and line ends.
 const KEY_FILE_BYTES_MAX: u64 = 1024;
 
 pub(super) const EXPORT_EXAMPLES: &str = "\
@@ -316,10 +316,9 @@ fn file(path: PathBuf) -> Option<PathBuf> {
 }
 
 fn read_key(path: &Path) -> Result<EncryptionKey, Invalid> {
-    let mut text = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut text));
-    read.map_err(|error| Invalid(format!("cannot read the file: {error}")))?;
-    let key = EncryptionKey::new(String::from_utf8_lossy(without_bom(&text)?).trim())?;
+    let text = File::open(path)
+        .and_then(|file| read_text(file, KEY_FILE_BYTES_MAX))
+        .map_err(|error| Invalid(format!("cannot read the file: {error}")))?;
+    let key = EncryptionKey::new(text.trim())?;
     key.decode().map(|_| key)
 }

@@ -26,7 +26,7 @@ mod uploads;
 mod writer;
 
 pub(crate) use batches::queue::Queue;
-pub use batches::queue::{Session, Submitted};
+pub(crate) use batches::queue::{Session, Submitted};
 pub(crate) use commit::first::{FirstBatch, add_first_batch, commit_first};
 pub(crate) use reorder::append_in_order;
 pub(crate) use reorder::buffer::ReorderBuffer;

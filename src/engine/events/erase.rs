@@ -16,7 +16,7 @@ use futures::future::{join_all, try_join_all};
 use crate::engine::error::{Error, Result};
 use crate::engine::events::rewrite::{Replacement, Rewrite};
 use crate::engine::query::{Limit, Search};
-use crate::engine::read::{chunk::ChunkReader, records::Records, runs::RunLoader};
+use crate::engine::read::{chunk::ChunkReader, records::RecordLoader, runs::RunLoader};
 use crate::engine::stream::Stream;
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::cpu;
@@ -28,7 +28,7 @@ use crate::storage::format::erasures::rule::{Candidates, ChunkEraser, Rule};
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::types::overload;
-use crate::types::query::{Pattern, Query, Source};
+use crate::types::query::{Pattern, Query, RecordLayout};
 use crate::types::time::Deadline;
 use crate::types::{erasure::TermCounts, event::Direction, id::ObjectId, record::Header};
 
@@ -122,7 +122,7 @@ impl<'a> Eraser<'a> {
             };
             self.part.next = next;
             if attempts == ATTEMPTS_MAX {
-                return Err(Error::Overloaded(
+                return Err(Error::contended(
                     "other processes are rewriting the same records",
                 ));
             }
@@ -136,7 +136,7 @@ impl<'a> Eraser<'a> {
             return Err(Error::NoStream);
         }
         if self.rule.is_outdated_in(&version.doc) {
-            return Err(Error::Overloaded("the stream was repaired meanwhile"));
+            return Err(Error::contended("the stream was repaired meanwhile"));
         }
         let held = version.doc.first_held()..version.doc.log.next_seq_num;
         self.found.retain(|position| held.contains(position));
@@ -148,7 +148,7 @@ impl<'a> Eraser<'a> {
             None => {
                 self.skip_to(held.start);
                 let range = self.searched_to..self.part.end.min(held.end);
-                let records = Records::of(&self.stream.versions);
+                let records = RecordLoader::of(&self.stream.versions);
                 match Box::pin(self.search(&version, range)).await {
                     // A lifecycle rule can remove expired chunks before the sweeper does.
                     Err(Error::Unreadable { resume_at, .. })
@@ -205,6 +205,7 @@ impl<'a> Eraser<'a> {
                 let pattern = Pattern::Query(&query);
                 let search = Search {
                     shared,
+                    indexer: &self.stream.workers.indexer,
                     version,
                     pattern,
                     direction: Direction::Forwards,
@@ -223,7 +224,7 @@ impl<'a> Eraser<'a> {
             Task::CountTerms(counts) => {
                 for record in selected {
                     self.part.erased += 1;
-                    if let Some(terms) = Header::terms(&record.headers, Source::Stream) {
+                    if let Some(terms) = Header::terms(&record.headers, RecordLayout::Stream) {
                         counts.add(&terms);
                     }
                 }

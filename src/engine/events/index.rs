@@ -13,7 +13,7 @@ use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::events::states::States;
 use crate::engine::query::{Builder, SegmentFault, Segments, verify};
-use crate::engine::read::{records::Records, runs::RunLoader};
+use crate::engine::read::{records::RecordLoader, runs::RunLoader};
 use crate::engine::stream::Stream;
 use crate::engine::versions::{ManifestVersion, Updated};
 use crate::runtime::freeze::Stopwatch;
@@ -46,7 +46,7 @@ pub(crate) struct IndexProgress {
 
 impl StreamIndex<'_> {
     /// Gives the stream an event index, unless it has one or is encrypted. The commit takes the stream out of any
-    /// journal, and keeps older versions of Leat from changing it (I-37).
+    /// journal, whose owner would not read the manifest.
     pub(crate) async fn start(self) -> Result<()> {
         let start = |now: &Manifest| {
             if now.header.event_index().is_some() || now.cipher.is_some() {
@@ -185,7 +185,9 @@ impl StreamIndex<'_> {
         if ends.is_empty() {
             return Ok(None);
         }
-        let mut next = Records::of(&self.0.versions).oldest(manifest, None).await?;
+        let mut next = RecordLoader::of(&self.0.versions)
+            .oldest(manifest, None)
+            .await?;
         let loader = RunLoader::new(self.0.shared(), manifest, Direction::Forwards);
         let form = Form::of(manifest);
         loop {

@@ -10,3 +10,4 @@ pub(super) mod rewrite;
 pub(super) mod selection;
 pub(super) mod states;
 pub(super) mod stream_events;
+mod untrim;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::types::due::{DueComparison, DueTime};
 use crate::types::event::StoredEvent;
-use crate::types::query::{ID, Source};
+use crate::types::query::{ID, RecordLayout};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::same_json::is_same_json;
 use crate::types::text::as_json;
@@ -36,8 +36,8 @@ pub(super) fn compare_events(
         body: sent.body.clone(),
         ..stored
     };
-    let sent = StoredEvent::new(sent, Source::Stream);
-    let stored = StoredEvent::new(stored, Source::Stream);
+    let sent = StoredEvent::new(sent, RecordLayout::Stream);
+    let stored = StoredEvent::new(stored, RecordLayout::Stream);
     let is_same = sent.id == stored.id
         && sent.event_type == stored.event_type
         && BTreeSet::from_iter(&sent.tags) == BTreeSet::from_iter(&stored.tags)

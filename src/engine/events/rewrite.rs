@@ -1,4 +1,4 @@
-//! The commits of an erasure, which replace chunks beside appends.
+//! The commits of an erasure, which replace chunks beside appends. `untrim.rs` builds on them.
 //!
 //! A [`Rewrite`] writes a due marker, uploads new chunks and the index pages above them, and commits "these refs become
 //! those" onto the current version. Then it removes the old objects. Appends go on meanwhile. If the old refs are gone
@@ -17,7 +17,7 @@ use crate::engine::append::Roller;
 use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, load_page, put_page};
 use crate::engine::stream::Stream;
-use crate::engine::versions::{Updated, due};
+use crate::engine::versions::{Updated, due_markers};
 use crate::storage::cas::conflict::Attempts;
 use crate::storage::format::index::{Page, Ref};
 use crate::storage::format::{manifest::Manifest, placeholder::replace_objects};
@@ -31,14 +31,14 @@ const ATTEMPTS_MAX: usize = 4;
 
 /// One change to the objects of a stream. It must begin before its uploads (I-8, I-13).
 pub(crate) struct Rewrite<'a> {
-    stream: &'a Stream,
-    base: &'a Manifest,
-    context: UploadContext,
+    pub(super) stream: &'a Stream,
+    pub(super) base: &'a Manifest,
+    pub(super) context: UploadContext,
     /// Key of the new due marker that the commit names (I-14).
     due: String,
     /// The positions that the commit erases, or that it belongs to no erasure.
     cause: Cause,
-    earlier_marks: EarlierMarks,
+    pub(super) earlier_marks: EarlierMarks,
 }
 
 /// What becomes of the marks that readers have got before a commit (I-47).
@@ -63,12 +63,12 @@ pub(super) struct Replacement {
 impl<'a> Rewrite<'a> {
     pub(crate) async fn begin(stream: &'a Stream, base: &'a Manifest) -> Result<Self> {
         let now_ms = stream.shared().clock.now_ms();
-        let at_ms = key::due_at_ms(&base.due)
+        let at_ms = key::visit_time_ms(&base.due_marker)
             .unwrap_or(now_ms)
             .clamp(now_ms, now_ms + VISIT_AFTER_MS);
         // A visit that is due stays due, so that frequent erasures cannot keep postponing it.
         let at_ms = if at_ms > now_ms {
-            key::due_not_before(at_ms)
+            key::visit_not_before(at_ms)
         } else {
             at_ms
         };
@@ -166,7 +166,7 @@ impl<'a> Rewrite<'a> {
         }
         let known = self.stream.known();
         if known.is_none_or(|known| attempts.may_have_committed(&known.doc.header)) {
-            due::leave_to_search(
+            due_markers::leave_to_search(
                 self.stream.shared(),
                 &self.stream.identity,
                 self.context.incarnation,
@@ -211,7 +211,7 @@ impl<'a> Rewrite<'a> {
 
     /// Applies `change` to the current version and commits the result. Returns `None` if `change` does, or if the
     /// uploads are no longer valid for that version (I-8).
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         change: impl Fn(&Manifest) -> Option<Manifest>,
     ) -> Result<Option<Box<Manifest>>> {
@@ -220,12 +220,13 @@ impl<'a> Rewrite<'a> {
         let change = |now: &Manifest| {
             // A new collection epoch needs a new due marker. A sweeper that found `self.due` may already have put it
             // into the manifest.
-            let is_valid = self.context.permits(now, shared.clock.now_ms()) && now.due != self.due;
+            let is_valid =
+                self.context.permits(now, shared.clock.now_ms()) && now.due_marker != self.due;
             let mut next = change(now)?;
             if !is_valid {
                 return None;
             }
-            former_due = now.has_marker().then(|| now.due.clone());
+            former_due = now.has_marker().then(|| now.due_marker.clone());
             // Taking the epoch from the clock puts it above those of lost versions, too. Otherwise a state that was
             // saved in a lost version could seem to be newer than this erasure (I-43).
             next.collection_epoch = now.collection_epoch.max(shared.clock.now_ms()) + 1;
@@ -234,7 +235,7 @@ impl<'a> Rewrite<'a> {
                     .continue_in(&mut next.header, next.collection_epoch, &self.cause);
             }
             next.classes_used |= self.context.class.bit();
-            next.due.clone_from(&self.due);
+            next.due_marker.clone_from(&self.due);
             Some(next)
         };
         let updated = Box::pin(self.stream.update_known(change)).await?;

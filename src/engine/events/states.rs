@@ -20,7 +20,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::events::rewrite::{EarlierMarks, Rewrite};
 use crate::engine::events::stream_events::newer_version_lacking;
 use crate::engine::query::{Limit, Search, SegmentFault};
-use crate::engine::read::records::Records;
+use crate::engine::read::records::RecordLoader;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::stream::Stream;
 use crate::engine::versions::ManifestVersion;
@@ -73,7 +73,9 @@ enum StateLookup {
 impl States<'_> {
     /// The keys of the states that can be valid in a version now; `None` if the stream has no index.
     pub(crate) async fn keys(self, version: &Manifest) -> Result<Option<StateKeys>> {
-        let oldest = Records::of(&self.0.versions).oldest(version, None).await?;
+        let oldest = RecordLoader::of(&self.0.versions)
+            .oldest(version, None)
+            .await?;
         Ok(StateKeys::new(version, oldest))
     }
 
@@ -202,7 +204,7 @@ impl States<'_> {
         let mut version = self.0.refresh_live().await?;
         let mut retries = ReadRetries::default();
         let oldest = loop {
-            let records = Records::of(&self.0.versions);
+            let records = RecordLoader::of(&self.0.versions);
             match records.oldest(&version.doc, retries.missing()).await {
                 Err(Error::Missing(id)) => {
                     version = retries.next_version(&self.0.versions, &version, id).await?;
@@ -270,7 +272,7 @@ impl States<'_> {
             }
             return Ok(());
         }
-        Err(Error::Overloaded(
+        Err(Error::contended(
             "erasures or sweeps kept changing the stream",
         ))
     }
@@ -326,6 +328,7 @@ async fn is_untouched(
     };
     let search = Search {
         shared: &stream.versions.shared,
+        indexer: &stream.workers.indexer,
         version,
         pattern: Pattern::Query(&basis.query),
         direction: Direction::Forwards,

@@ -25,13 +25,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::engine::deadline::in_time;
-use crate::engine::error::{AppendFailure, Error, Result};
+use crate::engine::error::{Error, Result};
 use crate::engine::events::id_search::IdSearch;
 use crate::engine::events::repeat::{compare_events, id_of};
 use crate::engine::events::selection::Selection;
 use crate::engine::freshness::Ticket;
 use crate::engine::query::{Effort, Limit, Search};
-use crate::engine::read::records::Records;
+use crate::engine::read::records::RecordLoader;
 use crate::engine::read::retry::ReadRetries;
 use crate::engine::read::waiting::wait_with_records;
 use crate::engine::stream::Stream;
@@ -43,7 +43,7 @@ use crate::types::event::{Appended, AppendedBatch, Condition, Declined, Directio
 use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::overload;
-use crate::types::query::{Guard, Pattern, Query, Source};
+use crate::types::query::{Guard, Pattern, Query, RecordLayout};
 use crate::types::record::{AppendInput, Header, Rejection, SequencedRecord};
 use crate::types::time::Deadline;
 
@@ -113,9 +113,12 @@ impl StreamEvents<'_> {
         let page = loop {
             let missing = retries.missing();
             let read = async {
-                let oldest = Records::of(versions).oldest(&version.doc, missing).await?;
+                let oldest = RecordLoader::of(versions)
+                    .oldest(&version.doc, missing)
+                    .await?;
                 let search = Search {
                     shared: &versions.shared,
+                    indexer: &self.0.workers.indexer,
                     version: &version,
                     pattern,
                     direction,
@@ -165,6 +168,7 @@ impl StreamEvents<'_> {
     ) -> Result<MatchPage> {
         let search = Search {
             shared: &self.0.versions.shared,
+            indexer: &self.0.workers.indexer,
             version,
             pattern,
             direction: Direction::Forwards,
@@ -188,6 +192,7 @@ impl StreamEvents<'_> {
     pub(crate) async fn load_ahead(self, version: &Arc<ManifestVersion>, query: &Query) {
         let search = Search {
             shared: &self.0.versions.shared,
+            indexer: &self.0.workers.indexer,
             version,
             pattern: Pattern::Query(query),
             direction: Direction::Forwards,
@@ -228,15 +233,15 @@ impl StreamEvents<'_> {
                 }
                 Ok(CheckOutcome::Passed(passed)) => {
                     let guarded = passed.guarded.clone();
-                    match self.0.queue_and_wait(deadline, guarded, None).await {
+                    match self.0.append_until(deadline, guarded, None).await {
                         Ok(ack) => {
                             let known = versions.known().map(|known| known.doc.header.history());
                             let positions = ack.start.seq_num..ack.end.seq_num;
                             return Ok(EventOutcome::Appended(passed.outcome(positions, known)));
                         }
                         // Events were committed after the search, and the guard could not rule them out. Search again.
-                        Err(AppendFailure::GuardFailed { .. }) => {}
-                        Err(AppendFailure::Other(error)) => return Err(error),
+                        Err(Error::GuardFailed { .. }) => {}
+                        Err(error) => return Err(error),
                     }
                 }
                 Ok(CheckOutcome::NotReady) => return Ok(EventOutcome::NotReady),
@@ -246,8 +251,10 @@ impl StreamEvents<'_> {
                     in_time(deadline, versions.reload()).await?;
                 }
                 // Many ids can take that long on a healthy store.
-                Err(Error::Overloaded(overload::SLOW_APPEND))
-                    if id_search.is_some() && request.input.records().len() > 1 =>
+                Err(Error::Overloaded(why))
+                    if why == overload::SLOW_APPEND
+                        && id_search.is_some()
+                        && request.input.records().len() > 1 =>
                 {
                     return Err(Error::Overloaded(overload::SLOW_ID_SEARCH));
                 }
@@ -262,7 +269,7 @@ impl StreamEvents<'_> {
                 Err(error) => return Err(error),
             }
         }
-        Err(Error::Overloaded(
+        Err(Error::contended(
             "other appends came first until the deadline",
         ))
     }
@@ -386,7 +393,7 @@ impl<'a> Check<'a, '_> {
             return Ok(self.passed(input.clone(), None));
         }
 
-        let oldest = Records::of(&self.stream.versions)
+        let oldest = RecordLoader::of(&self.stream.versions)
             .oldest(manifest, self.missing)
             .await?;
         let range = from.max(oldest)..tail;
@@ -485,6 +492,7 @@ impl<'a> Check<'a, '_> {
         } = *self;
         Search {
             shared: &stream.versions.shared,
+            indexer: &stream.workers.indexer,
             version,
             pattern,
             direction: Direction::Forwards,
@@ -525,7 +533,7 @@ impl<'a> Check<'a, '_> {
 
     /// Whether the id of a stored event counts for this batch.
     fn has_id_in_use(&self, record: &SequencedRecord) -> bool {
-        let terms = Header::terms(&record.headers, Source::Stream).unwrap_or_default();
+        let terms = Header::terms(&record.headers, RecordLayout::Stream).unwrap_or_default();
         self.request
             .ids_among
             .is_none_or(|query| query.matches(&terms))
@@ -548,7 +556,8 @@ impl<'a> Check<'a, '_> {
             };
             let found = Box::pin(self.search(Pattern::Query(query)).run(rest, limit)).await?;
             for record in &found.records {
-                let terms = Header::terms(&record.headers, Source::Stream).unwrap_or_default();
+                let terms =
+                    Header::terms(&record.headers, RecordLayout::Stream).unwrap_or_default();
                 if !query.try_tolerate(&terms) {
                     return Ok(Some(record.seq_num));
                 }

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use futures::future::join_all;
 
-use crate::engine::Engine;
 use crate::engine::freshness::Ticket;
+use crate::engine::journal::Journals;
 use crate::engine::journal::gaps::CheckedReader;
 use crate::storage::Error;
 use crate::storage::format::journal::{Content, Entry};
@@ -35,8 +35,12 @@ pub(crate) struct JournalChanges {
 
 impl JournalChanges {
     /// Reads a journal to its end.
-    pub(crate) async fn read(engine: &Engine, id: Incarnation, from: u64) -> Result<Self, Error> {
-        let log = engine.shared.journals.log(id);
+    pub(crate) async fn read(
+        journals: &Journals,
+        id: Incarnation,
+        from: u64,
+    ) -> Result<Self, Error> {
+        let log = journals.log(id);
         CheckedReader::new(&log)
             .catch_up_for_read(from, Ticket::take())
             .await?;
@@ -56,10 +60,10 @@ impl JournalChanges {
     /// cannot be read, and once loading the streams would have been faster. So streams may be missing.
     pub(crate) async fn first_arrivals(
         &self,
-        engine: &Engine,
+        journals: &Journals,
         mut from: u64,
     ) -> HashMap<StreamHash, u64> {
-        let log = engine.shared.journals.log(self.id);
+        let log = journals.log(self.id);
         let streams = self.streams.len() as u64;
         let mut arrivals = HashMap::new();
         let mut at_once = *ENTRIES_AT_ONCE.start();

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join_all;
 
+use crate::engine::cache::ObjectCache;
 use crate::engine::error::StorageResult as Result;
-use crate::engine::objects::cache::ObjectCache;
 use crate::storage::Error;
 use crate::storage::cas::document::load;
 use crate::storage::cas::header::Document;

@@ -15,11 +15,11 @@ use futures::FutureExt;
 use futures::future::{join_all, try_join, try_join_all};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::engine::cache::ObjectCache;
 use crate::engine::error::StorageResult as Result;
 use crate::engine::freshness::{Freshness, Ticket};
 use crate::engine::journal::entry_store::EntryStore;
 use crate::engine::journal::known::{LogSummary, Role};
-use crate::engine::objects::cache::ObjectCache;
 use crate::runtime::timeout::within;
 use crate::storage::Error;
 use crate::storage::cas::commit::{Commit, Outcome, PutLatency};

@@ -63,13 +63,13 @@ pub(crate) use show::list_journals;
 pub(super) use writer::JournalOutcome;
 pub(crate) use writer::JournalWriter;
 
-use crate::engine::Options;
+use crate::engine::cache::ObjectCache;
 use crate::engine::journal::demand::Lane;
 use crate::engine::journal::lanes::Lanes;
 use crate::engine::journal::log::Resources;
 use crate::engine::journal::recent::RecentLogs;
-use crate::engine::journal::writer::Pace;
-use crate::engine::objects::cache::ObjectCache;
+use crate::engine::journal::writer::EntryTiming;
+use crate::engine::options::{JournalOptions, Options};
 use crate::engine::places::Places;
 use crate::runtime::priority::Priority;
 use crate::storage::Error;
@@ -92,51 +92,6 @@ const EXPRESS_INTERVAL: Duration = Duration::from_millis(10);
 /// Factor on `appends_min` for the express store, where PUTs are cheap, so that a journal needs more load to be
 /// worthwhile.
 const EXPRESS_APPENDS_FACTOR: u64 = 15;
-
-/// Settings of the journal of a server.
-#[derive(Clone, Debug)]
-pub struct JournalOptions {
-    /// Shortest time between two entries while the load is high, unless the first has very many streams. An append waits
-    /// half of it on average.
-    pub interval: Duration,
-    /// Appends per second from which on the server opens a journal and attaches streams. With an interval and 300 times as many, it uses two.
-    pub appends_min: u64,
-    /// Fewest streams that those appends must go to. Without an interval, the streams must be written at the same time.
-    pub streams_min: usize,
-    /// Shortest time between the openings of two journals.
-    pub pause: Duration,
-    /// Time for which a stream that another process has changed is committed directly. Otherwise the two would take it from
-    /// each other again and again.
-    pub alone_after: Duration,
-    /// URL at which other servers can reach this one, to forward appends.
-    pub address: Option<String>,
-}
-
-impl Default for JournalOptions {
-    fn default() -> Self {
-        Self {
-            interval: Duration::from_millis(55),
-            appends_min: 10,
-            streams_min: 4,
-            pause: Duration::from_secs(5),
-            alone_after: Duration::from_secs(60),
-            address: None,
-        }
-    }
-}
-
-impl JournalOptions {
-    /// Settings for a local folder. Requests are free there, but each waits for the disk, and streams that are written at the
-    /// same time can share that.
-    pub(crate) fn for_folder() -> Self {
-        Self {
-            interval: Duration::ZERO,
-            appends_min: 20,
-            streams_min: 12,
-            ..Self::default()
-        }
-    }
-}
 
 /// The journals that this process knows.
 #[derive(Debug)]
@@ -273,9 +228,9 @@ impl Journals {
                 .take_if(|writer| !has_two || is_used_up(writer)),
         );
         let pace = if pays {
-            Pace::Interval
+            EntryTiming::Interval
         } else {
-            Pace::Immediate
+            EntryTiming::Immediate
         };
         for writer in first.writer.iter().chain(&second.writer) {
             writer.set_pace(pace);

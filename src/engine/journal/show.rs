@@ -16,13 +16,13 @@ pub struct JournalSummary {
     /// Id of the journal.
     pub id: Incarnation,
     /// Number of entries that were written.
-    pub entries: u64,
+    pub(crate) entries: u64,
     /// Time of the last entry.
-    pub written_ms: u64,
+    pub(crate) written_ms: u64,
     /// Whether the journal has ended.
     pub has_ended: bool,
     /// URL of the owning server, if others can reach it.
-    pub address: Option<String>,
+    pub(crate) address: Option<String>,
 }
 
 /// The journals of all processes: a few requests for each.

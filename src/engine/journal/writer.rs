@@ -67,7 +67,7 @@ pub(crate) enum JournalOutcome {
 
 /// When an entry follows the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum EntryTiming {
     /// After the journal's interval, so that more streams share its PUT.
     #[default]
     Interval,
@@ -82,7 +82,7 @@ pub(crate) struct JournalWriter {
     pub(crate) lane: Lane,
     pub(crate) probes: Arc<Probes>,
     pub(crate) feeds: MarkedFeeds,
-    /// Shortest time between two entries at [`Pace::Interval`], unless the first has [`FULL_ENTRY_STREAMS`].
+    /// Shortest time between two entries at [`EntryTiming::Interval`], unless the first has [`FULL_ENTRY_STREAMS`].
     interval: Duration,
     tasks: TaskTracker,
     opened: Instant,
@@ -98,7 +98,7 @@ struct State {
     waiting: Vec<QueuedAddition>,
     /// Number of existing [`Entries`] handles.
     holders: usize,
-    pace: Pace,
+    pace: EntryTiming,
     /// Earliest time of the next entry.
     due: Option<Instant>,
     /// For each stream, the entries with the records that its manifest lacks, oldest first.
@@ -241,7 +241,7 @@ impl JournalWriter {
         self.state().pieces.remove(hash);
     }
 
-    pub(super) fn set_pace(&self, pace: Pace) {
+    pub(super) fn set_pace(&self, pace: EntryTiming) {
         self.state().pace = pace;
     }
 
@@ -335,7 +335,7 @@ impl JournalWriter {
             bytes <= ENTRY_BYTES_MAX
         };
         let count = state.waiting.iter().take_while(fits).count().max(1);
-        let waits = state.pace == Pace::Interval && count < FULL_ENTRY_STREAMS;
+        let waits = state.pace == EntryTiming::Interval && count < FULL_ENTRY_STREAMS;
         state.due = waits.then(|| monotonic() + self.interval);
         state.waiting.drain(..count).collect()
     }
@@ -506,9 +506,9 @@ fn portion(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::cache::ObjectCache;
     use crate::engine::journal::log::Resources;
     use crate::engine::journal::release::Release;
-    use crate::engine::objects::cache::ObjectCache;
     use crate::storage::cas::commit::PutLatency;
     use crate::storage::cas::document::load;
     use crate::storage::format::manifest::LogState;

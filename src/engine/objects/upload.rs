@@ -12,7 +12,7 @@ use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
-use crate::engine::Shared;
+use crate::engine::context::Context;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::hedge::hedged;
 use crate::runtime::priority::Priority;
@@ -40,23 +40,23 @@ pub(crate) async fn finish<T>(uploading: UploadTask<T>) -> Result<T> {
 
 /// Starts an upload with a timeout, so that a store that never responds cannot block the writer of a stream.
 pub(crate) fn start<T: Send + 'static>(
-    shared: &Shared,
+    context: &Context,
     upload: impl Future<Output = Result<T>> + Send + 'static,
 ) -> UploadTask<T> {
-    let upload = tokio::time::timeout(shared.options.write_timeout, upload);
+    let upload = tokio::time::timeout(context.options.write_timeout, upload);
     let upload = async move {
         upload
             .await
             .unwrap_or(Err(Error::Overloaded(overload::SLOW_UPLOAD)))
     };
     let upload = Priority::inherit(upload);
-    shared.tasks.spawn(upload.in_current_span())
+    context.tasks.spawn(upload.in_current_span())
 }
 
 /// Removes an uploaded object that no manifest names and none will. If that fails, the sweeper removes it.
-pub(crate) fn discard(shared: &Shared, key: String) {
-    let store = shared.store.clone();
-    shared.tasks.spawn(Priority::inherit(async move {
+pub(crate) fn discard(context: &Context, key: String) {
+    let store = context.store.clone();
+    context.tasks.spawn(Priority::inherit(async move {
         if let Err(error) = store.delete(&key).await {
             tracing::debug!(%error, "removing an unused upload failed; the sweeper will repeat it");
         }
@@ -95,69 +95,69 @@ impl UploadContext {
 
 /// Uploads a chunk under a fresh id.
 pub(crate) async fn put_chunk(
-    shared: &Shared,
+    context: &Context,
     hash: &StreamHash,
-    context: UploadContext,
+    upload: UploadContext,
     encoded: &Encoded,
 ) -> Result<(ObjectId, Target)> {
     let id = ObjectId::fresh();
-    let key = key::chunk(context.class, hash, context.incarnation, id);
-    shared.store.put(&key, encoded.bytes.clone()).await?;
+    let key = key::chunk(upload.class, hash, upload.incarnation, id);
+    context.store.put(&key, encoded.bytes.clone()).await?;
     // Cache a chunk that this process is about to read. Append conditions and the next segment of an event index need
     // the newest records. A feed is appended to by its reader, which would need several requests in a row for a large
     // chunk.
-    if context.has_event_index
-        || context.is_feed && encoded.bytes.len() as u64 > BATCH_METERED_BYTES_MAX
+    if upload.has_event_index
+        || upload.is_feed && encoded.bytes.len() as u64 > BATCH_METERED_BYTES_MAX
     {
-        shared.objects.keep_chunk(id, context.incarnation, encoded);
+        context.objects.keep_chunk(id, upload.incarnation, encoded);
     }
-    Ok((id, encoded.target(context.class)))
+    Ok((id, encoded.target(upload.class)))
 }
 
 /// Uploads an index page under a fresh id and yields the ref that names it.
-pub(crate) async fn put_page(shared: &Shared, hash: &StreamHash, page: Page) -> Result<Ref> {
+pub(crate) async fn put_page(context: &Context, hash: &StreamHash, page: Page) -> Result<Ref> {
     let id = ObjectId::fresh();
-    shared
+    context
         .store
         .put(&key::page(hash, page.incarnation, id), page.encode())
         .await?;
     let page_ref = Ref::over(id, page.level, &page.refs);
     let page_ref = page_ref.ok_or_else(|| Error::invariant("index page", "it has no refs"))?;
-    shared.objects.keep_page(id, Arc::new(page));
+    context.objects.keep_page(id, Arc::new(page));
     Ok(page_ref)
 }
 
 /// Loads an index page that a version leads to, from memory or from the store.
 pub(crate) async fn load_page(
-    shared: &Shared,
+    context: &Context,
     version: &Manifest,
     page: &Ref,
 ) -> Result<Arc<Page>> {
-    load_page_of(shared, &version.hash, version.header.incarnation, page).await
+    load_page_of(context, &version.hash, version.header.incarnation, page).await
 }
 
 /// Like [`load_page`], for a task that has no manifest.
 pub(crate) async fn load_page_of(
-    shared: &Shared,
+    context: &Context,
     hash: &StreamHash,
     incarnation: Incarnation,
     page: &Ref,
 ) -> Result<Arc<Page>> {
-    let cache = &shared.objects;
+    let cache = &context.objects;
     let cached = cache.page(page.id);
     count_cache("page", cached.is_some());
     if let Some(cached) = cached {
         return Ok(cached);
     }
     let load = || {
-        let shared = shared.clone();
+        let context = context.clone();
         let hash = *hash;
         let page = *page;
         async move {
-            let fetch = || StoredPage::fetch(&*shared.store, &hash, incarnation, &page);
-            let stored = hedged(shared.latency.hedge_after(), fetch).await?;
+            let fetch = || StoredPage::fetch(&*context.store, &hash, incarnation, &page);
+            let stored = hedged(context.latency.hedge_after(), fetch).await?;
             let loaded = Arc::new(stored.decode()?.ok_or(Error::Missing(page.id))?);
-            shared.objects.keep_page(page.id, loaded.clone());
+            context.objects.keep_page(page.id, loaded.clone());
             Ok(loaded)
         }
         .boxed()

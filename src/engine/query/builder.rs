@@ -76,7 +76,7 @@ impl From<Error> for StopReason {
 type Step<T> = std::result::Result<T, StopReason>;
 
 /// Where a step finds the terms of a part of its span.
-enum Source {
+enum TermSource {
     Segment(StoredSegment),
     Records(Range<u64>),
 }
@@ -126,7 +126,7 @@ impl<'a> Builder<'a> {
         self.build_cover(LEVEL_MAX, position).await
     }
 
-    /// Splits an oversized segment of an earlier release into blocks. Returns whether it finished before the deadline.
+    /// Splits an oversized segment, which only data of 0.1.3 has, into blocks. Returns whether it finished before the deadline.
     async fn divide(&mut self, id: SegmentId) -> Result<bool> {
         let segments = self.segments;
         let Some(_turn) = self.wait_for_turn().await else {
@@ -147,11 +147,7 @@ impl<'a> Builder<'a> {
 
     /// Takes the process-wide lock for steps that need much memory. Returns `None` if the deadline passes first.
     async fn wait_for_turn(&self) -> Option<MutexGuard<'a, ()>> {
-        until(
-            self.deadline,
-            self.segments.shared.indexer.large_step.lock(),
-        )
-        .await
+        until(self.deadline, self.segments.shared.large_step.lock()).await
     }
 
     async fn build_cover(&mut self, level_max: i8, from: u64) -> Result<bool> {
@@ -213,7 +209,7 @@ impl<'a> Builder<'a> {
         self.find_sources(id, &mut sources).await?;
         let is_large = sources
             .iter()
-            .any(|source| matches!(source, Source::Segment(StoredSegment::Divided(_))));
+            .any(|source| matches!(source, TermSource::Segment(StoredSegment::Divided(_))));
         // Each shard of the level below feeds four shards of this level, so those four have the same sources.
         let shards: Vec<_> = index
             .segments(id.span)
@@ -239,8 +235,10 @@ impl<'a> Builder<'a> {
         }
         for source in sources {
             match source {
-                Source::Segment(smaller) => self.add_segment(&smaller, id, &mut collected).await?,
-                Source::Records(range) => self.add_records(range, &mut collected).await?,
+                TermSource::Segment(smaller) => {
+                    self.add_segment(&smaller, id, &mut collected).await?;
+                }
+                TermSource::Records(range) => self.add_records(range, &mut collected).await?,
             }
         }
         let StepEntries {
@@ -277,7 +275,7 @@ impl<'a> Builder<'a> {
     fn find_sources<'b>(
         &'b mut self,
         id: SegmentId,
-        sources: &'b mut Vec<Source>,
+        sources: &'b mut Vec<TermSource>,
     ) -> BoxFuture<'b, Step<()>> {
         async move {
             let segments = self.segments;
@@ -316,7 +314,7 @@ impl<'a> Builder<'a> {
             let mut outcome = Ok(());
             for (child, loaded) in children.into_iter().zip(loaded) {
                 if let Some(loaded) = loaded {
-                    sources.push(Source::Segment(loaded));
+                    sources.push(TermSource::Segment(loaded));
                     continue;
                 }
                 self.existing.remove(child);
@@ -325,7 +323,7 @@ impl<'a> Builder<'a> {
                     continue;
                 }
                 match self.load_or_build(child).await {
-                    Ok(built) => sources.push(Source::Segment(built)),
+                    Ok(built) => sources.push(TermSource::Segment(built)),
                     // Go on building the other child segments, which searches can use without this one.
                     Err(StopReason::Unreadable) => outcome = Err(StopReason::Unreadable),
                     Err(stopped) => return Err(stopped),
@@ -432,9 +430,9 @@ impl<'a> Builder<'a> {
 }
 
 /// Adds the records of a span to the sources. Adjacent records are read together, which needs fewer requests.
-fn push_records(sources: &mut Vec<Source>, span: Span) {
+fn push_records(sources: &mut Vec<TermSource>, span: Span) {
     match sources.last_mut() {
-        Some(Source::Records(before)) if before.end == span.start => before.end = span.end,
-        _ => sources.push(Source::Records(span.start..span.end)),
+        Some(TermSource::Records(before)) if before.end == span.start => before.end = span.end,
+        _ => sources.push(TermSource::Records(span.start..span.end)),
     }
 }

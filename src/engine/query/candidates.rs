@@ -7,7 +7,7 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use roaring::RoaringBitmap;
 
-use crate::engine::objects::cache::SegmentLoadError;
+use crate::engine::cache::SegmentLoadError;
 use crate::engine::query::segments::Segments;
 use crate::storage::format::events::segment::Term;
 use crate::storage::header_fields::event_index::Span;

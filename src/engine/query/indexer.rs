@@ -14,12 +14,12 @@ use std::sync::Arc;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
-use crate::engine::Shared;
 use crate::engine::deadline::in_time;
 use crate::engine::error::Result;
 use crate::engine::query::builder::Builder;
 use crate::engine::query::segments::Segments;
 use crate::engine::query::weight::weight_max;
+use crate::engine::shared::Shared;
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::priority::Priority;
@@ -41,8 +41,6 @@ pub(crate) struct Indexer {
     newest: Mutex<HashMap<ObjectId, Backlog>>,
     /// For each index, the earliest time at which another task may complete it; `u64::MAX` while one runs.
     completing: Mutex<HashMap<ObjectId, u64>>,
-    /// Held by the one step of any builder that may need much memory.
-    pub(super) large_step: tokio::sync::Mutex<()>,
 }
 
 /// Committed records that have no segments yet.
@@ -65,6 +63,7 @@ impl Indexer {
 
     /// Builds the segments that a commit has completed. `age` has run since before it was sent.
     pub(crate) fn committed(
+        self: &Arc<Self>,
         shared: &Arc<Shared>,
         tail_before: u64,
         version: Arc<ManifestVersion>,
@@ -77,7 +76,7 @@ impl Indexer {
         if !may_need_segment(index, &version.doc, built_to) {
             return;
         }
-        match shared.indexer.newest.lock().entry(index.id) {
+        match self.newest.lock().entry(index.id) {
             Entry::Occupied(mut running) => {
                 let built_to = running.get().built_to;
                 running.insert(Backlog {
@@ -95,19 +94,26 @@ impl Indexer {
                 });
             }
         }
-        shared.tasks.spawn(build_newest(shared.clone(), index));
+        shared
+            .tasks
+            .spawn(build_newest(self.clone(), shared.clone(), index));
     }
 
     /// Starts a task that builds the missing segments from a position on, unless one is running or has failed recently.
     /// The task ends soon enough for a Lambda function. Later searches and the sweeper continue the work.
-    pub(super) fn complete(shared: &Arc<Shared>, version: &Arc<ManifestVersion>, from: u64) {
+    pub(super) fn complete(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        version: &Arc<ManifestVersion>,
+        from: u64,
+    ) {
         if shared.is_read_only {
             return;
         }
         let Some(index) = version.doc.header.event_index() else {
             return;
         };
-        let mut completing = shared.indexer.completing.lock();
+        let mut completing = self.completing.lock();
         let now_ms = shared.clock.local_ms();
         completing.retain(|_, next_ms| *next_ms > now_ms);
         let Entry::Vacant(idle) = completing.entry(index.id) else {
@@ -115,6 +121,7 @@ impl Indexer {
         };
         idle.insert(u64::MAX);
         drop(completing);
+        let indexer = self.clone();
         let own = shared.clone();
         let version = version.clone();
         shared.tasks.spawn(async move {
@@ -126,7 +133,7 @@ impl Indexer {
             } else {
                 0
             };
-            own.indexer.completing.lock().insert(index.id, next_ms);
+            indexer.completing.lock().insert(index.id, next_ms);
         });
     }
 }
@@ -142,13 +149,13 @@ fn may_need_segment(index: EventIndex, manifest: &Manifest, built_to: u64) -> bo
 }
 
 /// Builds whole segments until the backlog is empty.
-async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
+async fn build_newest(indexer: Arc<Indexer>, shared: Arc<Shared>, index: EventIndex) {
     let mut built = None;
     while let Some(Backlog {
         built_to,
         version,
         age,
-    }) = next_backlog(&shared.indexer, index, built)
+    }) = next_backlog(&indexer, index, built)
     {
         let segments = Segments {
             shared: &shared,
@@ -159,7 +166,7 @@ async fn build_newest(shared: Arc<Shared>, index: EventIndex) {
         let mut builder = Builder::new(segments, SegmentSet::new(index), age, shared.deadline());
         run(&shared, builder.build_newest(built_to)).await;
         if index.span(index.whole_level + 1, built_to).end <= tail {
-            Indexer::complete(&shared, &version, built_to);
+            indexer.complete(&shared, &version, built_to);
         }
         built = Some(tail);
     }

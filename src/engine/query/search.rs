@@ -17,15 +17,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use roaring::RoaringBitmap;
 
-use crate::engine::Shared;
+use crate::engine::cache::SegmentLoadError;
 use crate::engine::error::Result;
-use crate::engine::objects::cache::SegmentLoadError;
 use crate::engine::objects::upload::load_page;
 use crate::engine::query::candidates::{Hashes, candidates_in, lookups_at_once};
 use crate::engine::query::indexer::Indexer;
 use crate::engine::query::segments::Segments;
 use crate::engine::query::weight::refs_within;
 use crate::engine::read::runs::{Run, RunLoader};
+use crate::engine::shared::Shared;
 use crate::engine::versions::ManifestVersion;
 use crate::runtime::beside::beside;
 use crate::storage::format::index::Ref;
@@ -89,6 +89,7 @@ pub(crate) struct SearchOutcome {
 #[derive(Clone, Copy)]
 pub(crate) struct Search<'a> {
     pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) indexer: &'a Arc<Indexer>,
     pub(crate) version: &'a Arc<ManifestVersion>,
     pub(crate) pattern: Pattern<'a>,
     pub(crate) direction: Direction,
@@ -352,7 +353,7 @@ impl Search<'_> {
             return Vec::new();
         }
         let tail = self.version.doc.log.next_seq_num;
-        let built_to = self.shared.indexer.building_from(index).unwrap_or(tail);
+        let built_to = self.indexer.building_from(index).unwrap_or(tail);
         segments
             .cover(LEVEL_MAX, range.start..tail.min(built_to))
             .await
@@ -414,7 +415,7 @@ impl Search<'_> {
                 continue;
             };
             if let Err(SegmentLoadError::Lost) = outcome {
-                Indexer::complete(self.shared, self.version, span.start);
+                self.indexer.complete(self.shared, self.version, span.start);
             }
             match outcome {
                 Ok(offsets) => {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metrics::counter;
 
-use crate::engine::Shared;
+use crate::engine::cache::SegmentLoadError;
+use crate::engine::context::Context;
 use crate::engine::error::Result;
-use crate::engine::objects::cache::SegmentLoadError;
 use crate::engine::objects::hedge::hedged;
 use crate::engine::objects::upload::discard;
+use crate::engine::shared::Shared;
 use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
 use crate::storage::format::events::segment::Segment;
@@ -33,7 +34,7 @@ pub(super) struct SegmentObject {
 impl SegmentObject {
     /// Like [`Self::load`], but sends no request if the segment was absent a moment ago.
     pub(super) async fn load_unless_absent(self, id_in_cache: ObjectId) -> Loaded<StoredSegment> {
-        let Shared { objects, clock, .. } = &*self.shared;
+        let Context { objects, clock, .. } = &self.shared.context;
         let absent_ms = objects.absent_ms(id_in_cache);
         if absent_ms.is_some_and(|at_ms| clock.local_ms().abs_diff(at_ms) < ABSENT_MS) {
             return Err(SegmentLoadError::Absent);
@@ -72,7 +73,7 @@ impl SegmentObject {
 
     /// The stored form of the segment.
     pub(super) async fn get(&self) -> Result<Option<Bytes>> {
-        let Shared { store, latency, .. } = &*self.shared;
+        let Context { store, latency, .. } = &self.shared.context;
         let found = hedged(latency.hedge_after(), || store.get(&self.key)).await?;
         Ok(found.map(|object| object.bytes))
     }
@@ -111,7 +112,7 @@ impl SegmentObject {
         let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
             return Ok(Some(Vec::new()));
         };
-        let Shared { store, latency, .. } = &*self.shared;
+        let Context { store, latency, .. } = &self.shared.context;
         let range = first.bytes.start..last.bytes.end;
         // The usual hedging delay suits a manifest. Many blocks take longer to load.
         let read = || store.get_range(&self.key, range.clone());

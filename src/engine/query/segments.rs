@@ -16,12 +16,12 @@ use futures::FutureExt;
 use metrics::counter;
 use roaring::RoaringBitmap;
 
-use crate::engine::Shared;
+use crate::engine::cache::SegmentLoadError;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
-use crate::engine::objects::cache::SegmentLoadError;
 use crate::engine::query::segment_object::SegmentObject;
 use crate::engine::query::weight::weigh;
+use crate::engine::shared::Shared;
 use crate::runtime::cpu;
 use crate::runtime::telemetry::INDEX_SEGMENTS;
 use crate::storage::format::events::segment::Segment;

@@ -6,8 +6,8 @@
 
 use std::ops::Range;
 
-use crate::engine::Shared;
 use crate::engine::objects::upload::load_page;
+use crate::engine::shared::Shared;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 

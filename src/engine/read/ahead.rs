@@ -17,7 +17,7 @@ use futures::future::{Either, join_all, poll_immediate, select};
 use crate::engine::error::Result;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::{ChunkReader, wanted_blocks};
-use crate::engine::read::records::{Batch, FETCHES_AT_ONCE, Records};
+use crate::engine::read::records::{Batch, FETCHES_AT_ONCE, RecordLoader};
 use crate::engine::versions::Versions;
 use crate::runtime::memory::Share;
 use crate::runtime::timeout::within;
@@ -142,7 +142,7 @@ impl Unread<'_> {
             count: limits.count.unwrap_or(u64::MAX),
             bytes: limits.bytes.unwrap_or(u64::MAX).min(window_bytes),
         };
-        let records = Records::of(self.versions);
+        let records = RecordLoader::of(self.versions);
         let trimmed_to = manifest.log.trimmed_to(self.versions.shared.clock.now_ms());
         let bounds = Bounds::from_seq_num(self.from.max(trimmed_to), u64::MAX, None);
         let of_batch = records.locate(manifest, &bounds, 1).await?;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 
-use crate::engine::Shared;
+use crate::engine::cache::{LoadedBlocks, ObjectCache};
 use crate::engine::error::{Error, Result};
-use crate::engine::objects::cache::{LoadedBlocks, ObjectCache};
 use crate::engine::objects::hedge::hedged_download;
+use crate::engine::shared::Shared;
 use crate::storage;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::chunk::{Block, Footer, open_block};

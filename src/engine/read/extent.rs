@@ -3,9 +3,9 @@
 //! A response that is streamed must name its end before it has read its records. The index knows the size of each
 //! chunk, so the search loads only the index pages in which the read begins or ends.
 
-use crate::engine::Shared;
 use crate::engine::error::Result;
 use crate::engine::objects::upload::load_page;
+use crate::engine::shared::Shared;
 use crate::storage::format::manifest::Manifest;
 
 /// Returns a sequence number up to which the records from `from` on have at most `metered_bytes_max` bytes.

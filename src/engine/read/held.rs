@@ -10,7 +10,7 @@ use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::load_page;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::ChunkReader;
-use crate::engine::read::records::{FETCHES_AT_ONCE, Records};
+use crate::engine::read::records::{FETCHES_AT_ONCE, RecordLoader};
 use crate::engine::versions::Versions;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::index::Ref;
@@ -49,7 +49,7 @@ pub(crate) async fn read_held(
     }: HeldRange,
     missing: Option<ObjectId>,
 ) -> Result<Vec<HeldRecord>> {
-    let records = Records::of(versions);
+    let records = RecordLoader::of(versions);
     let bounds = Bounds::from_seq_num(from, until_ms, missing).loading(amount);
     let mut held = Vec::new();
     let mut next = from;

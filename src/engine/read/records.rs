@@ -17,12 +17,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::load_page;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::{ChunkReader, wanted_blocks};
 use crate::engine::read::retry::ReadRetries;
+use crate::engine::shared::Shared;
 use crate::engine::versions::{ManifestVersion, Versions};
 use crate::storage;
 use crate::storage::format::amount::Amount;
@@ -58,16 +58,16 @@ pub struct Batch {
     /// Sequence number at which the next batch begins.
     pub next_seq_num: u64,
     /// Whether the read has reached one of its limits.
-    pub is_last: bool,
+    pub(crate) is_last: bool,
 }
 
 /// Reads the records of a stream.
-pub(crate) struct Records<'v> {
+pub(crate) struct RecordLoader<'v> {
     versions: &'v Versions,
     shared: &'v Shared,
 }
 
-impl<'v> Records<'v> {
+impl<'v> RecordLoader<'v> {
     pub(crate) fn of(versions: &'v Versions) -> Self {
         Self {
             versions,

@@ -36,7 +36,7 @@ impl ReadRetries {
         self.missing = Some(id);
         self.failures += 1;
         if self.failures >= VERSIONS_MAX {
-            return Err(Error::Overloaded(
+            return Err(Error::contended(
                 "the stream is being rewritten faster than it can be read",
             ));
         }

@@ -13,12 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::load_page;
 use crate::engine::read::bounds::Bounds;
 use crate::engine::read::chunk::ChunkReader;
 use crate::engine::read::records::FETCHES_AT_ONCE;
+use crate::engine::shared::Shared;
 use crate::runtime::reserve::Loan;
 use crate::storage;
 use crate::storage::format::chunk::Block;

@@ -31,7 +31,7 @@ const POLLS_PER_STRETCH: u32 = 10;
 
 /// A watch for new versions of one stream. The stream is polled for as long as this value is held.
 #[derive(Debug)]
-pub struct Follow {
+pub(crate) struct Follow {
     _poller: Arc<Poller>,
     versions: watch::Receiver<Option<Arc<ManifestVersion>>>,
 }
@@ -113,7 +113,7 @@ impl Follow {
     }
 
     /// Waits for a version after this revision. The future may be dropped at any time.
-    pub async fn after(&mut self, revision: (u64, u64)) -> Arc<ManifestVersion> {
+    pub(crate) async fn after(&mut self, revision: (u64, u64)) -> Arc<ManifestVersion> {
         loop {
             if let Some(newest) = self.versions.borrow_and_update().clone()
                 && newest.doc.revision() > revision

@@ -14,24 +14,27 @@ pub(crate) mod registry;
 pub(super) mod settle;
 #[cfg(test)]
 mod tests;
+pub(super) mod workers;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::engine::Shared;
 use crate::engine::append::{
     self, ChunkCopier, FirstBatch, Queue, ReorderBuffer, Session, Submitted, Writable,
 };
-use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
-use crate::engine::read::ahead::Unread;
+use crate::engine::error::{Error, Result};
+use crate::engine::query::Indexer;
 use crate::engine::read::held::{HeldRange, HeldRecord, first_arrived_after, read_held};
-use crate::engine::read::records::{Batch, Records};
+use crate::engine::read::records::{Batch, RecordLoader};
 use crate::engine::read::retry::ReadRetries;
+use crate::engine::shared::Shared;
 use crate::engine::stream::follow::{Follow, SharedPoller};
 use crate::engine::stream::owner_hints::LastHint;
-use crate::engine::versions::due::put_marker;
+use crate::engine::stream::workers::Workers;
+use crate::engine::versions::due_markers::KeptMarkers;
+use crate::engine::versions::due_markers::put_marker;
 use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
 };
@@ -59,10 +62,11 @@ const FINAL_VISIT_AFTER_MS: u64 = REQUEST_DELAY_MS_MAX;
 #[derive(Debug)]
 pub struct Stream {
     /// Identity of the stream.
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     /// The stream's share of the memory budget, for its appends and for the data that its followers share.
-    pub memory: Share,
+    pub(crate) memory: Share,
     pub(super) versions: Arc<Versions>,
+    pub(super) workers: Arc<Workers>,
     reorder_buffer: ReorderBuffer,
     queue: Queue,
     poller: SharedPoller,
@@ -77,16 +81,26 @@ impl Writable for Stream {
     fn queue(&self) -> &Queue {
         &self.queue
     }
+
+    fn indexer(&self) -> &Arc<Indexer> {
+        &self.workers.indexer
+    }
 }
 
 impl Stream {
-    fn new(shared: Arc<Shared>, identity: Identity, on_resize: OnResize) -> Self {
+    fn new(
+        shared: Arc<Shared>,
+        workers: Arc<Workers>,
+        identity: Identity,
+        on_resize: OnResize,
+    ) -> Self {
         let memory = shared.options.memory.share();
         let versions = Versions::new(shared, identity.clone(), on_resize);
         Self {
             identity,
             memory,
             versions,
+            workers,
             reorder_buffer: ReorderBuffer::default(),
             queue: Queue::default(),
             poller: SharedPoller::default(),
@@ -153,12 +167,12 @@ impl Stream {
 
     /// Begins to follow the stream.
     #[must_use]
-    pub fn follow(self: &Arc<Self>) -> Follow {
+    pub(crate) fn follow(self: &Arc<Self>) -> Follow {
         self.poller.follow(self)
     }
 
     /// Commits `next` over the version it was made from.
-    pub async fn commit(
+    pub(crate) async fn commit(
         &self,
         base: Option<&ManifestVersion>,
         next: &Manifest,
@@ -170,13 +184,11 @@ impl Stream {
             next: &mut next.clone().into(),
             deadline,
         };
-        let outcome = self
-            .versions
-            .lock(deadline)
-            .await?
-            .commit_keeping_nothing(change)
-            .await?;
-        Ok(outcome.attempt())
+        let lock = self.versions.lock(deadline).await?;
+        let mut markers = KeptMarkers::default();
+        let outcome = lock.commit(change, &mut markers).await;
+        markers.discard_unused(self.shared());
+        Ok(outcome?.attempt())
     }
 
     /// Adds a batch to the manifest that will create the stream, if it fits and is accepted. The acknowledgement is valid once
@@ -240,7 +252,7 @@ impl Stream {
     }
 
     /// Like [`Stream::update`], but tries to replace the known version first.
-    pub async fn update_known(
+    pub(crate) async fn update_known(
         &self,
         change: impl FnMut(&Manifest) -> Option<Manifest>,
     ) -> Result<Updated> {
@@ -306,8 +318,10 @@ impl Stream {
         input: Arc<AppendInput>,
         incarnation: Option<Incarnation>,
     ) -> Result<AppendAck> {
-        let outcome = self.queue_and_wait(deadline, input, incarnation).await;
-        outcome.map_err(AppendFailure::into_error)
+        let session = incarnation.map(Session::begin);
+        let submitted = self.queue.push(input, session, None, deadline)?;
+        let scheduler = &self.workers.scheduler;
+        scheduler.write_until(self, submitted.outcome()).await
     }
 
     /// Like [`Stream::append_until`], but a batch that has overtaken an earlier one of its producer waits briefly for it.
@@ -317,35 +331,26 @@ impl Stream {
         input: Arc<AppendInput>,
     ) -> Result<AppendAck> {
         let conditions = input.conditions.as_deref();
-        let outcome = match conditions.and_then(|conditions| conditions.producer.as_ref()) {
+        match conditions.and_then(|conditions| conditions.producer.as_ref()) {
             Some(producer) => {
                 let buffer = &self.reorder_buffer;
                 // Boxed, so that appends without a producer do not pay for the size of this future.
                 Box::pin(append::append_in_order(
-                    self, buffer, producer, &input, deadline,
+                    self,
+                    &self.workers.scheduler,
+                    buffer,
+                    producer,
+                    &input,
+                    deadline,
                 ))
                 .await
             }
-            None => self.queue_and_wait(deadline, input, None).await,
-        };
-        outcome.map_err(AppendFailure::into_error)
-    }
-
-    /// Queues a batch, makes sure that the stream has a writer, and waits for its answer.
-    pub(super) async fn queue_and_wait(
-        self: &Arc<Self>,
-        deadline: Deadline,
-        input: Arc<AppendInput>,
-        incarnation: Option<Incarnation>,
-    ) -> AppendOutcome {
-        let session = incarnation.map(Session::begin);
-        let submitted = self.queue.push(input, session, None, deadline)?;
-        let scheduler = &self.shared().scheduler;
-        scheduler.write_until(self, submitted.answer()).await
+            None => self.append_until(deadline, input, None).await,
+        }
     }
 
     /// Queues a batch behind those submitted before it. The memory is released once the batch is answered.
-    pub fn submit(
+    pub(crate) fn submit(
         self: &Arc<Self>,
         input: Arc<AppendInput>,
         session: Option<Arc<Session>>,
@@ -354,7 +359,7 @@ impl Stream {
         let submitted = self
             .queue
             .push(input, session, memory, self.shared().deadline())?;
-        self.shared().scheduler.write_in_background(self);
+        self.workers.scheduler.write_in_background(self);
         Ok(submitted)
     }
 
@@ -366,7 +371,7 @@ impl Stream {
     /// Copies whole chunks of `source` into an incarnation of this stream that is empty and being created: those before
     /// `end`, up to the last one that is large enough. Yields the sequence number after the last copied record, or `None` if
     /// the creation has ended. The source may change or be deleted meanwhile; if it is trimmed, fewer chunks are copied.
-    pub async fn copy_chunks(
+    pub(crate) async fn copy_chunks(
         &self,
         into: Incarnation,
         source: &Stream,
@@ -384,7 +389,7 @@ impl Stream {
 
     /// Uploads an object, and commits the manifest that `change` makes to name it. `change` returns `None` if the stream
     /// must stay as it is; the sweeper then removes the object.
-    pub async fn commit_side_object(
+    pub(crate) async fn commit_side_object(
         &self,
         bytes: &Bytes,
         change: impl FnMut(&Manifest, Ref) -> Option<Manifest>,
@@ -393,19 +398,19 @@ impl Stream {
     }
 
     /// Loads a side object that this manifest names.
-    pub async fn load_side_object(&self, manifest: &Manifest, object: Ref) -> Result<Bytes> {
-        Records::of(&self.versions)
+    pub(crate) async fn load_side_object(&self, manifest: &Manifest, object: Ref) -> Result<Bytes> {
+        RecordLoader::of(&self.versions)
             .load_side_object(manifest, object)
             .await
     }
 
     /// Sequence number at which a read begins, or [`Error::BeyondTail`].
-    pub async fn resolve_start(
+    pub(crate) async fn resolve_start(
         &self,
         version: &Arc<ManifestVersion>,
         request: &ReadRequest,
     ) -> Result<u64> {
-        Records::of(&self.versions)
+        RecordLoader::of(&self.versions)
             .resolve_start(version, request)
             .await
     }
@@ -419,7 +424,7 @@ impl Stream {
         limits: ReadLimits,
         metered_bytes_max: u64,
     ) -> Result<Batch> {
-        Records::of(&self.versions)
+        RecordLoader::of(&self.versions)
             .read_batch(version, from, limits, metered_bytes_max)
             .await
     }
@@ -457,23 +462,8 @@ impl Stream {
         first_arrived_after(&self.versions, manifest, at_ms).await
     }
 
-    /// Loads the chunks of the `batches` that follow the one at `from` into memory.
-    pub async fn load_ahead(&self, version: &ManifestVersion, from: u64, batches: u64) {
-        let rest = Unread {
-            versions: &self.versions,
-            manifest: &version.doc,
-            from,
-            limits: ReadLimits::default(),
-        };
-        if batches > 0 {
-            let window = Amount::BATCH.scaled(batches.saturating_add(1), 1);
-            // The read that needs an object reports its error.
-            let _ = rest.load(window.bytes).await;
-        }
-    }
-
     /// Asks the sweeper to visit an incarnation, not before `at_ms`. Returns the key of the due marker.
-    pub async fn schedule_visit(
+    pub(crate) async fn schedule_visit(
         &self,
         incarnation: Incarnation,
         at_ms: u64,
@@ -521,7 +511,10 @@ impl Stream {
     }
 
     /// Asks the sweeper for a last visit to an incarnation that ends now.
-    pub async fn schedule_final_visit(&self, incarnation: Incarnation) -> store::Result<String> {
+    pub(crate) async fn schedule_final_visit(
+        &self,
+        incarnation: Incarnation,
+    ) -> store::Result<String> {
         let at_ms = self
             .shared()
             .clock
@@ -537,7 +530,7 @@ impl Stream {
 
     /// Asks the sweeper to remove the objects of an incarnation that is about to end. If it never had any, the final visit
     /// is enough, unless a spare chunk may have records that are trimmed or expire before.
-    pub async fn schedule_removal(&self, incarnation: Incarnation) -> store::Result<String> {
+    pub(crate) async fn schedule_removal(&self, incarnation: Incarnation) -> store::Result<String> {
         let known = self
             .known()
             .filter(|known| known.doc.header.incarnation == incarnation);
@@ -555,14 +548,14 @@ impl Stream {
     }
 
     /// Places a version in the express store if the stream has that storage class. Creations and appends do this themselves.
-    pub fn choose_place(&self, next: &mut Manifest) {
+    pub(crate) fn choose_place(&self, next: &mut Manifest) {
         if self.shared().places.is_express(next) {
             next.set_express();
         }
     }
 
     /// Removes what earlier versions of the manifest have left in the express store.
-    pub async fn remove_outdated_versions(&self, manifest: &Manifest) -> store::Result<()> {
+    pub(crate) async fn remove_outdated_versions(&self, manifest: &Manifest) -> store::Result<()> {
         self.shared()
             .places
             .remove_outdated(manifest, None, self.shared().clock.now_ms())
@@ -575,14 +568,16 @@ impl Stream {
         &self,
         version: &ManifestVersion,
     ) -> store::Result<Option<u64>> {
-        let Shared { places, clock, .. } = self.shared();
+        let Shared {
+            places, context, ..
+        } = self.shared();
         places
-            .remove_outdated(&version.doc, Some(&version.etag), clock.now_ms())
+            .remove_outdated(&version.doc, Some(&version.etag), context.clock.now_ms())
             .await
     }
 
     /// Loads the stream, unless it is known well enough to find its owner.
-    pub async fn refresh_owner(&self) -> Result<()> {
+    pub(crate) async fn refresh_owner(&self) -> Result<()> {
         if !self.versions.is_owner_known() {
             self.refresh().await?;
         }
@@ -591,13 +586,13 @@ impl Stream {
 
     /// URL of the server whose journal has the newest records of the known version, if it is another server.
     #[must_use]
-    pub fn owner_address(&self) -> Option<String> {
+    pub(crate) fn owner_address(&self) -> Option<String> {
         self.versions.owner_address()
     }
 
     /// Whether no other process has changed the stream in the last minute, as far as known.
     #[must_use]
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.versions.is_alone()
     }
 }

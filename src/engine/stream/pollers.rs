@@ -43,7 +43,7 @@ pub(super) struct Registration {
 
 impl Registration {
     pub(super) fn new(stream: &Arc<Stream>) -> Self {
-        let pollers = stream.shared().pollers.clone();
+        let pollers = stream.workers.pollers.clone();
         let key = Ticket::take();
         pollers.streams.lock().insert(key, Arc::downgrade(stream));
         Self {

@@ -24,7 +24,6 @@ use crate::runtime::freeze::Stopwatch;
 use crate::runtime::memory::{Held, Share};
 use crate::storage::format::manifest::Manifest;
 use crate::types::event::History;
-use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::overload;
 use crate::types::record::{ReadLimits, StreamPosition};
 use crate::types::time::monotonic;
@@ -38,7 +37,7 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads one incarnation of a stream in order, and waits for more at its end.
 #[derive(Debug)]
-pub struct Reader {
+pub(crate) struct Reader {
     stream: Arc<Stream>,
     /// Newest version known to the reader.
     version: Arc<ManifestVersion>,
@@ -60,7 +59,11 @@ pub struct Reader {
 impl Reader {
     /// A reader that begins at `next_seq_num`.
     #[must_use]
-    pub fn new(stream: Arc<Stream>, version: Arc<ManifestVersion>, next_seq_num: u64) -> Self {
+    pub(crate) fn new(
+        stream: Arc<Stream>,
+        version: Arc<ManifestVersion>,
+        next_seq_num: u64,
+    ) -> Self {
         let memory = stream.memory.clone();
         Self {
             earlier_tail: None,
@@ -106,31 +109,31 @@ impl Reader {
     }
 
     /// Uses the memory of this consumer for batches, for example of a connection, and not that of the stream.
-    pub fn use_memory(&mut self, memory: Share) {
+    pub(crate) fn use_memory(&mut self, memory: Share) {
         self.memory = memory;
     }
 
     /// The stream.
     #[must_use]
-    pub fn stream(&self) -> &Arc<Stream> {
+    pub(crate) fn stream(&self) -> &Arc<Stream> {
         &self.stream
     }
 
     /// The newest version known to the reader.
     #[must_use]
-    pub fn version(&self) -> &Arc<ManifestVersion> {
+    pub(crate) fn version(&self) -> &Arc<ManifestVersion> {
         &self.version
     }
 
     /// The newest manifest known to the reader.
     #[must_use]
-    pub fn manifest(&self) -> &Manifest {
+    pub(crate) fn manifest(&self) -> &Manifest {
         &self.version.doc
     }
 
     /// Sequence number of the next record.
     #[must_use]
-    pub fn next_seq_num(&self) -> u64 {
+    pub(crate) fn next_seq_num(&self) -> u64 {
         self.next_seq_num
     }
 
@@ -147,12 +150,16 @@ impl Reader {
 
     /// Whether the reader has reached the end of the version with which it began, or for which it has last waited.
     #[must_use]
-    pub fn is_at_tail(&self) -> bool {
+    pub(crate) fn is_at_tail(&self) -> bool {
         self.next_seq_num >= self.tail().seq_num
     }
 
     /// Waits until there is memory for the next batch and its encoded form. Records have up to `record_bytes_max` bytes.
-    pub async fn hold_batch(&self, metered_bytes_max: u64, record_bytes_max: u64) -> Result<Held> {
+    pub(crate) async fn hold_batch(
+        &self,
+        metered_bytes_max: u64,
+        record_bytes_max: u64,
+    ) -> Result<Held> {
         let bytes = self
             .next_batch_bytes(metered_bytes_max, record_bytes_max)
             .saturating_mul(2);
@@ -184,7 +191,11 @@ impl Reader {
 
     /// Reads the next batch without moving on, so that the future may be dropped at any time. The batch stops before
     /// `metered_bytes_max` unless its first record alone is larger. From the second batch on, the reader reads ahead.
-    pub async fn read(&self, mut limits: ReadLimits, metered_bytes_max: u64) -> Result<Batch> {
+    pub(crate) async fn read(
+        &self,
+        mut limits: ReadLimits,
+        metered_bytes_max: u64,
+    ) -> Result<Batch> {
         let Self {
             stream, version, ..
         } = self;
@@ -229,19 +240,8 @@ impl Reader {
         }
     }
 
-    /// Loads the chunks of later batches into memory, if there is enough. [`Reader::read`] does that by itself.
-    pub async fn load_ahead(&self, batches: u64) {
-        let bytes = usize::try_from(batches * BATCH_METERED_BYTES_MAX).unwrap_or(usize::MAX);
-        let Some(_held) = self.memory.try_take(bytes) else {
-            return;
-        };
-        self.stream
-            .load_ahead(&self.version, self.next_seq_num, batches)
-            .await;
-    }
-
     /// Moves on, usually to the end of a batch.
-    pub fn advance_to(&mut self, next_seq_num: u64) {
+    pub(crate) fn advance_to(&mut self, next_seq_num: u64) {
         self.next_seq_num = next_seq_num;
     }
 
@@ -277,18 +277,18 @@ impl Reader {
 
     /// Whether a poller already watches the stream for this reader.
     #[must_use]
-    pub fn is_following(&self) -> bool {
+    pub(crate) fn is_following(&self) -> bool {
         self.follow.is_some()
     }
 
     /// Starts to watch the stream for new versions.
-    pub fn follow(&mut self) {
+    pub(crate) fn follow(&mut self) {
         self.follow.get_or_insert_with(|| self.stream.follow());
     }
 
     /// Waits for a newer version, at most for `longest`. Returns whether there is one; [`Error::NoStream`] if the stream
     /// was deleted, even if it was created again. The future may be dropped at any time.
-    pub async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
+    pub(crate) async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
         let revision = self.revision();
         let follow = self.follow.get_or_insert_with(|| self.stream.follow());
         let Ok(newer) = tokio::time::timeout(longest, follow.after(revision)).await else {
@@ -378,7 +378,7 @@ impl Reader {
     }
 
     /// Replaces the known version by a newer one of the same incarnation.
-    pub fn set_version(&mut self, version: Arc<ManifestVersion>) {
+    pub(crate) fn set_version(&mut self, version: Arc<ManifestVersion>) {
         self.version = version;
         self.extend_tail();
     }

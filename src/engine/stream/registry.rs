@@ -11,9 +11,10 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 
-use crate::engine::Shared;
-use crate::engine::objects::cache::{BoundedCache, bounded_cache};
+use crate::engine::cache::{BoundedCache, bounded_cache};
+use crate::engine::shared::Shared;
 use crate::engine::stream::Stream;
+use crate::engine::stream::workers::Workers;
 use crate::storage::format::identity::Identity;
 use crate::types::id::StreamHash;
 
@@ -28,6 +29,7 @@ const PROTECTED_SHARE: f64 = 0.97;
 /// Finds the one handle of each stream, and keeps recently used ones within a limit of memory.
 #[derive(Debug)]
 pub(crate) struct Registry {
+    pub(crate) workers: Arc<Workers>,
     recent: Arc<BoundedCache<StreamHash, CachedStream, ByBytes>>,
     /// All handles in use, also those that do not fit into `recent`, so that a process never has two writers for one stream.
     all: InUse<StreamHash, Stream>,
@@ -58,8 +60,9 @@ impl Weighter<StreamHash, CachedStream> for ByBytes {
 }
 
 impl Registry {
-    pub(crate) fn new(bytes_max: u64) -> Self {
+    pub(crate) fn new(bytes_max: u64, workers: Arc<Workers>) -> Self {
         Self {
+            workers,
             recent: Arc::new(bounded_cache(
                 bytes_max,
                 HANDLE_BYTES,
@@ -95,7 +98,12 @@ impl Registry {
             }
         };
         let stream = self.all.get(hash, || {
-            Stream::new(shared(), identity.clone(), Box::new(on_resize))
+            Stream::new(
+                shared(),
+                self.workers.clone(),
+                identity.clone(),
+                Box::new(on_resize),
+            )
         });
         self.recent
             .insert(hash, CachedStream::weigh(stream.clone()));

@@ -7,15 +7,20 @@
 //! Every step is idempotent, so a crash or a second sweeper does no harm. The owner may be frozen and wake up much
 //! later. So the entries that fence it off stay for good (I-22). See `docs/design/journals.md`.
 
+use std::sync::Arc;
+
 use futures::{StreamExt, TryStreamExt};
 
-use crate::engine::error::Result;
+use crate::engine::error::{Error as EngineError, Result};
 use crate::engine::journal::{CheckedReader, IndexWriter, Log};
-use crate::engine::{Engine, Updated};
+use crate::engine::shared::Shared;
+use crate::engine::stream::Stream;
+use crate::engine::versions::Updated;
 use crate::storage::Error;
 use crate::storage::cas::header::Document;
 use crate::storage::damage::damaged::{overwrite, salvage};
 use crate::storage::damage::journal_survey;
+use crate::storage::format::identity::Identity;
 use crate::storage::format::journal::{Content, Entry, EntryId};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::Damaged;
@@ -34,7 +39,7 @@ const CHANGES_AT_ONCE: usize = 16;
 
 /// What the sweeper did with a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settled {
+pub(crate) enum Settled {
     /// The journal is in use, or its entries must stay for a while. Look again at this time.
     Later {
         /// Time of the next visit.
@@ -47,82 +52,87 @@ pub enum Settled {
     },
 }
 
-/// Ends a journal that is not in use, commits what it has to the manifests of its streams, and removes it later.
-pub(crate) async fn settle_journal(engine: &Engine, id: Incarnation) -> Result<Settled> {
-    // Use a new log, which starts at the journal index. Another sweeper may have removed the entries that the cached
-    // log would read next.
-    let log = engine.shared.journals.new_log(id);
-    let deadline = || Deadline::after(engine.options().write_timeout);
-    log.catch_up().await?;
-    let now_ms = engine.clock().now_ms();
-    let idle_at_ms = log.written_ms().saturating_add(IDLE_MS_MAX);
-    if !log.has_ended() && idle_at_ms > now_ms {
-        return Ok(Settled::Later { at_ms: idle_at_ms });
-    }
-    if log.has_vanished() {
-        journal_survey::mark_vanished(&*engine.store, id, now_ms).await?;
-    }
-    CheckedReader::new(&log).catch_up().await?;
-    log.end(deadline()).await?;
-    // Move the journal index to the end, so that readers start after the entries that will be removed.
-    IndexWriter::new(log.clone()).write(deadline()).await?;
-    let streams = futures::stream::iter(log.newest());
-    let mut settled = std::pin::pin!(
-        streams
-            .map(|(hash, newest)| settle_stream(engine, id, hash, newest))
-            .buffer_unordered(CHANGES_AT_ONCE)
-    );
-    let mut all_settled = Ok(());
-    while let Some(outcome) = settled.next().await {
-        // A damaged stream must not stop the others.
-        all_settled = all_settled.and(outcome);
-    }
-    all_settled?;
-    let removed_at_ms = log.written_ms().saturating_add(KEPT_MS);
-    if removed_at_ms > now_ms {
-        return Ok(Settled::Later {
-            at_ms: removed_at_ms,
-        });
-    }
-    let entries = remove_records(&*engine.store, &log).await?;
-    Ok(Settled::Removed { entries })
+/// Settles the journals of all processes.
+pub(crate) struct Settler<'a> {
+    pub(crate) shared: &'a Shared,
+    /// The store without a meter.
+    pub(crate) store: &'a dyn Store,
+    /// Yields the handle of a stream.
+    pub(crate) stream: &'a (dyn Fn(&Identity) -> Arc<Stream> + Sync),
 }
 
-/// Commits the records that a journal has of a stream, unless that was done since.
-async fn settle_stream(
-    engine: &Engine,
-    id: Incarnation,
-    hash: StreamHash,
-    newest: u64,
-) -> Result<()> {
-    let Some(object) = engine.shared.store.get(&key::manifest(&hash)).await? else {
-        let why = Damaged::new(
-            "manifest",
-            "it is missing, although a journal has records of its stream",
-        );
-        return Err(Error::damaged(key::manifest(&hash), why).into());
-    };
-    let manifest = Manifest::decode_any(&object.bytes)
-        .map_err(|error| Error::damaged(key::manifest(&hash), error))?;
-    let names_journal = |manifest: &Manifest| manifest.journal.is_some_and(|at| at.journal == id);
-    let is_behind = manifest
-        .journal
-        .is_some_and(|at| at.journal == id && at.from <= newest);
-    if !is_behind {
-        return Ok(());
-    }
-    let Some(identity) = manifest.identity else {
-        return Ok(());
-    };
-    let stream = engine.stream(&identity);
-    match stream
-        .update(|now| names_journal(now).then(|| now.next()))
-        .await
-    {
-        Ok(Updated::Changed(_) | Updated::Unchanged(_)) | Err(crate::engine::Error::NoStream) => {
-            Ok(())
+impl Settler<'_> {
+    /// Ends a journal that is not in use, commits what it has to the manifests of its streams, and removes it later.
+    pub(crate) async fn settle_journal(&self, id: Incarnation) -> Result<Settled> {
+        // Use a new log, which starts at the journal index. Another sweeper may have removed the entries that the cached
+        // log would read next.
+        let log = self.shared.journals.new_log(id);
+        let deadline = || Deadline::after(self.shared.options.write_timeout);
+        log.catch_up().await?;
+        let now_ms = self.shared.clock.now_ms();
+        let idle_at_ms = log.written_ms().saturating_add(IDLE_MS_MAX);
+        if !log.has_ended() && idle_at_ms > now_ms {
+            return Ok(Settled::Later { at_ms: idle_at_ms });
         }
-        Err(error) => Err(error),
+        if log.has_vanished() {
+            journal_survey::mark_vanished(self.store, id, now_ms).await?;
+        }
+        CheckedReader::new(&log).catch_up().await?;
+        log.end(deadline()).await?;
+        // Move the journal index to the end, so that readers start after the entries that will be removed.
+        IndexWriter::new(log.clone()).write(deadline()).await?;
+        let streams = futures::stream::iter(log.newest());
+        let mut settled = std::pin::pin!(
+            streams
+                .map(|(hash, newest)| self.settle_stream(id, hash, newest))
+                .buffer_unordered(CHANGES_AT_ONCE)
+        );
+        let mut all_settled = Ok(());
+        while let Some(outcome) = settled.next().await {
+            // A damaged stream must not stop the others.
+            all_settled = all_settled.and(outcome);
+        }
+        all_settled?;
+        let removed_at_ms = log.written_ms().saturating_add(KEPT_MS);
+        if removed_at_ms > now_ms {
+            return Ok(Settled::Later {
+                at_ms: removed_at_ms,
+            });
+        }
+        let entries = remove_records(self.store, &log).await?;
+        Ok(Settled::Removed { entries })
+    }
+
+    /// Commits the records that a journal has of a stream, unless that was done since.
+    async fn settle_stream(&self, id: Incarnation, hash: StreamHash, newest: u64) -> Result<()> {
+        let Some(object) = self.shared.store.get(&key::manifest(&hash)).await? else {
+            let why = Damaged::new(
+                "manifest",
+                "it is missing, although a journal has records of its stream",
+            );
+            return Err(Error::damaged(key::manifest(&hash), why).into());
+        };
+        let manifest = Manifest::decode_any(&object.bytes)
+            .map_err(|error| Error::damaged(key::manifest(&hash), error))?;
+        let names_journal =
+            |manifest: &Manifest| manifest.journal.is_some_and(|at| at.journal == id);
+        let is_behind = manifest
+            .journal
+            .is_some_and(|at| at.journal == id && at.from <= newest);
+        if !is_behind {
+            return Ok(());
+        }
+        let Some(identity) = manifest.identity else {
+            return Ok(());
+        };
+        let stream = (self.stream)(&identity);
+        match stream
+            .update(|now| names_journal(now).then(|| now.next()))
+            .await
+        {
+            Ok(Updated::Changed(_) | Updated::Unchanged(_)) | Err(EngineError::NoStream) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }
 

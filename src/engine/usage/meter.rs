@@ -19,14 +19,11 @@ use crate::types::usage::{Counter, Interval};
 
 /// Usage that is not written yet.
 #[derive(Debug)]
-pub struct Meter {
+pub(crate) struct Meter {
     clock: Clock,
     pending: Mutex<Usage>,
     is_on: bool,
 }
-
-// The public API promises this trait, but the locks of `parking_lot` do not implement it.
-impl std::panic::RefUnwindSafe for Meter {}
 
 impl Meter {
     pub(crate) fn new(clock: Clock) -> Arc<Self> {
@@ -52,7 +49,7 @@ impl Meter {
 
     /// Counts amounts for a basin or bucket. If a usage record has no room for another container, they count for
     /// [`INTERNAL`].
-    pub fn count(&self, container: Incarnation, amounts: &[(Counter, i64)]) {
+    pub(crate) fn count(&self, container: Incarnation, amounts: &[(Counter, i64)]) {
         if !self.is_on {
             return;
         }
@@ -80,7 +77,7 @@ impl Meter {
     /// Whether the pending usage justifies a write: it has a client operation, or a store request for a container up to
     /// `until_secs`. Health checks and the writes of usage itself do not count.
     #[must_use]
-    pub fn is_worth_writing(&self, until_secs: u64) -> bool {
+    pub(crate) fn is_worth_writing(&self, until_secs: u64) -> bool {
         let pending = self.lock();
         pending.0.iter().any(|(container, usage)| {
             let is_reason = |start_secs: u64, counter: Counter| {
@@ -101,23 +98,23 @@ impl Meter {
 
     /// A copy of what is pending.
     #[must_use]
-    pub fn pending(&self) -> Usage {
+    pub(crate) fn pending(&self) -> Usage {
         self.lock().clone()
     }
 
     /// Takes what is pending.
     #[must_use]
-    pub fn take(&self) -> Usage {
+    pub(crate) fn take(&self) -> Usage {
         std::mem::take(&mut self.lock())
     }
 
     /// Merges the counts from before `oldest_secs` into that minute, so that they do not pile up in an idle process.
-    pub fn move_late(&self, oldest_secs: u64) {
+    pub(crate) fn move_late(&self, oldest_secs: u64) {
         self.lock().move_late(oldest_secs);
     }
 
     /// Takes back usage that could not be written.
-    pub fn put_back(&self, usage: Usage) {
+    pub(crate) fn put_back(&self, usage: Usage) {
         self.lock().add(usage, Interval::Minute);
     }
 }

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::Shared;
 use crate::engine::error::StorageResult;
 use crate::engine::freshness::Ticket;
 use crate::engine::journal::{CheckedReader, JournalOutcome, JournalWriter, Log, Release};
+use crate::engine::shared::Shared;
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::ownership::Ownership;
 use crate::engine::versions::{ManifestVersion, Purpose};

@@ -19,7 +19,7 @@ pub type ManifestVersion = Versioned<Manifest>;
 
 /// Outcome of one attempt to commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Attempt {
+pub(crate) enum Attempt {
     /// The new version is committed.
     Committed,
     /// Another writer came first, and nothing was written. The known version now includes that writer's commit.

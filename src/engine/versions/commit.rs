@@ -22,8 +22,10 @@ use crate::engine::objects::upload::discard;
 use crate::engine::places;
 use crate::engine::versions::attachment::{Base, Destination, keeps_journal};
 use crate::engine::versions::commit_times::CommitTimes;
-use crate::engine::versions::due::KeptMarkers;
-use crate::engine::versions::{Change, CommitOutcome, ManifestVersion, Purpose, Versions, due};
+use crate::engine::versions::due_markers::KeptMarkers;
+use crate::engine::versions::{
+    Change, CommitOutcome, ManifestVersion, Purpose, Versions, due_markers,
+};
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::telemetry::{COMMITS, frequent};
 use crate::storage::cas::commit::{Commit, Outcome};
@@ -54,17 +56,6 @@ impl<'a> CommitLock<'a> {
         }
     }
 
-    /// Like [`Self::commit`], but removes the due marker of a lost race at once.
-    pub(crate) async fn commit_keeping_nothing(
-        &self,
-        change: Change<'_>,
-    ) -> StorageResult<CommitOutcome> {
-        let mut markers = KeptMarkers::default();
-        let outcome = self.commit(change, &mut markers).await;
-        markers.discard_unused(&self.versions.shared);
-        outcome
-    }
-
     /// Tries once to commit a version. An error that is not indefinite means that the version was not written.
     pub(crate) async fn commit(
         &self,
@@ -81,7 +72,7 @@ impl<'a> CommitLock<'a> {
         // Before the write: main or express store, the sweeper's due marker (I-13), the arrival times (I-32), manifest or
         // journal, and the feed's marker (I-24).
         change.choose_place(&shared.places);
-        let renewing = due::renew_marker(
+        let renewing = due_markers::renew_marker(
             shared,
             identity,
             change.base_unless_tombstone(),
@@ -89,7 +80,7 @@ impl<'a> CommitLock<'a> {
         );
         versions.in_time(change.deadline, renewing).await?;
         let has_advanced_visit = may_advance_visit(&change) && {
-            let advancing = due::advance_visit(shared, change.next, markers);
+            let advancing = due_markers::advance_visit(shared, change.next, markers);
             versions.in_time(change.deadline, advancing).await?
         };
         let live = change.live_base();
@@ -291,7 +282,7 @@ impl DecidedCommit<'_> {
         match self.outcome {
             CommitOutcome::Committed => {
                 if self.has_advanced_visit && base.has_marker() {
-                    discard(shared, base.due.clone());
+                    discard(shared, base.due_marker.clone());
                 }
                 places::discard_replaced(shared, base, next);
             }
@@ -302,7 +293,11 @@ impl DecidedCommit<'_> {
             CommitOutcome::Conflict(Conflict::Unconfirmed)
                 if self.change.purpose != Purpose::Maintenance && names_uploads(base, next) =>
             {
-                due::leave_to_search(shared, &self.versions.identity, base.header.incarnation);
+                due_markers::leave_to_search(
+                    shared,
+                    &self.versions.identity,
+                    base.header.incarnation,
+                );
             }
             CommitOutcome::Conflict(_) => {}
         }
@@ -314,7 +309,7 @@ impl DecidedCommit<'_> {
         if self.outcome == CommitOutcome::Committed
             && let Some(base) = self.change.live_base()
         {
-            copies.save_if_due(shared, base, self.change.next);
+            copies.save_if_due(shared, &shared.places, base, self.change.next);
         }
     }
 

@@ -4,7 +4,7 @@
 //! its acknowledgement waits until a later change would get a later time. Otherwise a feed could show an effect before its
 //! cause. `arrival_clock.rs` supplies the times, and `docs/design/feeds.md` explains the order.
 
-use crate::engine::Shared;
+use crate::engine::shared::Shared;
 use crate::storage::Error;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::feed::position::{last_arrival_ms, time_changes};

@@ -13,16 +13,15 @@
 //! | `newest` | the newest known version |
 //! | `attachment`, `ownership` | the part of one stream in a journal, and whether this process may append there |
 //! | `spare` | the tail that a commit to a journal leaves for the next version |
-//! | `arrival_clock`, `commit_times` | the times by which a feed orders changes |
-//! | `due` | markers that ask the sweeper to visit a stream |
+//! | `commit_times` | waits for the times by which a feed orders changes |
+//! | `due_markers` | markers that ask the sweeper to visit a stream |
 //! | `yield_request` | asks busy writers in other processes to let this one commit |
 
-mod arrival_clock;
 mod attachment;
 mod change;
 mod commit;
 mod commit_times;
-pub(crate) mod due;
+pub(crate) mod due_markers;
 mod newest;
 mod ownership;
 mod spare;
@@ -36,25 +35,24 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::sync::{Mutex, watch};
 
-pub(crate) use arrival_clock::ArrivalClock;
 pub(crate) use attachment::APPEND_BYTES_MAX as JOURNAL_APPEND_BYTES_MAX;
-pub use change::{Attempt, ManifestVersion, Updated};
+pub(crate) use change::Attempt;
 pub(crate) use change::{Change, CommitOutcome, Purpose, Start};
+pub use change::{ManifestVersion, Updated};
 pub(crate) use commit::CommitLock;
 pub(crate) use newest::OnResize;
 
-use crate::engine::Shared;
 use crate::engine::error::{Error, Result, StorageResult};
 use crate::engine::freshness::Ticket;
 use crate::engine::journal::JournalWriter;
 use crate::engine::objects::hedge::hedged;
 use crate::engine::places::CopySaver;
+use crate::engine::shared::Shared;
 use crate::engine::versions::attachment::{StreamJournal, keeps_journal};
+use crate::engine::versions::due_markers::KeptMarkers;
 use crate::engine::versions::newest::Newest;
 use crate::engine::versions::spare::SpareTail;
-use crate::engine::versions::yield_request::{
-    CONFLICTS_BEFORE_YIELD_REQUEST, YieldRequest, request_yield,
-};
+use crate::engine::versions::yield_request::LostRaces;
 use crate::runtime::freeze::Stopwatch;
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::count_cache;
@@ -213,6 +211,11 @@ impl Versions {
         let load_time = *self.load_time.lock();
         let capped = load_time.min(self.shared.options.write_timeout / 8);
         self.latency().estimate().max(capped)
+    }
+
+    /// About the duration of a GET, which takes two thirds of that of a PUT.
+    pub(crate) fn get_time(&self) -> Duration {
+        self.latency().estimate() * 2 / 3
     }
 
     /// Whether an append to this version writes it to another store.
@@ -490,13 +493,18 @@ impl Versions {
             self.load().await?;
             start = Start::Known;
         }
-        Priority::under_lock(self.lock_and_update(purpose, start, change)).await
+        let mut markers = KeptMarkers::default();
+        let updating = self.lock_and_update(purpose, start, &mut markers, change);
+        let updated = Priority::under_lock(updating).await;
+        markers.discard_unused(&self.shared);
+        updated
     }
 
     async fn lock_and_update(
         &self,
         purpose: Purpose,
         start: Start,
+        markers: &mut KeptMarkers,
         mut change: impl FnMut(&Manifest) -> Option<Manifest>,
     ) -> Result<Updated> {
         let deadline = self.shared.deadline();
@@ -504,7 +512,7 @@ impl Versions {
         if start == Start::Current {
             self.load().await?;
         }
-        let mut conflicts = 0;
+        let mut lost_races = LostRaces::new();
         loop {
             let mut base = self.known_live()?;
             if keeps_journal(purpose, &base.doc) {
@@ -521,29 +529,16 @@ impl Versions {
             let Some(mut next) = change(&base.doc).map(Draft::from) else {
                 return Ok(Updated::Unchanged(base));
             };
-            match lock
-                .commit_keeping_nothing(Change {
-                    purpose,
-                    base: Some(&base),
-                    next: &mut next,
-                    deadline,
-                })
-                .await?
-                .attempt()
-            {
+            let attempt = Change {
+                purpose,
+                base: Some(&base),
+                next: &mut next,
+                deadline,
+            };
+            match lock.commit(attempt, markers).await?.attempt() {
                 Attempt::Committed => return Ok(Updated::Changed(next.into_manifest())),
-                Attempt::Conflict if deadline.has_passed() => {
-                    return Err(Error::Overloaded(
-                        "other writers came first until the deadline",
-                    ));
-                }
-                Attempt::Conflict => conflicts += 1,
-            }
-            if conflicts % CONFLICTS_BEFORE_YIELD_REQUEST == 0 {
-                // Several writers read a request at different times, so short pauses may not overlap. Each one asks for more.
-                let requests = conflicts / CONFLICTS_BEFORE_YIELD_REQUEST;
-                let pause = self.latency().estimate() * 3 * requests;
-                request_yield(&self.shared, &base.doc, YieldRequest::Pause(pause));
+                Attempt::Conflict if deadline.has_passed() => return Err(Error::OTHERS_CAME_FIRST),
+                Attempt::Conflict => lost_races.count(self),
             }
         }
     }

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use crate::client::{Failure, RemoteStream};
+use crate::library::error::{DenialReason, Error};
 use crate::library::event_error::EventError;
-use crate::service::Error;
 
 /// The conversion for the requests of one stream.
 pub(in crate::library) fn error_of(stream: &RemoteStream) -> impl Fn(Failure) -> EventError {
@@ -28,15 +28,22 @@ fn definite_error(stream: &RemoteStream, failure: Failure) -> Error {
         "basin_deletion_pending" => Error::BasinDeletionPending(stream.basin.to_string()),
         "stream_not_found" => Error::StreamNotFound(stream.name.to_string()),
         "transaction_conflict" => Error::TransactionConflict(stream.name.to_string()),
-        // `Error::is_protected` needs the message unchanged.
-        "permission_denied" => Error::Invalid(failure.reason().to_owned()),
-        "invalid" => Error::invalid(failure.reason().to_owned()),
+        "permission_denied" => Error::Denied {
+            reason: match failure.reason_code() {
+                Some("protected") => DenialReason::Protected,
+                Some("read_only_feed") => DenialReason::ReadOnlyFeed,
+                Some("read_only") => DenialReason::ReadOnlyServer,
+                _ => DenialReason::Permission,
+            },
+            message: failure.reason().to_owned(),
+        },
+        "invalid" => Error::Invalid(failure.reason().to_owned()),
         "storage" => Error::Storage {
             message,
             source: Arc::new(failure),
         },
         _ if failure.has_status(429) => Error::RateLimited(message),
-        _ if is_fault_of_call(&failure) => Error::invalid(message),
+        _ if is_fault_of_call(&failure) => Error::Invalid(message),
         _ => Error::Unavailable {
             message,
             source: Arc::new(failure),

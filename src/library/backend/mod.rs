@@ -18,11 +18,12 @@ pub(super) use pages::PageReader;
 use crate::client::{Address, Connection, Redirects, RemoteReader, RemoteStream, set_up_feed};
 use crate::library::backend::setup::Setup;
 use crate::library::copies::restore_timestamp;
+use crate::library::error::{Error, Result};
 use crate::library::event_error::EventResult;
 use crate::library::{Leat, Process, invalid};
 use crate::runtime::priority::Priority;
 use crate::service::subscriptions::PublishedKey;
-use crate::service::{Error, Result, Service, s2::StreamRef};
+use crate::service::{Service, s2::StreamRef};
 use crate::types::erasure::{Erase, Erased};
 use crate::types::error::describe;
 use crate::types::event::{

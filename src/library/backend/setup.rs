@@ -5,9 +5,10 @@ use futures::FutureExt;
 
 use crate::client::{FeedSteps, FoundBasin, FoundFeed};
 use crate::library::backend::pages::PageReader;
+use crate::library::error::{Error, Result};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{invalid, of_basin};
-use crate::service::{Error, Result, Service, ServiceError, s2::StreamRef};
+use crate::service::{Service, ServiceError, s2::StreamRef};
 use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::error::Invalid;
 use crate::types::event::EventRead;

@@ -9,8 +9,8 @@ use std::iter::successors;
 use std::time::Duration;
 
 use crate::library::AppendError;
+use crate::library::error::Error;
 use crate::library::event_error::{UnknownEvent, is_unavailable};
-use crate::service::Error;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 

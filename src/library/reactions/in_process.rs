@@ -10,13 +10,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use crate::library::error::Error;
 use crate::library::event_error::EventResult;
 use crate::library::reactions::webhook::{Parallelism, Webhook};
 use crate::library::reactions::{gate::Pass, reactor::Reactor};
 use crate::library::subscription::Subscriber;
 use crate::library::typed::DomainEvent;
 use crate::library::{Process, Stream, closed};
-use crate::service::Error;
 use crate::service::subscriptions::{Answer, LocalHandler, Reactions, run_handler};
 use crate::types::{query::Query, subscription::SubscriptionName};
 

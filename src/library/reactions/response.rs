@@ -29,7 +29,8 @@ pub(super) struct Stop {
     pub(super) position: u64,
     /// Whether events before this one are done.
     pub(super) has_progress: bool,
-    /// Whether the sender understands `leat-next`. Leat 0.1.6 sends the whole batch again instead.
+    /// Whether `leat-next` is likely to reach the sender. A proxy that has dropped `leat-attempt` may drop it, too, and
+    /// the sender then sends the whole batch again.
     pub(super) keeps_progress: bool,
 }
 

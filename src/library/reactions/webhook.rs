@@ -206,9 +206,9 @@ fn schedule_by_stream(envelope: &Envelope, concurrency: usize) -> Schedule<Failu
     Schedule::new(keys, concurrency)
 }
 
-/// Whether another reaction may begin. A sender that names no attempt repeats unfinished batches as a whole, so its
-/// requests use all their time. The first reaction also begins in a closing store, because a response without progress is
-/// a failure.
+/// Whether another reaction may begin. A request without an attempt uses all its time, because its batch may be sent
+/// again as a whole: see [`Stop::keeps_progress`]. The first reaction also begins in a closing store, because a response
+/// without progress is a failure.
 fn has_time_for_more(batch: &Batch, schedule: &Schedule<Failure>, pass: &Pass) -> bool {
     if schedule.begun == 0 || batch.attempt.is_none() {
         !batch.limit.end.has_passed()

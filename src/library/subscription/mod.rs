@@ -17,13 +17,14 @@ use serde_json::{Value, json};
 
 use crate::api;
 use crate::library::backend::Backend;
+use crate::library::error::Error;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::subscription_status::SubscriptionStatus;
 use crate::library::{Leat, Process, Stream, closed, invalid, of_basin};
+use crate::service::Service;
 use crate::service::subscriptions::{
     self, Change, HANDLER_URL, Settings, Subscription as Document, Tuning,
 };
-use crate::service::{Error, Service};
 use crate::types::event::{Declined, History};
 use crate::types::{
     config::Patch,
@@ -564,7 +565,7 @@ impl From<subscriptions::Error> for EventError {
     fn from(error: subscriptions::Error) -> Self {
         match error {
             subscriptions::Error::OtherHistory => Declined::OtherHistory.into(),
-            subscriptions::Error::UrlRejected(_) => Self::Store(Error::invalid(format!(
+            subscriptions::Error::UrlRejected(_) => Self::Store(Error::Invalid(format!(
                 "{error} (reactions in this program need no URL with `Subscription::to_handler`; the library allows private hosts with `Builder::deliver_locally` or `Builder::allow_receivers`)"
             ))),
             error => of_basin(error.into()).into(),

@@ -4,9 +4,10 @@ use serde_json::{Map, Value, json};
 
 use crate::client::{RemoteStream, RemoteSubscription, ShownSubscription};
 use crate::library::backend::{error_of, needs_store};
+use crate::library::error::Error;
 use crate::library::event_error::EventResult;
 use crate::library::subscription::{ATTEMPTS_MAX, Subscriber, Subscription, When, is_same_query};
-use crate::service::{Error, subscriptions::Settings};
+use crate::service::subscriptions::Settings;
 
 impl Subscriber<'_> {
     pub(super) async fn store_remotely(

@@ -93,36 +93,18 @@ impl<S, E: DomainEvent> EventModel<S, E> {
                 "the function of a model must not capture values or be a function pointer, because models that differ only in those would share a state: put the values into the query or the initial state"
             );
         }
-        Self::new(name, query, initial, apply).map(|mut model, _| {
-            // All closures of one function have the same type name, and a helper can pass them on from one place.
-            for part in &mut model.parts {
-                part.code += &format!(" {:?}", TypeId::of::<F>());
-            }
-            Ok(model)
-        })
-    }
-
-    /// Like [`fold`](Self::fold), which you should prefer, but `apply` may capture values.
-    ///
-    /// The place of this call stands for the function. So two models that differ only in a captured value share a state,
-    /// and one of them is wrong. **Put the values that `apply` captures into the name,** unless the query has them.
-    #[track_caller]
-    pub fn new(
-        name: impl Into<String>,
-        query: impl Into<Query>,
-        initial: S,
-        apply: impl Fn(&mut S, RecordedEvent<E>) -> Result<(), EventError> + Send + Sync + 'static,
-    ) -> Self
-    where
-        S: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static,
-    {
         let name = name.into();
         let code = fingerprint(&name, &initial, type_name_of_val(&apply));
         Self::build(|codec| {
             let code = code + &codec.fingerprint();
             let query = codec.expand(&query.into())?;
             let apply = move |state: &mut S, stored| apply(state, codec.decode(stored)?);
-            Ok(Model::of_fold(name, &query, code, initial, apply))
+            let mut model = Model::of_fold(name, &query, code, initial, apply);
+            // All closures of one function have the same type name, and a helper can pass them on from one place.
+            for part in &mut model.parts {
+                part.code += &format!(" {:?}", TypeId::of::<F>());
+            }
+            Ok(model)
         })
     }
 

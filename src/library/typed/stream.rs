@@ -17,7 +17,7 @@ use crate::library::subscription_status::SubscriptionStatus;
 use crate::library::typed::codec::Codec;
 use crate::library::typed::event::{DomainEvent, EventDraft, RecordedEvent};
 use crate::library::typed::model::EventModel;
-use crate::library::typed::read_model::{ReadModel, Source, Updater};
+use crate::library::typed::read_model::{QuerySource, ReadModel, Updater};
 use crate::library::typed::reader::EventReader;
 use crate::library::{CommandInput, Leat, Stream};
 use crate::types::erasure::{Erase, Erased, Selector};
@@ -346,7 +346,7 @@ impl<E: DomainEvent> EventStream<E> {
 
     fn updater<'a, M: ReadModel<Event = E>>(&self, model: &'a M) -> EventResult<Updater<'a, M>> {
         let codec = self.codec.clone();
-        let source = Source::new(self.stream.clone(), codec, &model.query(), self.beginning)?;
+        let source = QuerySource::new(self.stream.clone(), codec, &model.query(), self.beginning)?;
         Ok(Updater::new(model, source))
     }
 

@@ -1,14 +1,13 @@
 //! Starts the log and the metrics recorder, and names all metrics.
 //!
-//! Operators build alarms and log filters on these names, so they must stay, and filters may still use the paths of
-//! modules that have moved. No filter can enable the lines in which dependencies would log secrets.
+//! Operators build alarms and log filters on these names, so they must stay. No filter can enable the lines in which
+//! dependencies would log secrets.
 //!
 //! `exporter.rs` says what each metric means.
 
 pub(crate) mod exporter;
 pub(crate) mod frequent;
 mod line_queue;
-mod moved_modules;
 pub(crate) mod output;
 pub(crate) mod repeats;
 mod sensitive;
@@ -22,10 +21,6 @@ use tracing_subscriber::{
     Layer as _, fmt, layer::SubscriberExt as _, registry, util::SubscriberInitExt as _,
 };
 
-pub use crate::compat::telemetry::*;
-use crate::runtime::telemetry::moved_modules::{
-    EARLIER_FAILURE_MODULES, FAILURE_MODULE, MOVED_MODULES,
-};
 use crate::runtime::telemetry::traces::Traces;
 use crate::types::{access::Mode, time::wall_ms};
 
@@ -70,7 +65,7 @@ const LOG_LINES_DROPPED: &str = "leat_log_lines_dropped_total";
 pub(crate) const AUDIT: &str = "leat::audit";
 
 /// Counts a cache lookup.
-pub fn count_cache(cache: &'static str, hit: bool) {
+pub(crate) fn count_cache(cache: &'static str, hit: bool) {
     let hits = match (cache, hit) {
         ("container", true) => &frequent::CONTAINER_HITS,
         ("manifest", true) => &frequent::MANIFEST_HITS,
@@ -87,7 +82,7 @@ pub fn count_cache(cache: &'static str, hit: bool) {
 
 /// Format of the log and of reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutputFormat {
+pub(crate) enum OutputFormat {
     /// Text for people.
     Text,
     /// One JSON object per line.
@@ -113,7 +108,7 @@ const QUIET_LIBRARIES: [(&str, LevelFilter); 2] = [
 
 /// Whether `filter` is a valid value of `--log`.
 #[must_use]
-pub fn is_filter(filter: &str) -> bool {
+pub(crate) fn is_filter(filter: &str) -> bool {
     parse_filter(filter).is_some()
 }
 
@@ -146,51 +141,15 @@ fn parse_filter(filter: &str) -> Option<Targets> {
     let quiet = quiet
         .iter()
         .map(|(library, level)| (*library, (*level).min(default)));
-    let modules = with_current_paths(&modules);
     let filter = Targets::new()
         .with_default(default)
         .with_targets(quiet)
         .with_targets(modules);
-    Some(with_failures(filter).with_target(traces::TARGET, LevelFilter::OFF))
-}
-
-/// Enables the failures of requests if a filter selects any of their earlier modules. Such a module cannot disable them,
-/// because that would hide the failures of the other modules, too.
-fn with_failures(filter: Targets) -> Targets {
-    let is_named = filter.iter().any(|(module, _)| module == FAILURE_MODULE);
-    let logs = |module: &str| filter.would_enable(module, &tracing::Level::ERROR);
-    if is_named || logs(FAILURE_MODULE) || !EARLIER_FAILURE_MODULES.into_iter().any(logs) {
-        return filter;
-    }
-    filter.with_target(FAILURE_MODULE, LevelFilter::ERROR)
-}
-
-/// Adds the current paths of the moved modules that a filter selects by their earlier paths.
-fn with_current_paths(modules: &[(&str, LevelFilter)]) -> Vec<(String, LevelFilter)> {
-    let mut all: Vec<_> = modules
-        .iter()
-        .map(|(module, level)| ((*module).to_owned(), *level))
-        .collect();
-    // If a path gets two levels, the last one wins. So the more specific path must come later.
-    all.sort_by_key(|(module, _)| module.len());
-    let moved = |(module, level): (String, LevelFilter)| {
-        let current = MOVED_MODULES.iter().filter_map(|(earlier, current)| {
-            match module.strip_prefix(earlier) {
-                Some(rest) => Some(format!("{current}{rest}")),
-                // A filter matches any start of a path: `leat::store` selects `leat::stores`, too.
-                None => (earlier.starts_with(&module) && !current.starts_with(&module))
-                    .then(|| (*current).to_owned()),
-            }
-        });
-        let mut paths: Vec<_> = current.collect();
-        paths.push(module);
-        paths.into_iter().map(move |path| (path, level))
-    };
-    all.into_iter().flat_map(moved).collect()
+    Some(filter.with_target(traces::TARGET, LevelFilter::OFF))
 }
 
 /// Starts the log on stderr, and traces if there is a collector for them. Call it once per process.
-pub fn start_log(
+pub(crate) fn start_log(
     format: OutputFormat,
     filter: &str,
     otlp_endpoint: Option<&str>,
@@ -237,7 +196,7 @@ pub fn start_log(
 /// Starts the metrics recorder and returns a handle that renders the metrics. Call it once per process.
 ///
 /// Call `run_upkeep` on the handle regularly: it frees the memory of samples that were not rendered.
-pub(crate) fn start_metrics_in_mode(mode: Mode) -> Result<PrometheusHandle, Error> {
+pub(crate) fn start_metrics(mode: Mode) -> Result<PrometheusHandle, Error> {
     exporter::builder()
         .and_then(|builder| builder.install_recorder())
         .inspect(|_| {
@@ -284,37 +243,6 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_may_name_a_module_by_its_path_in_an_earlier_release() {
-        let logs = |filter: &str, module| {
-            parse_filter(filter)
-                .expect("the filter is valid")
-                .would_enable(module, &Level::INFO)
-        };
-        for filter in [
-            "leat::backup=info",
-            "leat::tools::backup::run=info",
-            "leat::tools::backup=info",
-        ] {
-            assert!(logs(filter, "leat::backup::run"), "{filter}");
-            assert!(!logs(filter, "leat::tools::repair"), "{filter}");
-        }
-        for parent in ["leat::engine::stream", "leat::engine::stream::states"] {
-            let moved = "leat::engine::events::states";
-            assert!(logs(&format!("{parent}=info"), moved), "{parent}");
-            assert!(!logs(&format!("info,{parent}=off"), moved), "{parent}");
-        }
-        assert!(logs("leat::store=info", "leat::config::stores"));
-        assert!(!logs(
-            "leat::stores=off,leat::store=info",
-            "leat::config::stores"
-        ));
-        assert!(!logs(
-            "info,leat::telemetry=off",
-            "leat::runtime::telemetry::traces"
-        ));
-    }
-
-    #[test]
     fn libraries_are_quiet_unless_more_is_asked_for() {
         let logs = |filter: &str, library| {
             parse_filter(filter)
@@ -326,21 +254,5 @@ mod tests {
         );
         assert!(logs("debug", "aws_config") && logs("info,aws_config=info", "aws_config"));
         assert!(!logs("off", "object_store"));
-    }
-
-    #[test]
-    fn an_earlier_module_can_enable_the_failures_of_requests_but_not_disable_them() {
-        for (text, expected) in [
-            ("warn,leat::api::durable::error=off", true),
-            ("off,leat::api::http::auth=error", true),
-            ("leat::api::v1=warn", true),
-            ("warn,leat::api::http::failure=off", false),
-            ("warn,leat::api=off", false),
-            ("off", false),
-        ] {
-            let filter = parse_filter(text).expect("the filter is valid");
-            let is_logged = filter.would_enable(FAILURE_MODULE, &Level::ERROR);
-            assert_eq!(is_logged, expected, "{text}");
-        }
     }
 }

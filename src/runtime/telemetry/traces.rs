@@ -42,7 +42,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sends finished spans to a collector.
 #[derive(Clone, Debug)]
-pub struct Traces {
+pub(crate) struct Traces {
     provider: SdkTracerProvider,
     /// Until when the collector counts as slow.
     slow_until_ms: Arc<AtomicU64>,
@@ -92,7 +92,7 @@ impl Traces {
     }
 
     /// Waits until all finished spans are sent, for a limited time.
-    pub async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         let provider = self.provider.clone();
         // Errors were logged when they occurred.
         let sent = tokio::task::spawn_blocking(move || {
@@ -159,11 +159,11 @@ impl HttpClient for Client {
 
 /// The headers of a request that name the span of its client.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Parent<'a> {
+pub(crate) struct Parent<'a> {
     /// `traceparent`.
-    pub parent: Option<&'a str>,
+    pub(crate) parent: Option<&'a str>,
     /// `tracestate`.
-    pub state: Option<&'a str>,
+    pub(crate) state: Option<&'a str>,
 }
 
 impl Extractor for Parent<'_> {
@@ -182,7 +182,7 @@ impl Extractor for Parent<'_> {
 
 /// Starts the span of an HTTP request, which continues the trace of its client.
 #[must_use]
-pub fn request(method: &str, route: &str, client: Parent<'_>) -> Span {
+pub(crate) fn request(method: &str, route: &str, client: Parent<'_>) -> Span {
     let span = tracing::info_span!(
         target: TARGET,
         "request",
@@ -201,7 +201,7 @@ pub fn request(method: &str, route: &str, client: Parent<'_>) -> Span {
 }
 
 /// Adds the status of the response to the span of a request.
-pub fn record_status(span: &Span, code: u16) {
+pub(crate) fn record_status(span: &Span, code: u16) {
     span.record("http.response.status_code", code);
     if code >= 500 {
         span.record("otel.status_code", "ERROR");
@@ -222,7 +222,7 @@ fn current() -> Option<Id> {
 
 /// Starts the span of a store request, if it belongs to an HTTP request.
 #[must_use]
-pub fn store_request(operation: &'static str) -> Span {
+pub(crate) fn store_request(operation: &'static str) -> Span {
     if !tracing::span_enabled!(target: TARGET, Level::INFO) {
         return Span::none();
     }

@@ -19,8 +19,9 @@ use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::records::set_bucket_state;
 use crate::service::lifecycle::{EntryState, Lifecycle};
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::bucket::BucketRecord;
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, CatalogEntry};
 use crate::store::{ListQuery, Pages};
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
@@ -62,8 +63,9 @@ enum ListingItem {
     Damaged(StreamName),
 }
 
+/// Creates, lists and deletes buckets.
 #[derive(Clone, Copy)]
-pub(crate) struct Buckets<'a> {
+pub struct Buckets<'a> {
     pub(super) context: &'a Context,
     pub(super) containers: &'a Containers,
     pub(super) lifecycle: &'a Lifecycle,
@@ -130,7 +132,7 @@ impl Buckets<'_> {
     }
 
     /// Creates a bucket, and fails if it exists.
-    pub(crate) async fn create_bucket(self, name: &BucketName) -> Result<()> {
+    pub async fn create_bucket(self, name: &BucketName) -> Result<()> {
         let create = |current: Option<&BucketRecord>| {
             if BucketRecord::check_open(current.cloned(), name).is_ok() {
                 return Err(Error::BucketExists(name.to_string()));
@@ -162,7 +164,7 @@ impl Buckets<'_> {
     }
 
     /// Deletes an empty bucket.
-    pub(crate) async fn delete_bucket(self, name: &BucketName) -> Result<()> {
+    pub async fn delete_bucket(self, name: &BucketName) -> Result<()> {
         let mut backoff = self.context.backoff();
         let record = self.containers.open_container::<BucketRecord>(name).await?;
         Removal::Container.check(&record, name)?;
@@ -243,7 +245,7 @@ impl Buckets<'_> {
     }
 
     /// Counts the streams of a bucket, which lists its whole catalog.
-    pub(crate) async fn bucket(self, name: &BucketName) -> Result<BucketInfo> {
+    pub async fn bucket(self, name: &BucketName) -> Result<BucketInfo> {
         let record = self.containers.open_container::<BucketRecord>(name).await?;
         let incarnation = record.header.incarnation;
         let mut streams = 0;
@@ -252,7 +254,7 @@ impl Buckets<'_> {
     }
 
     /// Lists one page of streams with their properties, and the names of the damaged streams of the page.
-    pub(crate) async fn list_durable_and_damaged(
+    pub async fn list_durable_and_damaged(
         self,
         name: &BucketName,
         request: ListRequest<StreamNamePart>,

@@ -48,8 +48,9 @@ enum NameState {
     Changing,
 }
 
+/// Creates and forks Durable Streams.
 #[derive(Clone, Copy)]
-pub(crate) struct Creator<'a> {
+pub struct Creator<'a> {
     pub(super) context: &'a Context,
     pub(super) containers: &'a Containers,
     pub(super) feeds: &'a Feeds,
@@ -58,7 +59,7 @@ pub(crate) struct Creator<'a> {
 
 impl Creator<'_> {
     /// Creates a stream, or finds one with the requested properties.
-    pub(crate) async fn create_durable(
+    pub async fn create_durable(
         self,
         target: &DurableRef,
         creation: &Creation,

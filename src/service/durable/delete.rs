@@ -29,8 +29,9 @@ use crate::types::error::describe;
 /// Forks that are checked at the same time.
 const FORKS_AT_ONCE: usize = 16;
 
+/// Deletes Durable Streams.
 #[derive(Clone, Copy)]
-pub(crate) struct Deletion<'a> {
+pub struct Deletion<'a> {
     pub(super) context: &'a Context,
     pub(super) containers: &'a Containers,
     pub(super) lifecycle: &'a Lifecycle,
@@ -39,17 +40,13 @@ pub(crate) struct Deletion<'a> {
 
 impl Deletion<'_> {
     /// Deletes a stream, if a condition holds at the commit.
-    pub(crate) async fn delete_durable_if(
-        self,
-        target: &DurableRef,
-        condition: &Precondition,
-    ) -> Result<()> {
+    pub async fn delete_durable(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
         Purpose::Reclaim
-            .scope(self.end_durable_if(target, condition))
+            .scope(self.end_durable(target, condition))
             .await
     }
 
-    async fn end_durable_if(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
+    async fn end_durable(self, target: &DurableRef, condition: &Precondition) -> Result<()> {
         Removal::Stream
             .check_now::<BucketRecord>(self.context.store(), &target.bucket)
             .await?;

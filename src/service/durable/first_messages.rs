@@ -21,7 +21,7 @@ pub(crate) struct Content {
     /// Copied messages that are in memory.
     pub(crate) copied: Vec<Record>,
     /// Source of the copied messages that are not in memory.
-    pub(crate) source: Option<Source>,
+    pub(crate) source: Option<UncopiedMessages>,
     /// Messages of the request.
     pub(crate) own: Vec<Record>,
     /// Conditions of the first append.
@@ -34,7 +34,7 @@ impl Content {
         durable: DurableState,
         start: u64,
         copied: Vec<Record>,
-        source: Option<Source>,
+        source: Option<UncopiedMessages>,
     ) -> Self {
         Self {
             durable,
@@ -69,7 +69,7 @@ impl Content {
 }
 
 /// Messages of a source that are still to be copied.
-pub(crate) struct Source {
+pub(crate) struct UncopiedMessages {
     pub(crate) stream: Arc<Stream>,
     /// Version of the source that is copied.
     pub(crate) version: Arc<ManifestVersion>,
@@ -81,7 +81,7 @@ pub(crate) struct Source {
     pub(crate) partial: Option<Record>,
 }
 
-impl Source {
+impl UncopiedMessages {
     /// Has the store copy large chunks into the new stream, and removes what they contain from `ahead`, the messages that
     /// were already read. Returns whether the stream is still being created.
     pub(crate) async fn copy_chunks(

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::engine::{self, ManifestVersion, Stream, Updated};
 use crate::service::context::Context;
 use crate::service::durable::create_request::{Creation, ForkOf};
-use crate::service::durable::first_messages::{Content, Source, read_exactly};
+use crate::service::durable::first_messages::{Content, UncopiedMessages, read_exactly};
 use crate::service::durable::messages::has_more;
 use crate::service::durable::{DurableStreams, durable_state};
 use crate::service::error::Error as ServiceError;
@@ -82,7 +82,7 @@ impl Forks<'_> {
             at,
             beyond: *beyond,
         });
-        let mut source = Source {
+        let mut source = UncopiedMessages {
             stream,
             version,
             next: start,

@@ -115,8 +115,7 @@ pub(crate) fn has_placeholder(body: &[u8]) -> bool {
 /// The elements of a JSON array, or the one value that is not an array.
 fn json_values(body: &[u8]) -> Result<Vec<&RawValue>, BadBody> {
     let malformed = |Invalid(why)| BadBody::Malformed(format!("the body must be JSON: {why}"));
-    let text = without_bom(body).map_err(malformed)?;
-    if !text.trim_ascii_start().starts_with(b"[") {
+    if !without_bom(body).trim_ascii_start().starts_with(b"[") {
         return Ok(vec![parse_json(body).map_err(malformed)?]);
     }
     let values: CappedList<&RawValue, DURABLE_APPEND_RECORDS_MAX> =

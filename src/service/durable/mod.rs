@@ -20,12 +20,11 @@ mod snapshots;
 
 use std::sync::Arc;
 
-pub use crate::compat::service_durable::*;
 pub use append::{Append, Appended, Outcome};
 pub use buckets::{BucketInfo, ListedStream, StreamPage};
 pub use create_request::{Creation, Expected, ForkOf};
 pub(crate) use messages::{check_message, has_placeholder, is_json_message};
-pub(crate) use precondition::Precondition;
+pub use precondition::Precondition;
 pub use read::{ReadFrom, StreamReader};
 pub use snapshots::StreamSnapshot;
 
@@ -82,13 +81,13 @@ pub struct StreamProperties {
     /// Offset after the messages that the snapshot replaces, if there is a snapshot.
     pub snapshot_at: Option<u64>,
     /// Content type of every message.
-    pub content_type: ContentType,
+    pub(crate) content_type: ContentType,
     /// When the stream expires, if ever.
-    pub lifetime: Lifetime,
+    pub(crate) lifetime: Lifetime,
     /// Time of creation, in milliseconds since the Unix epoch.
-    pub created_at_ms: u64,
+    pub(crate) created_at_ms: u64,
     /// Time of the last write or of the creation, in milliseconds since the Unix epoch.
-    pub last_write_at_ms: u64,
+    pub(crate) last_write_at_ms: u64,
 }
 
 impl StreamProperties {
@@ -138,7 +137,7 @@ fn state_tag(manifest: &Manifest) -> StateTag {
 
 /// Operations on Durable Streams. Larger groups of them have their own types, which the accessors return.
 #[derive(Clone, Debug)]
-pub(crate) struct DurableStreams {
+pub struct DurableStreams {
     context: Arc<Context>,
     containers: Arc<Containers>,
     lifecycle: Arc<Lifecycle>,
@@ -158,7 +157,7 @@ impl DurableStreams {
     }
 
     /// Appends messages and closes the stream, whole or not at all.
-    pub(crate) fn append(
+    pub fn append(
         &self,
         target: &DurableRef,
         append: Append,
@@ -167,16 +166,17 @@ impl DurableStreams {
     }
 
     /// Opens a stream for reading, if a condition holds.
-    pub(crate) fn read_if(
+    pub fn read(
         &self,
         target: &DurableRef,
         from: ReadFrom,
         condition: &Precondition,
     ) -> impl Future<Output = DurableResult<StreamReader>> {
-        read::read_durable_if(self, target, from, condition)
+        read::read_durable(self, target, from, condition)
     }
 
-    pub(crate) fn buckets(&self) -> Buckets<'_> {
+    /// Creates, lists and deletes buckets.
+    pub fn buckets(&self) -> Buckets<'_> {
         Buckets {
             context: &self.context,
             containers: &self.containers,
@@ -186,7 +186,8 @@ impl DurableStreams {
         }
     }
 
-    pub(crate) fn creator(&self) -> Creator<'_> {
+    /// Creates and forks streams.
+    pub fn creator(&self) -> Creator<'_> {
         Creator {
             context: &self.context,
             containers: &self.containers,
@@ -195,7 +196,8 @@ impl DurableStreams {
         }
     }
 
-    pub(crate) fn deletion(&self) -> Deletion<'_> {
+    /// Deletes streams.
+    pub fn deletion(&self) -> Deletion<'_> {
         Deletion {
             context: &self.context,
             containers: &self.containers,
@@ -213,7 +215,8 @@ impl DurableStreams {
         }
     }
 
-    pub(crate) fn snapshots(&self) -> Snapshots<'_> {
+    /// Stores and loads snapshots.
+    pub fn snapshots(&self) -> Snapshots<'_> {
         Snapshots {
             context: &self.context,
             feeds: &self.feeds,
@@ -222,10 +225,7 @@ impl DurableStreams {
     }
 
     /// Returns the properties of a stream. Does not renew its lifetime.
-    pub(crate) async fn durable_properties(
-        &self,
-        target: &DurableRef,
-    ) -> DurableResult<StreamProperties> {
+    pub async fn durable_properties(&self, target: &DurableRef) -> DurableResult<StreamProperties> {
         let (_, version) = self.usable_stream(target).await?;
         let version = self.feeds.caught_up(version).await?;
         let durable = durable_state(&version.doc)?;

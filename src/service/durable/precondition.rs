@@ -8,7 +8,7 @@ use crate::types::{durable::StateTag, id::Incarnation};
 
 /// Condition of a request. The default holds for every stream.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Precondition {
+pub struct Precondition {
     /// The incarnation from which the client has its offsets.
     pub(crate) incarnation: Option<Incarnation>,
     /// The stream must be in one of these states.
@@ -16,6 +16,12 @@ pub(crate) struct Precondition {
 }
 
 impl Precondition {
+    /// The condition that holds for every stream.
+    pub const NONE: &Self = &Self {
+        incarnation: None,
+        states: None,
+    };
+
     /// Fails unless the condition holds for a stream in this state.
     pub(crate) fn check(&self, state: &StateTag) -> Result<()> {
         let holds = self

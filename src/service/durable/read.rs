@@ -53,7 +53,7 @@ pub struct StreamReader {
 }
 
 /// Opens a stream for reading, if a condition holds.
-pub(crate) async fn read_durable_if(
+pub(crate) async fn read_durable(
     durable: &DurableStreams,
     target: &DurableRef,
     from: ReadFrom,
@@ -113,7 +113,7 @@ pub(crate) async fn new_reader(
 
 impl StreamReader {
     /// Properties of the stream, as far as the reader knows.
-    pub(crate) fn known_properties(&self) -> Result<StreamProperties> {
+    pub fn known_properties(&self) -> Result<StreamProperties> {
         let manifest = self.reader.manifest();
         Ok(StreamProperties::new(manifest, durable_state(manifest)?))
     }
@@ -137,7 +137,7 @@ impl StreamReader {
 
     /// Uses the memory of this consumer, for example of a connection.
     #[must_use]
-    pub fn with_memory(mut self, memory: Option<&Share>) -> Self {
+    pub(crate) fn with_memory(mut self, memory: Option<&Share>) -> Self {
         if let Some(memory) = memory {
             self.reader.use_memory(memory.clone());
         }
@@ -153,7 +153,7 @@ impl StreamReader {
     }
 
     /// Takes the memory of the most recently returned messages. Otherwise the next read releases that memory.
-    pub fn take_held(&mut self) -> Option<Held> {
+    pub(crate) fn take_held(&mut self) -> Option<Held> {
         self.held.take()
     }
 
@@ -231,7 +231,7 @@ impl StreamReader {
 
     /// Reads messages of up to `bytes_max` bytes in all, but at least one if there is any. If the future is dropped, some
     /// messages may be skipped: see [`StreamReader::return_to`].
-    pub(crate) async fn read_messages(&mut self, bytes_max: u64) -> Result<Vec<SequencedRecord>> {
+    pub async fn read_messages(&mut self, bytes_max: u64) -> Result<Vec<SequencedRecord>> {
         if std::mem::replace(&mut self.has_read_page, true) && !self.is_at_tail() {
             Box::pin(self.adopt_recent_version()).await?;
         }
@@ -362,7 +362,7 @@ impl StreamReader {
 
     /// Waits for more messages or the end of the stream, at most for `longest`. Returns whether there is either. The future
     /// may be dropped at any time.
-    pub(crate) async fn wait_for_messages(&mut self, longest: Duration) -> Result<bool> {
+    pub async fn wait_for_messages(&mut self, longest: Duration) -> Result<bool> {
         let until = Deadline::after(longest);
         self.reader.follow();
         if let Some(feed) = &mut self.feed {

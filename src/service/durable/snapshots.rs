@@ -31,8 +31,9 @@ pub struct StreamSnapshot {
     pub bytes: Bytes,
 }
 
+/// Stores and loads the snapshots of Durable Streams.
 #[derive(Clone, Copy)]
-pub(crate) struct Snapshots<'a> {
+pub struct Snapshots<'a> {
     pub(super) context: &'a Context,
     pub(super) feeds: &'a Feeds,
     pub(super) durable: &'a DurableStreams,
@@ -40,7 +41,7 @@ pub(crate) struct Snapshots<'a> {
 
 impl Snapshots<'_> {
     /// Replaces the messages before an offset by a snapshot, if a condition holds at the commit. Returns the offset of the tail.
-    pub(crate) async fn put_snapshot_if(
+    pub async fn put_snapshot(
         self,
         target: &DurableRef,
         snapshot: &StreamSnapshot,
@@ -109,7 +110,7 @@ impl Snapshots<'_> {
     }
 
     /// Returns the snapshot, if there is one, and a reader of the messages after it. Both belong to one version.
-    pub(crate) async fn snapshot(
+    pub async fn snapshot(
         self,
         target: &DurableRef,
     ) -> Result<(Option<StreamSnapshot>, StreamReader)> {

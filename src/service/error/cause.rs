@@ -13,7 +13,7 @@ pub type Source = Arc<dyn std::error::Error + Send + Sync>;
 
 /// The lower-level error behind an outage, or behind stored data that cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// The manifest of a stream has disappeared from the store.
     #[error(transparent)]
     LostStream(Arc<LostStream>),
@@ -26,7 +26,7 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    pub(super) fn into_source(self) -> Source {
+    pub(crate) fn into_source(self) -> Source {
         match self {
             Self::LostStream(lost) => lost,
             Self::Storage(error) => error,

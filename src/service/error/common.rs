@@ -13,14 +13,17 @@ use crate::storage::placement::is_lost;
 use crate::types::encryption::Cipher;
 use crate::types::event::Declined;
 use crate::types::name::StreamName;
+use crate::types::overload::Overload;
 use crate::types::record::{Rejection, StreamPosition};
 use crate::{engine, storage, store};
 
-pub(crate) type Result<T> = std::result::Result<T, Error>;
+/// The result of an operation of the service.
+pub type Result<T> = std::result::Result<T, Error>;
 
 /// Why an operation failed. Every variant except [`Error::Indefinite`] promises that nothing was written.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Error {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
     #[error("basin `{0}` does not exist")]
     BasinNotFound(String),
     #[error("stream `{0}` does not exist")]
@@ -67,7 +70,7 @@ pub(crate) enum Error {
     BeyondTail { tail: StreamPosition },
     /// Too much is queued for this stream, or other writers came first until the deadline. Slow down and try again.
     #[error("{0}")]
-    RateLimited(String),
+    RateLimited(Overload),
     /// The work takes longer than one request may, and a retry continues it. No store request has failed.
     #[error("{0}")]
     Unfinished(String),
@@ -96,12 +99,12 @@ pub(crate) enum Error {
 
 impl Error {
     /// Whether something may have been written, or may still be.
-    pub(crate) fn is_indefinite(&self) -> bool {
+    pub fn is_indefinite(&self) -> bool {
         matches!(self, Self::Indefinite { .. })
     }
 
     /// Whether a later retry can succeed without a change of the request or a repair.
-    pub(crate) fn is_outage(&self) -> bool {
+    pub fn is_outage(&self) -> bool {
         matches!(self, Self::Unavailable { .. } | Self::Unfinished(_))
     }
 
@@ -116,7 +119,7 @@ impl Error {
     }
 
     /// Whether the protection of a basin or bucket has refused the operation.
-    pub(crate) fn is_protected(&self) -> bool {
+    pub fn is_protected(&self) -> bool {
         matches!(self, Self::Denied(Denial::Protected { .. }))
     }
 
@@ -129,6 +132,11 @@ impl Error {
     pub(crate) fn lost_stream(message: String, lost: LostStream) -> Self {
         let source = Cause::LostStream(Arc::new(lost));
         Self::Storage { message, source }
+    }
+
+    /// The error for a request that competes with other requests.
+    pub(crate) fn contended(why: String) -> Self {
+        Self::RateLimited(Overload::contention(why))
     }
 
     pub(crate) fn session_ended() -> Self {
@@ -207,8 +215,9 @@ pub(crate) fn stream_error(name: &StreamName, error: engine::Error) -> Error {
     match error {
         engine::Error::NoStream => Error::StreamNotFound(name.to_string()),
         engine::Error::Rejected(rejection) => rejected(name, rejection),
+        engine::Error::GuardFailed { next } => Error::SeqNumMismatch { next },
         engine::Error::BeyondTail(tail) => Error::BeyondTail { tail },
-        engine::Error::Overloaded(why) => Error::RateLimited(why.to_owned()),
+        engine::Error::Overloaded(why) => Error::RateLimited(why),
         engine::Error::Unreadable {
             seq_num,
             resume_at,

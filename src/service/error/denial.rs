@@ -1,13 +1,11 @@
 //! Reasons why a valid request is forbidden. The APIs respond to each of them with 403.
-//!
-//! The messages must not change: the released error of the library has no variant for a denial, so
-//! `compat/denial.rs` recognises denials by their messages.
 
 use crate::types::name::{ContainerName, StreamName};
 
 /// Why a valid request is forbidden.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Denial {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Denial {
     /// The request would remove records from a basin or bucket that has deletion protection.
     #[error("{container} is protected: {refusal} until the protection is lifted")]
     Protected {

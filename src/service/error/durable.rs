@@ -9,11 +9,13 @@ use crate::service::error::common::{self, Error as ServiceError};
 use crate::types::durable::{Refusal, Refused, Unusable};
 use crate::types::{limits::FORK_REFS_BYTES_MAX, name::StreamName, record::Rejection};
 
-pub(crate) type Result<T> = std::result::Result<T, Error>;
+/// The result of an operation on a bucket or a Durable Stream.
+pub type Result<T> = std::result::Result<T, Error>;
 
 /// Why an operation failed. Every variant except [`Error::Other`] promises that nothing was written.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Error {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
     #[error("bucket `{0}` does not exist")]
     BucketNotFound(String),
     #[error("bucket `{0}` already exists")]

@@ -30,7 +30,7 @@ use crate::engine::{
     StreamIndex,
 };
 use crate::runtime::telemetry::EVENT_APPENDS;
-use crate::service::error::{Error, Result, public, stream_error};
+use crate::service::error::{Error, Result, stream_error};
 use crate::service::events::checks::{check_no_stream, check_queryable, check_time, encrypted};
 use crate::service::events::open_stream::OpenStream;
 use crate::service::events::provision::provision_for_events;
@@ -83,7 +83,7 @@ impl Events {
     /// says why nothing was stored.
     ///
     /// The first append gives the stream its index, and infinite retention unless somebody has chosen another one.
-    pub(crate) async fn append_events(
+    pub async fn append_events(
         &self,
         target: &StreamRef,
         events: Vec<NewEvent>,
@@ -115,7 +115,7 @@ impl Events {
 
     /// Appends the events whose id neither the stream nor an earlier event of the batch has, atomically. With
     /// `ids_among`, only the stored events of that query count.
-    pub(crate) async fn append_new_among(
+    pub async fn append_new_among(
         &self,
         target: &StreamRef,
         events: Vec<NewEvent>,
@@ -141,16 +141,6 @@ impl Events {
         };
         report(target, &outcome);
         outcome
-    }
-
-    /// Calls [`Self::append_new_among`] for all events of the stream, and returns the released error. For the simulation.
-    #[doc(hidden)]
-    pub async fn append_skipping_stored(
-        &self,
-        target: &StreamRef,
-        events: Vec<NewEvent>,
-    ) -> public::Result<std::result::Result<AppendedBatch, Declined>> {
-        Ok(self.append_new_among(target, events, None).await?)
     }
 
     async fn append_input(
@@ -345,11 +335,7 @@ impl Events {
     }
 
     /// Begins a read. A stream that the first append would create counts as empty until then.
-    pub(crate) async fn open_reader(
-        &self,
-        target: &StreamRef,
-        read: EventRead,
-    ) -> Result<EventReader> {
+    pub async fn open_reader(&self, target: &StreamRef, read: EventRead) -> Result<EventReader> {
         check_query(&read)?;
         let check_missing = |basin| self.check_never_stored(basin, &target.name);
         let opened = match self.open(target, &read, check_missing).await? {
@@ -466,7 +452,7 @@ impl Events {
     /// Gives a stream or feed an index, and builds it for a few seconds. A repeated call continues, and so does the sweeper.
     ///
     /// As with its first event, a stream gets infinite retention unless somebody has chosen another one.
-    pub(crate) async fn build_index(
+    pub async fn build_index(
         &self,
         StreamRef { basin, name, .. }: &StreamRef,
     ) -> Result<IndexStatus> {
@@ -625,7 +611,7 @@ fn is_being_indexed(stream: &Stream) -> bool {
 }
 
 fn being_indexed(name: &StreamName) -> Error {
-    Error::RateLimited(format!(
+    Error::contended(format!(
         "the append took too long, probably because the index of stream `{name}` is still being built: \
          try again, or repeat `PUT /v1/streams/{{stream}}/index` until it is complete"
     ))

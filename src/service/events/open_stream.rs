@@ -14,7 +14,7 @@ use crate::storage::format::erasures::erased::Form;
 use crate::types::event::{Declined, Direction, EventRead};
 use crate::types::feed::is_shown_again;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, PAGE_HEADERS_MAX};
-use crate::types::query::{Pattern, Query, Source};
+use crate::types::query::{Pattern, Query, RecordLayout};
 use crate::types::record::{
     BeyondTail, Header, ReadLimits, ReadRequest, ReadStart, SequencedRecord, count_headers,
 };
@@ -213,7 +213,7 @@ impl OpenStream {
             page.oldest = found.oldest;
             let matches = |record: &SequencedRecord| {
                 !is_shown_again(record)
-                    && Header::terms(&record.headers, Source::Feed)
+                    && Header::terms(&record.headers, RecordLayout::Feed)
                         .is_some_and(|terms| read.query.matches(&terms))
             };
             let select = |record: SequencedRecord| match selection {

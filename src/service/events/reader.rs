@@ -208,7 +208,7 @@ impl EventReader {
     /// although more follow. At the end it is empty, until [`Self::wait_for_change`] has found new events.
     ///
     /// A read that cannot continue without a gap fails with the message of its [`Declined`].
-    pub(crate) async fn read_page(&mut self, limit: usize) -> Result<EventPage> {
+    pub async fn read_page(&mut self, limit: usize) -> Result<EventPage> {
         let page = self.try_next_page(limit).await?;
         page.map_err(|declined| match declined {
             Declined::OtherHistory => Error::OtherHistory,
@@ -460,14 +460,14 @@ impl EventReader {
 
     /// Whether no event can follow the last page, because the read has reached its bound or goes backwards.
     #[must_use]
-    pub fn has_reached_bound(&self) -> bool {
+    pub(crate) fn has_reached_bound(&self) -> bool {
         let next = self.read.first_position();
         self.read.direction == Direction::Backwards
             || self.read.before.is_some_and(|before| next >= before)
     }
 
     /// Waits until the stream has changed, at most for `longest`. Returns whether it has. The new events need not match.
-    pub(crate) async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
+    pub async fn wait_for_change(&mut self, longest: Duration) -> Result<bool> {
         let has_changed = self.wait_for_events(longest).await?;
         Ok(has_changed || self.has_outdated_warning())
     }

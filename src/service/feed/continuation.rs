@@ -146,8 +146,7 @@ impl<'a> Continuation<'a> {
         };
 
         if let Some(last) = traces.last().filter(|last| !last.is_deleted) {
-            // Up to Leat 0.1.6, a restored or repaired stream got an unrelated incarnation, so the times are compared,
-            // too.
+            // In data up to 0.1.6, a restored or repaired stream has an unrelated incarnation, so the times are compared, too.
             let may_be_same = is_related(last.shown_as) || last.collected_ms > found.created_at_ms;
             if may_be_same && continues(stream, found, last).await? {
                 self.joined

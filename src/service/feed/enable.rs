@@ -28,11 +28,12 @@ use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::Removal;
 use crate::service::lifecycle::{EntryState, Lifecycle, live_version};
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, durable_state::DurableState, identity::Identity,
     manifest::Manifest,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::{Completeness, FeedLink, FeedRef, FeedRole};
 use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::store::{ListQuery, Purpose};
@@ -50,7 +51,7 @@ const PAGE_KEYS: usize = 1_000;
 
 /// The operations that change whether a basin or bucket has a feed.
 #[derive(Clone, Copy)]
-pub(crate) struct FeedSetup<'a> {
+pub struct FeedSetup<'a> {
     pub(super) context: &'a Context,
     pub(super) containers: &'a Containers,
     pub(super) lifecycle: &'a Lifecycle,
@@ -73,7 +74,8 @@ pub(super) struct Beginning {
 }
 
 impl FeedSetup<'_> {
-    pub(crate) async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
+    /// Returns the feed of a basin or bucket, if it has one.
+    pub async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
         let (header, _) = self.open_header(container).await?;
         let Some(LinkedFeed { link, identity }) = LinkedFeed::of(&header) else {
             return Ok(None);
@@ -92,7 +94,7 @@ impl FeedSetup<'_> {
 
     /// Enables the feed of a basin or bucket, or changes its retention. If that takes longer than an append may, it fails as
     /// unavailable, and the next call or sweep continues.
-    pub(crate) async fn enable_feed(
+    pub async fn enable_feed(
         self,
         container: &ContainerName,
         config: &FeedConfig,
@@ -171,7 +173,7 @@ impl FeedSetup<'_> {
 
     /// Removes the feed of a basin or bucket with all its events. Returns whether there was one. It may take several calls, like
     /// enabling.
-    pub(crate) async fn remove_feed(self, container: &ContainerName) -> Result<bool> {
+    pub async fn remove_feed(self, container: &ContainerName) -> Result<bool> {
         Purpose::Reclaim
             .scope(self.end_feed(container).boxed())
             .await
@@ -416,7 +418,7 @@ impl FeedSetup<'_> {
     }
 
     /// Takes the streams of a page out of the feed again, if the feed was removed meanwhile. Otherwise a stream that
-    /// joins late would keep a manifest format that versions of Leat without feeds cannot read.
+    /// joins late would write markers for a feed that is gone.
     async fn undo_page_if_removed(
         self,
         passed: &LinkedFeed,

@@ -42,14 +42,14 @@ pub(super) async fn read(
         };
         (from, known)
     };
-    let mut journal = JournalChanges::read(&feed.engine, id, from).await?;
+    let mut journal = JournalChanges::read(feed.engine.journals(), id, from).await?;
     let mut arrivals = HashMap::new();
     if let Some(JournalEnd { end, unfinished }) = known {
         journal
             .streams
             .retain(|(hash, newest)| *newest >= end || unfinished.contains(hash));
         if journal.streams.len() > streams_max {
-            arrivals = journal.first_arrivals(&feed.engine, end).await;
+            arrivals = journal.first_arrivals(feed.engine.journals(), end).await;
             arrivals.retain(|hash, _| !unfinished.contains(hash));
         }
     }

@@ -41,7 +41,7 @@ impl Markers<'_> {
                     marked == hash && id.base_version > 0
                 }
                 Some((_, MarkerSubject::Journal(id))) => {
-                    match JournalChanges::read(&self.context.engine, id, 0).await {
+                    match JournalChanges::read(self.context.engine.journals(), id, 0).await {
                         Err(error) if error.is_damaged() => false,
                         journal => journal?.streams.iter().any(|(changed, _)| *changed == hash),
                     }

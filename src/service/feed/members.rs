@@ -16,11 +16,12 @@ use crate::service::feed::markers::is_of_feed;
 use crate::service::feed::owner::Owner;
 use crate::service::feed::{Feeds, LinkedFeed, STREAMS_AT_ONCE, has_events_of};
 use crate::service::lifecycle::{Lifecycle, live_version};
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::feed::checkpoint::Checkpoint;
 use crate::storage::format::feed::marker::MarkerSubject;
 use crate::storage::format::feed::position::{end, is_unreadable, new_member};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::{
     FeedLink, FeedRef, FeedRole, is_former_feed, is_parked,
 };
@@ -193,7 +194,7 @@ impl Members<'_> {
         stream: &Stream,
         deleting: &ManifestVersion,
     ) -> Result<Attempt> {
-        let tombstone = deleting.doc.tombstone(deleting.doc.due.clone());
+        let tombstone = deleting.doc.tombstone(deleting.doc.due_marker.clone());
         // To clients, `Deleting` and a tombstone look the same. So an unknown outcome of this
         // commit is not reported as indefinite.
         stream

@@ -97,11 +97,12 @@ use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::create::{NewStream, PendingStream};
 use crate::service::lifecycle::{Lifecycle, current_version};
 use crate::storage::cas::document::load;
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::feed::position::end;
 use crate::storage::format::{
     basin::BasinRecord, bucket::BucketRecord, identity::Identity, manifest::Manifest,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::{FeedLink, FeedRef, Membership, Repeats};
 use crate::storage::key::StreamKind;
 use crate::store::Store;
@@ -257,7 +258,7 @@ impl LinkedFeed {
 
 /// The feeds of a store, as one caller may see them. Clones share the state of all feeds.
 #[derive(Clone, Debug)]
-pub(crate) struct Feeds {
+pub struct Feeds {
     context: Arc<Context>,
     containers: Arc<Containers>,
     lifecycle: Arc<Lifecycle>,
@@ -327,7 +328,8 @@ impl Feeds {
         started.map_err(|error| stream_error(&feed.stream.identity.name, error))
     }
 
-    pub(crate) fn setup(&self) -> FeedSetup<'_> {
+    /// Enables, describes and removes feeds.
+    pub fn setup(&self) -> FeedSetup<'_> {
         FeedSetup {
             context: &self.context,
             containers: &self.containers,

@@ -24,8 +24,9 @@ use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::load;
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, identity::Identity};
+use crate::storage::header::{DocumentFeatures, DocumentHeader};
 use crate::storage::key::StreamKind;
 use crate::types::config::Protection;
 use crate::types::id::Incarnation;
@@ -39,7 +40,7 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// The stored document of a basin or a bucket. The trait lets both APIs share one lifecycle.
 pub(crate) trait ContainerRecord:
-    Document<Id: Clone + Eq + Hash + Display + Send, Limits = ()> + 'static
+    Document<Id: Clone + Eq + Hash + Display + Send, Limits = (), Features = DocumentFeatures> + 'static
 {
     /// Error of the API that the container belongs to.
     type Error: From<ServiceError> + From<storage::Error> + Send;

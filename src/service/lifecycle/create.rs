@@ -19,10 +19,10 @@ use crate::runtime::freeze::Stopwatch;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::ContainerRecord;
 use crate::storage;
-use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::{
     basin::BasinRecord, catalog_marker::CatalogMarker, expiry::next_visit_ms, manifest::Manifest,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, CatalogEntry};
 use crate::store;
 use crate::types::encryption::Cipher;
@@ -99,7 +99,10 @@ impl<'a> PendingStream<'a> {
         let (is_wanted, begun) = Box::pin(join(is_wanted, begin)).await;
         if !matches!(is_wanted, Ok(true)) {
             if let Ok(Some(pending)) = &begun {
-                lifecycle.context.remove_unused(&pending.manifest.due).await;
+                lifecycle
+                    .context
+                    .remove_unused(&pending.manifest.due_marker)
+                    .await;
             }
             return is_wanted.map(|_| None);
         }
@@ -146,7 +149,7 @@ impl<'a> PendingStream<'a> {
         stream.choose_place(&mut pending.manifest);
 
         let step = Stopwatch::start(engine.clock());
-        pending.manifest.due = pending
+        pending.manifest.due_marker = pending
             .mark_creation(batch)
             .await
             .map_err(storage::Error::Store)?;
@@ -186,7 +189,10 @@ impl<'a> PendingStream<'a> {
     /// Writes the stream's first due marker, and returns its key.
     async fn schedule_visit(&self, at_ms: u64) -> store::Result<String> {
         self.stream
-            .schedule_visit(self.manifest.header.incarnation, key::due_not_before(at_ms))
+            .schedule_visit(
+                self.manifest.header.incarnation,
+                key::visit_not_before(at_ms),
+            )
             .await
     }
 

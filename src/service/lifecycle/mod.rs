@@ -111,7 +111,7 @@ impl Lifecycle {
         let due = stream.schedule_removal(incarnation).await?;
         let mut replaced = String::new();
         let end = |manifest: &Manifest| {
-            replaced.clone_from(&manifest.due);
+            replaced.clone_from(&manifest.due_marker);
             let ends = manifest.header.incarnation == incarnation && may_end(manifest);
             ends.then(|| deletion(manifest, due.clone()))
         };

@@ -14,8 +14,9 @@ use crate::service::error::{Error, Result};
 use crate::service::lifecycle::container::{ContainerRecord, Containers};
 use crate::service::lifecycle::protection::check_basin_config;
 use crate::storage::basin_catalog::{BasinCatalog, Comparison};
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::basin::BasinRecord;
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, creation_digest};
 use crate::store::{ListQuery, Pages};
 use crate::types::config::{BasinConfig, BasinConfigPatch};
@@ -28,7 +29,7 @@ const LOADS_AT_ONCE: usize = 16;
 
 /// Operations on basins, except their deletion.
 #[derive(Debug)]
-pub(crate) struct Basins {
+pub struct Basins {
     context: Arc<Context>,
     containers: Arc<Containers>,
     basin_catalog: BasinCatalog,
@@ -44,7 +45,7 @@ impl Basins {
     }
 
     /// Lists one page of basins, including those that are being deleted.
-    pub(crate) async fn list_basins(
+    pub async fn list_basins(
         &self,
         request: ListRequest<BasinNamePart>,
     ) -> Result<Page<BasinInfo>> {
@@ -121,7 +122,7 @@ impl Basins {
     }
 
     /// Creates a basin. A retry with the same idempotency token and configuration is a `Noop`.
-    pub(crate) async fn create_basin(
+    pub async fn create_basin(
         &self,
         name: &BasinName,
         config: BasinConfig,
@@ -154,7 +155,7 @@ impl Basins {
     }
 
     /// Creates a basin, or gives an existing one this configuration, as [`BasinConfig::replacing`] describes.
-    pub(crate) async fn ensure_basin(
+    pub async fn ensure_basin(
         &self,
         name: &BasinName,
         config: BasinConfig,
@@ -230,7 +231,8 @@ impl Basins {
         }
     }
 
-    pub(crate) async fn basin_config(&self, name: &BasinName) -> Result<BasinConfig> {
+    /// Returns the configuration of a basin.
+    pub async fn basin_config(&self, name: &BasinName) -> Result<BasinConfig> {
         match self.containers.open_container::<BasinRecord>(name).await {
             Ok(basin) => Ok(basin.config),
             Err(Error::BasinDeletionPending(name)) => Err(Error::BasinNotFound(name)),
@@ -239,7 +241,7 @@ impl Basins {
     }
 
     /// Changes the configuration of a basin and returns the new one.
-    pub(crate) async fn reconfigure_basin(
+    pub async fn reconfigure_basin(
         &self,
         name: &BasinName,
         patch: BasinConfigPatch,

@@ -37,7 +37,7 @@ const STREAMS_AT_ONCE: usize = 128;
 
 /// How far the deletion of a basin is after [`Service::continue_basin_deletion`](crate::service::Service::continue_basin_deletion).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DeletionProgress {
+pub(crate) enum DeletionProgress {
     /// The basin had ended before.
     AlreadyCompleted,
     /// This call has completed the deletion.
@@ -48,7 +48,7 @@ pub enum DeletionProgress {
 
 /// Begins and continues the deletions of basins.
 #[derive(Clone, Debug)]
-pub(crate) struct BasinDeletion {
+pub struct BasinDeletion {
     context: Arc<Context>,
     containers: Arc<Containers>,
     lifecycle: Arc<Lifecycle>,
@@ -68,7 +68,7 @@ impl BasinDeletion {
     }
 
     /// Accepts the deletion of a basin and continues it in the background.
-    pub(crate) async fn delete_basin(&self, name: &BasinName) -> Result<()> {
+    pub async fn delete_basin(&self, name: &BasinName) -> Result<()> {
         let incarnation = Purpose::Reclaim
             .scope(self.begin_basin_deletion(name))
             .await?;

@@ -52,7 +52,7 @@ impl ExpiredChunks {
             let version = stream.known_live().map_err(failed)?;
             found = Self {
                 end_seq: 0,
-                due: version.doc.due.clone(),
+                due: version.doc.due_marker.clone(),
             };
             match found.search(&*store, &version.doc, now_ms).await {
                 Err(PageError::Missing(_)) => {}
@@ -66,7 +66,7 @@ impl ExpiredChunks {
 
     /// Whether the records are removable in this version, too. Another retention has another due marker (I-14).
     pub(super) fn is_valid_for(&self, manifest: &Manifest) -> bool {
-        self.end_seq == 0 || self.due == manifest.due
+        self.end_seq == 0 || self.due == manifest.due_marker
     }
 
     /// Descends the index along one path, because an extension is urgent, and millions of chunks may be gone.

@@ -14,13 +14,12 @@ mod records;
 mod settings;
 mod streams;
 
-pub use crate::compat::service_s2::*;
 pub(crate) use basins::Basins;
 pub(crate) use creation_rate::CreationRate;
 pub(crate) use delete_basin::BasinDeletion;
-pub use delete_basin::DeletionProgress;
+pub(crate) use delete_basin::DeletionProgress;
 pub use read_session::{ReadEvent, ReadSession};
-pub(crate) use records::Records;
+pub(crate) use records::StreamRecords;
 pub(super) use records::record_cipher;
 pub use records::{AppendSession, PreparedBatch, StreamRef};
 pub(crate) use streams::Streams;

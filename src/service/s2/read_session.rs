@@ -133,7 +133,7 @@ impl ReadSession {
     }
 
     /// The next event, or `None` at the regular end. The future may be dropped at any time.
-    pub(crate) async fn next_event(&mut self) -> Option<Result<ReadEvent>> {
+    pub async fn next_event(&mut self) -> Option<Result<ReadEvent>> {
         while !self.is_done {
             match self.step().await {
                 Ok(Some(event)) => {
@@ -151,7 +151,7 @@ impl ReadSession {
     }
 
     /// The first batch, or an empty one if the session ends before. The future may be dropped at any time.
-    pub(crate) async fn read_first_batch(&mut self) -> Result<ReadBatch> {
+    pub async fn read_first_batch(&mut self) -> Result<ReadBatch> {
         // An empty batch has no position, so a client that starts at the tail could not ask for what it has missed.
         if self.relative_start.is_none() {
             self.wait_kind = WaitKind::LongPoll(self.idle_timeout.unwrap_or_default());
@@ -192,7 +192,7 @@ impl ReadSession {
 
     /// Whether the stream is encrypted. Then its records must not be given to readers that have not sent the key.
     #[must_use]
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.cipher.is_some()
     }
 

@@ -8,11 +8,9 @@
 //! a batch that was prepared for another incarnation or cipher, and the batch is then prepared again. So a race never
 //! stores plaintext in an encrypted stream.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::ready;
 use parking_lot::Mutex;
 
 use crate::engine::{self, FirstBatch, ManifestVersion, Reader, Session, Stream};
@@ -59,6 +57,25 @@ impl Use {
     }
 }
 
+/// The acknowledgement of an append, unless its stream is missing.
+type AppendOutcome = StreamCallOutcome<AppendAck, MissingStream>;
+
+/// The basin in which an append has found no stream.
+struct MissingStream {
+    basin: Arc<BasinRecord>,
+    /// Whether the record of the basin is from the cache, and may be outdated.
+    is_basin_cached: bool,
+}
+
+impl MissingStream {
+    fn in_loaded(basin: BasinRecord) -> Self {
+        Self {
+            basin: Arc::new(basin),
+            is_basin_cached: false,
+        }
+    }
+}
+
 /// A stream of a basin, and its configuration if the call creates it.
 #[derive(Clone, Debug)]
 pub struct StreamRef {
@@ -96,7 +113,7 @@ pub struct AppendSession {
 
 /// A batch as the stream stores it: encrypted if the stream is.
 #[derive(Debug)]
-pub struct PreparedBatch(Arc<AppendInput>, AssertUnwindSafe<Result<()>>);
+pub struct PreparedBatch(Arc<AppendInput>, Result<()>);
 
 impl AppendSession {
     /// Memory for the inputs of all sessions on the stream.
@@ -112,7 +129,7 @@ impl AppendSession {
 
     /// Checks a batch against the protection of the basin, and encrypts it if the stream is encrypted.
     pub async fn prepare(&self, input: AppendInput) -> PreparedBatch {
-        let checked = AssertUnwindSafe(self.guard.check(&input).await);
+        let checked = self.guard.check(&input).await;
         PreparedBatch(
             encrypt(self.cipher.as_ref(), &Arc::new(input)).await,
             checked,
@@ -121,12 +138,12 @@ impl AppendSession {
 
     /// Queues a batch at once. The future yields its outcome. The memory is released with the batch, even if the future is
     /// never polled.
-    pub(crate) fn submit(
+    pub fn submit(
         &self,
         PreparedBatch(input, checked): PreparedBatch,
         memory: Option<Held>,
     ) -> impl Future<Output = Result<AppendAck>> + Send + 'static {
-        let submitted = self.guard.admit(checked.0).map(|()| {
+        let submitted = self.guard.admit(checked).map(|()| {
             self.stream
                 .submit(input, Some(self.session.clone()), memory)
         });
@@ -146,8 +163,9 @@ impl AppendSession {
     }
 }
 
+/// Appends and reads the records of S2 streams.
 #[derive(Debug)]
-pub(crate) struct Records {
+pub struct StreamRecords {
     context: Arc<Context>,
     containers: Arc<Containers>,
     feeds: Feeds,
@@ -156,7 +174,7 @@ pub(crate) struct Records {
     creations_by_reads: Arc<CreationRate>,
 }
 
-impl Records {
+impl StreamRecords {
     pub(crate) fn new(streams: Streams, creations_by_reads: Arc<CreationRate>) -> Self {
         let context = streams.context.clone();
         let containers = streams.containers.clone();
@@ -175,52 +193,21 @@ impl Records {
     }
 
     /// Appends a batch whole or not at all.
-    pub(crate) async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
+    pub async fn append(&self, target: &StreamRef, input: AppendInput) -> Result<AppendAck> {
         // The deadline includes the loads before the commit, because S2's SDKs give up after 5 s. Creating the stream
         // has its own deadline.
-        let mut deadline = self.context.deadline();
+        let deadline = self.context.deadline();
         check_batch(self.context.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
-        // A batch for the first position is likely to create its stream.
-        if input.match_seq_num == Some(0) {
-            let missing = self.containers.find_missing(&target.basin, &target.name);
-            if let Some(basin) = Box::pin(missing).await? {
-                return Box::pin(self.append_to_missing(basin, target, &input)).await;
-            }
-        }
-        if let Some(basin) = self.containers.cached_record::<BasinRecord>(&target.basin)
-            && Use::Append.creates_stream(&basin.config)
-        {
-            count_cache("container", true);
-            let stream = self
-                .containers
-                .stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
-            match append(stream, target.key.clone(), input.clone(), deadline).await {
-                Err(engine::Error::NoStream) => {}
-                outcome => return outcome.map_err(|error| stream_error(&target.name, error))?,
-            }
-            // Beginning the creation while the basin is loaded (I-9) saves a round trip.
-            let created =
-                self.create_with_batch(&basin, target, &input, self.streams.is_current(&basin));
-            if let Some(ack) = Box::pin(created).await? {
-                return Ok(ack);
-            }
-            deadline = self.context.deadline();
-        }
-        let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
-        match self
-            .containers
-            .call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append)
-            .await?
-        {
-            StreamCallOutcome::Done(outcome) => outcome,
-            StreamCallOutcome::NoStream(basin) => {
-                Box::pin(self.append_to_missing(basin, target, &input)).await
+        match self.try_append(target, &input, deadline).await? {
+            StreamCallOutcome::Done(ack) => Ok(ack),
+            StreamCallOutcome::NoStream(missing) => {
+                Box::pin(self.create_and_append(missing, target, &input)).await
             }
         }
     }
 
-    /// Like [`Records::append`], but creates a missing stream only if it would get the `wanted` retention. Otherwise it
+    /// Like [`StreamRecords::append`], but creates a missing stream only if it would get the `wanted` retention. Otherwise it
     /// changes nothing, and returns `None`.
     pub(crate) async fn append_expecting(
         &self,
@@ -231,36 +218,94 @@ impl Records {
         let deadline = self.context.deadline();
         check_batch(self.context.store(), &target.basin, &input).await?;
         let input = Arc::new(input);
-        let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
-        let basin = match self
-            .containers
-            .call_stream::<BasinRecord, _, _>(&target.basin, &target.name, append)
-            .await?
-        {
-            StreamCallOutcome::Done(outcome) => return outcome.map(Some),
-            StreamCallOutcome::NoStream(basin) => basin,
+        let missing = match self.append_or_load_basin(target, &input, deadline).await? {
+            StreamCallOutcome::Done(ack) => return Ok(Some(ack)),
+            StreamCallOutcome::NoStream(missing) => missing,
         };
-        let config = self.streams.defaults(&basin).create(target.config).config;
+        let basin = &missing.basin;
+        let config = self.streams.defaults(basin).create(target.config).config;
         if Use::Append.creates_stream(&basin.config) && wanted != Some(config.retention_policy) {
             return Ok(None);
         }
-        let ack = Box::pin(self.append_to_missing(basin, target, &input)).await?;
+        let ack = Box::pin(self.create_and_append(missing, target, &input)).await?;
         Ok(Some(ack))
     }
 
-    /// Appends to a stream that was just found missing, if its basin creates streams for that.
-    async fn append_to_missing(
+    /// Appends a batch if its stream exists. Where the stream is likely to be created next, this does not wait for the
+    /// basin after it has found the stream missing, which saves a round trip.
+    async fn try_append(
         &self,
-        basin: BasinRecord,
+        target: &StreamRef,
+        input: &Arc<AppendInput>,
+        deadline: Deadline,
+    ) -> Result<AppendOutcome> {
+        // A batch for the first position is likely to create its stream.
+        if input.match_seq_num == Some(0) {
+            let missing = self.containers.find_missing(&target.basin, &target.name);
+            if let Some(basin) = Box::pin(missing).await? {
+                return Ok(StreamCallOutcome::NoStream(MissingStream::in_loaded(basin)));
+            }
+        }
+        let cached = self.containers.cached_record::<BasinRecord>(&target.basin);
+        let Some(basin) = cached.filter(|basin| Use::Append.creates_stream(&basin.config)) else {
+            return self.append_or_load_basin(target, input, deadline).await;
+        };
+        count_cache("container", true);
+        let stream = self
+            .containers
+            .stream_in::<BasinRecord>(basin.header.incarnation, &target.name);
+        match append(stream, target.key.clone(), input.clone(), deadline).await {
+            Ok(appended) => appended.map(StreamCallOutcome::Done),
+            Err(engine::Error::NoStream) => Ok(StreamCallOutcome::NoStream(MissingStream {
+                basin,
+                is_basin_cached: true,
+            })),
+            Err(error) => Err(stream_error(&target.name, error)),
+        }
+    }
+
+    /// Appends a batch if its stream exists, and otherwise loads the current record of the basin.
+    async fn append_or_load_basin(
+        &self,
+        target: &StreamRef,
+        input: &Arc<AppendInput>,
+        deadline: Deadline,
+    ) -> Result<AppendOutcome> {
+        let append = |stream| append(stream, target.key.clone(), input.clone(), deadline);
+        let called = self
+            .containers
+            .call_stream(&target.basin, &target.name, append);
+        Ok(match called.await? {
+            StreamCallOutcome::Done(appended) => StreamCallOutcome::Done(appended?),
+            StreamCallOutcome::NoStream(basin) => {
+                StreamCallOutcome::NoStream(MissingStream::in_loaded(basin))
+            }
+        })
+    }
+
+    /// Creates the stream of an append, if its basin is configured so, and appends the batch.
+    async fn create_and_append(
+        &self,
+        mut missing: MissingStream,
         target: &StreamRef,
         input: &Arc<AppendInput>,
     ) -> Result<AppendAck> {
-        if !Use::Append.creates_stream(&basin.config) {
-            return Err(Error::StreamNotFound(target.name.to_string()));
-        }
-        let created = self.create_with_batch(&basin, target, input, ready(Ok(true)));
-        if let Some(ack) = created.await? {
-            return Ok(ack);
+        // This runs at most twice: with the cached basin, and with the current one.
+        loop {
+            if !Use::Append.creates_stream(&missing.basin.config) {
+                return Err(Error::StreamNotFound(target.name.to_string()));
+            }
+            if let Some(ack) = self.create_with_batch(&missing, target, input).await? {
+                return Ok(ack);
+            }
+            if !missing.is_basin_cached {
+                break;
+            }
+            let deadline = self.context.deadline();
+            missing = match self.append_or_load_basin(target, input, deadline).await? {
+                StreamCallOutcome::Done(ack) => return Ok(ack),
+                StreamCallOutcome::NoStream(missing) => missing,
+            };
         }
         let append = |stream| {
             let deadline = self.context.deadline();
@@ -269,16 +314,16 @@ impl Records {
         Box::pin(self.call_or_create(target, Use::Append, append)).await?
     }
 
-    /// Tries once to create a stream that was just found missing, with a batch in its first commit. `None` if the batch is not
-    /// stored: `basin` is outdated, another writer came first, or the stream was created without the batch, because that
-    /// is large or is rejected.
+    /// Tries once to create a stream with a batch in its first commit. `None` if the batch is not stored: the basin is
+    /// outdated, another writer came first, or the stream was created without the batch, because that is large or is
+    /// rejected.
     async fn create_with_batch(
         &self,
-        basin: &BasinRecord,
+        missing: &MissingStream,
         target: &StreamRef,
         input: &Arc<AppendInput>,
-        is_basin_current: impl Future<Output = Result<bool>> + Send,
     ) -> Result<Option<AppendAck>> {
+        let basin = &*missing.basin;
         self.context.check_class(target.config.storage_class)?;
         // `basin` may be outdated, so the caller's next attempt reports the error.
         if check_key_has_cipher(target.key.as_ref(), basin.config.stream_cipher).is_err() {
@@ -301,13 +346,15 @@ impl Records {
         };
         let mut outcome = FirstBatch::Absent;
         let fill = |first: &mut Manifest| {
-            let settings = self.streams.defaults(basin).create(target.config);
-            settings.write_to(first);
+            self.streams.configure_new(basin, target.config, first);
             if let Some(batch) = batch {
                 outcome = stream.add_first_batch(first, batch);
             }
             outcome
         };
+        // The creation begins while a cached basin is loaded again (I-9).
+        let is_basin_current =
+            async { Ok(!missing.is_basin_cached || self.streams.is_current(basin).await?) };
         let created = self
             .feeds
             .try_create_if::<BasinRecord>(&basin.name, new, fill, is_basin_current)
@@ -318,7 +365,8 @@ impl Records {
         })
     }
 
-    pub(crate) async fn append_session(&self, target: &StreamRef) -> Result<AppendSession> {
+    /// Opens a session of appends.
+    pub async fn append_session(&self, target: &StreamRef) -> Result<AppendSession> {
         let open = |stream: Arc<Stream>| async move {
             let version = stream.refresh_live().await?;
             if version.doc.is_feed() {
@@ -338,14 +386,14 @@ impl Records {
     }
 
     /// Returns the position of the next record. Linearizable.
-    pub(crate) async fn check_tail(&self, target: &StreamRef) -> Result<StreamPosition> {
+    pub async fn check_tail(&self, target: &StreamRef) -> Result<StreamPosition> {
         let refresh = |stream: Arc<Stream>| async move { stream.refresh_live().await };
         let version = self.call_or_create(target, Use::Read, refresh).await?;
         Ok(self.feeds.caught_up(version).await?.doc.tail_position())
     }
 
     /// Opens a read session. Errors of the start position are reported at once.
-    pub(crate) async fn read_session(
+    pub async fn read_session(
         &self,
         target: &StreamRef,
         request: ReadRequest,
@@ -354,7 +402,7 @@ impl Records {
             .await
     }
 
-    /// Like [`Records::read_session`], but may miss what other processes have appended within `max_age`.
+    /// Like [`StreamRecords::read_session`], but may miss what other processes have appended within `max_age`.
     pub(crate) async fn read_session_within(
         &self,
         target: &StreamRef,
@@ -434,7 +482,7 @@ impl Records {
                         let why = format!(
                             "reads have created too many streams in basin `{basin}`: wait, or create the streams first"
                         );
-                        return Err(Error::RateLimited(why));
+                        return Err(Error::contended(why));
                     }
                     if used_for == Use::Append {
                         check_key_has_cipher(target.key.as_ref(), record.config.stream_cipher)?;

@@ -27,8 +27,9 @@ use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, RequestToken, StreamName, StreamNamePart};
 use crate::types::stream::{ListRequest, Page, Provision, StreamInfo};
 
+/// Creates, lists, configures and deletes S2 streams.
 #[derive(Clone, Debug)]
-pub(crate) struct Streams {
+pub struct Streams {
     pub(in crate::service) context: Arc<Context>,
     pub(in crate::service) containers: Arc<Containers>,
     pub(in crate::service) lifecycle: Arc<Lifecycle>,
@@ -47,7 +48,8 @@ impl Streams {
         }
     }
 
-    pub(crate) async fn list_streams(
+    /// Lists one page of streams.
+    pub async fn list_streams(
         &self,
         basin: &BasinName,
         request: ListRequest<StreamNamePart>,
@@ -69,7 +71,7 @@ impl Streams {
     }
 
     /// Creates a stream. A retry with the same idempotency token and configuration is a `Noop`.
-    pub(crate) async fn create_stream(
+    pub async fn create_stream(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -88,7 +90,7 @@ impl Streams {
     }
 
     /// Creates a stream, or gives an existing one this configuration over the basin's default. Also yields the resolved configuration.
-    pub(crate) async fn ensure_config(
+    pub async fn ensure_config(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -118,7 +120,7 @@ impl Streams {
     }
 
     /// Returns the resolved configuration of a stream.
-    pub(crate) async fn stream_config(
+    pub async fn stream_config(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -127,7 +129,7 @@ impl Streams {
     }
 
     /// Changes the configuration of a stream and returns the new one. A cleared field takes the basin's current default.
-    pub(crate) async fn reconfigure_stream(
+    pub async fn reconfigure_stream(
         &self,
         basin: &BasinName,
         name: &StreamName,
@@ -180,7 +182,7 @@ impl Streams {
     }
 
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
-    pub(crate) async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
+    pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         Purpose::Reclaim
             .scope(self.end_named_stream(basin, name))
             .await
@@ -306,7 +308,7 @@ impl Streams {
                 } else {
                     None
                 };
-                replaced.clone_from(&manifest.due);
+                replaced.clone_from(&manifest.due_marker);
                 // Explicitly choosing the default retention is committed, but reported as no change.
                 provision = if config == manifest.config {
                     Provision::Noop
@@ -326,7 +328,7 @@ impl Streams {
             allowed?;
             match updated {
                 Updated::Changed(manifest) => {
-                    if manifest.due != replaced {
+                    if manifest.due_marker != replaced {
                         self.context.remove_unused(&replaced).await;
                     }
                     return Ok((*manifest, provision));

@@ -14,7 +14,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reading::delay::Delay;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::timers::{self, TimerChange};
@@ -169,7 +169,7 @@ impl Change {
 
     pub(super) async fn apply(
         &self,
-        source: &Source,
+        source: &TopicSource,
         mut doc: Subscription,
     ) -> Result<Subscription> {
         let timer_change = TimerChange {
@@ -289,7 +289,7 @@ impl Change {
 
     /// Before a new query or a pause, advances the stored position to the one that the status shows. The stored one can
     /// lag, because senders do not commit every scan.
-    async fn fix_position(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
+    async fn fix_position(&self, source: &TopicSource, doc: &mut Subscription) -> Result<()> {
         if self.new_query(doc).is_some() {
             return catch_up(source, doc).await;
         }
@@ -315,7 +315,7 @@ impl Change {
     /// `position`, which would be dropped unseen.
     async fn check_passes_no_other(
         &self,
-        source: &Source,
+        source: &TopicSource,
         doc: &Subscription,
         position: u64,
     ) -> Result<()> {
@@ -335,7 +335,7 @@ impl Change {
     }
 
     /// Applies the parts of the change that concern single events: `skip`, `park`, `discard` and `resend`.
-    async fn apply_to_events(&self, source: &Source, doc: &mut Subscription) -> Result<()> {
+    async fn apply_to_events(&self, source: &TopicSource, doc: &mut Subscription) -> Result<()> {
         if let Some(position) = self.skip.or(self.park) {
             Box::pin(self.check_passes_no_other(source, doc, position)).await?;
             let work = scan(source, doc).await?;
@@ -377,7 +377,7 @@ impl Change {
 
 /// Advances the position past the events that the current query excludes, because senders do not store every scan. With
 /// a delay, those that are not due yet stay available to a new query.
-async fn catch_up(source: &Source, doc: &mut Subscription) -> Result<()> {
+async fn catch_up(source: &TopicSource, doc: &mut Subscription) -> Result<()> {
     scan(source, doc).await?;
     let progress = &mut doc.progress;
     if let Some(from) = progress.scanned_from {
@@ -388,7 +388,7 @@ async fn catch_up(source: &Source, doc: &mut Subscription) -> Result<()> {
 }
 
 /// Moves the subscription to a position that a client has given. Everything before it counts as acknowledged.
-async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Result<()> {
+async fn move_to(source: &TopicSource, doc: &mut Subscription, position: u64) -> Result<()> {
     let position = resolve_position(source, position).await?;
     if doc.settings.has_timers && !doc.progress.is_paused {
         // Bring the timer clock up to the one that the status shows. An error is ignored, because the client may be
@@ -414,7 +414,7 @@ async fn move_to(source: &Source, doc: &mut Subscription, position: u64) -> Resu
 }
 
 /// Checks the position of a client. 0 stands for the oldest event that is kept.
-pub(super) async fn resolve_position(source: &Source, position: u64) -> Result<u64> {
+pub(super) async fn resolve_position(source: &TopicSource, position: u64) -> Result<u64> {
     let tail = source.tail()?;
     if position == 0 && tail > 0 {
         let all = Settings::default();

@@ -23,11 +23,12 @@ use crate::storage;
 use crate::storage::cas::commit::{Commit, Outcome};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::cas::document::Versioned;
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::subscription::{
     Entry, Subscription, SubscriptionKey, Topic, changed_key, revised_key,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::ANY_FEED;
 use crate::storage::subscriptions::entries;
 use crate::store::{ETag, list_all};

@@ -11,7 +11,7 @@
 use crate::engine::Updated;
 use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::payload::Origin;
 use crate::storage::damage::stream_notes::note_history;
 use crate::storage::format::feed::position::after_loss;
@@ -21,7 +21,7 @@ use crate::types::event::History;
 
 /// Checks that the positions of subscriptions are valid in one feed or stream.
 #[derive(Clone, Copy)]
-pub(super) struct Positions<'a>(pub(super) &'a Source);
+pub(super) struct Positions<'a>(pub(super) &'a TopicSource);
 
 impl Positions<'_> {
     /// The history of the feed or stream, as far as this process knows.

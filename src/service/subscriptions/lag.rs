@@ -6,7 +6,7 @@
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::reading::losses;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::{timers, work::Work};
@@ -27,7 +27,7 @@ pub(super) struct Lag {
 
 impl Lag {
     /// Measures a paused subscription for the alerts. A pause is no lag, but events and timers can be lost during it.
-    pub(super) async fn of_paused(source: &Source, doc: &Subscription) -> Result<Self> {
+    pub(super) async fn of_paused(source: &TopicSource, doc: &Subscription) -> Result<Self> {
         let in_gap = losses::lost_events(source, doc).await?;
         let below_position = timers::lost_timers(source, doc).await?;
         Ok(Self {
@@ -38,7 +38,7 @@ impl Lag {
 
     /// Measures a subscription after a scan that has found `work`.
     pub(super) async fn measure(
-        source: &Source,
+        source: &TopicSource,
         scanned: &Subscription,
         mut work: Work,
     ) -> Result<Self> {
@@ -74,7 +74,7 @@ impl Lag {
 ///
 /// `since_ms` is only the time of collection, or a timestamp that a client chose. So this prefers the arrival time,
 /// which it reads from the stream.
-async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option<u64>) -> u64 {
+async fn lag_ms(source: &TopicSource, doc: &Subscription, since_ms: Option<u64>) -> u64 {
     let Some(since_ms) = since_ms else { return 0 };
     let since_ms = match Box::pin(arrival_ms(source, doc)).await {
         arrived_ms if doc.settings.has_timers => timers::late_since_ms(doc, since_ms, arrived_ms),
@@ -88,7 +88,7 @@ async fn lag_ms(source: &Source, doc: &Subscription, since_ms: Option<u64>) -> u
 }
 
 /// Arrival time of the oldest change that waits, if it can still be read.
-async fn arrival_ms(source: &Source, doc: &Subscription) -> Option<u64> {
+async fn arrival_ms(source: &TopicSource, doc: &Subscription) -> Option<u64> {
     let (name, from) = if doc.settings.has_timers {
         // The timer of a feed can outlive its stream, so the arrival of its copy counts.
         (

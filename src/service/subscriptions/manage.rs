@@ -22,14 +22,15 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::overlooked_answers;
 use crate::service::subscriptions::reading::delay::Delay;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::status::Status;
 use crate::service::subscriptions::timers;
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::subscription::{
     ENTRIES, Entry, Progress, Settings, Subscription, SubscriptionKey, Topic,
 };
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::is_parked;
 use crate::storage::subscriptions::{entries, load_listed};
 use crate::store::list_all;
@@ -191,7 +192,7 @@ impl Management<'_> {
         self,
         container: &ContainerName,
         settings: &Settings,
-    ) -> Result<Source> {
+    ) -> Result<TopicSource> {
         let source = self.named_source(container, settings).await?;
         match &settings.stream {
             Some(name) if source.feed.is_some() => Err(Error::invalid(format!(
@@ -203,7 +204,11 @@ impl Management<'_> {
 
     /// Opens the stream that these settings name, or the feed if they name it or no stream. Fails if it is missing, or
     /// cannot be followed with these settings.
-    async fn named_source(self, container: &ContainerName, settings: &Settings) -> Result<Source> {
+    async fn named_source(
+        self,
+        container: &ContainerName,
+        settings: &Settings,
+    ) -> Result<TopicSource> {
         let (ContainerName::Basin(basin), Some(name)) = (container, &settings.stream) else {
             return self.required_feed(container).await;
         };
@@ -240,12 +245,12 @@ impl Management<'_> {
         Err(Error::invalid(format!("stream `{name}` {why}")))
     }
 
-    async fn active_feed(self, container: &ContainerName) -> Result<Option<Source>> {
+    async fn active_feed(self, container: &ContainerName) -> Result<Option<TopicSource>> {
         let topic = Topic::feed(container.clone());
         self.subscriptions.source(&topic).await
     }
 
-    async fn required_feed(self, container: &ContainerName) -> Result<Source> {
+    async fn required_feed(self, container: &ContainerName) -> Result<TopicSource> {
         if let Some(source) = self.active_feed(container).await? {
             return Ok(source);
         }
@@ -357,7 +362,11 @@ impl Management<'_> {
         Ok(Page::of_first(items, limit))
     }
 
-    async fn listed_status(self, entry: &Entry, feed: Option<Source>) -> Result<Option<Status>> {
+    async fn listed_status(
+        self,
+        entry: &Entry,
+        feed: Option<TopicSource>,
+    ) -> Result<Option<Status>> {
         let feed_id = feed.as_ref().map(|feed| feed.id);
         let Some(doc) = load_listed(self.context.store(), entry, feed_id).await? else {
             return Ok(None);

@@ -25,7 +25,7 @@
 //! | `place` | keeps the copy of a store from delivering |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
-//! | `overlooked_answers` | removes the answers of receivers that the erasures of earlier releases have left |
+//! | `overlooked_answers` | removes the answers of receivers that erasures have left in data up to 0.1.7 |
 //! | `sweep`, `swept_container` | finds work that is left, and subscriptions without a feed |
 //! | `worst` | names the subscriptions with the highest lag, and the most parked or lost events |
 //! | `receivers/` | the kinds of receivers, what they are sent, and what their responses mean |
@@ -71,10 +71,8 @@ pub(crate) use receivers::payload::{listed_streams, woken_streams};
 pub(crate) use receivers::signing::{Keys, PublishedKey, Ticket};
 pub use receivers::webhooks::{Answer, Call, CallError, Webhooks};
 pub use sending::scheduler::Remaining;
-pub(crate) use sending::scheduler::{deliver, deliver_topic};
-pub(crate) use sending::server::{
-    hand_over_deliveries, run_deliveries, run_handler, take_over_deliveries,
-};
+pub(crate) use sending::scheduler::deliver_topic;
+pub(crate) use sending::server::{hand_over_deliveries, run_handler};
 pub(crate) use status::Status;
 pub(crate) use workers::{Lease, Report};
 
@@ -90,7 +88,7 @@ use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
 use crate::service::subscriptions::place::{PlaceState, StorePlace};
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::secrets::Secrets;
 use crate::service::subscriptions::receivers::signing::{FormerKeys, SigningSeed};
 use crate::service::subscriptions::sending::announcements::Announcements;
@@ -202,7 +200,7 @@ impl ProcessState {
 
 /// The subscriptions of a store. Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct Subscriptions {
+pub struct Subscriptions {
     context: Arc<Context>,
     containers: Arc<Containers>,
     feeds: Feeds,
@@ -262,7 +260,7 @@ impl Subscriptions {
     }
 
     /// Sets how webhooks are sent. Only the first call counts, and `api::router` makes one, for public addresses.
-    pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         let _ = self.shared.webhooks.set(webhooks);
     }
 
@@ -402,19 +400,19 @@ impl Subscriptions {
     }
 
     /// Opens the feed or stream of a topic, bypassing caches. `None` if it or its container does not exist.
-    async fn source(&self, topic: &Topic) -> Result<Option<Source>> {
-        Box::pin(Source::open(self, topic)).await
+    async fn source(&self, topic: &Topic) -> Result<Option<TopicSource>> {
+        Box::pin(TopicSource::open(self, topic)).await
     }
 
     /// Opens the feed or stream that a subscription follows. `None` if that incarnation is gone, which ends the
     /// subscription.
-    async fn source_of(&self, doc: &Subscription) -> Result<Option<Source>> {
+    async fn source_of(&self, doc: &Subscription) -> Result<Option<TopicSource>> {
         let source = self.source(&doc.topic()).await?;
         Ok(source.filter(|source| source.id == doc.feed))
     }
 
     /// The feed or stream of a subscription, after an attempt to collect all changes that were acknowledged until now.
-    async fn collected_source(&self, doc: &Subscription) -> Result<Source> {
+    async fn collected_source(&self, doc: &Subscription) -> Result<TopicSource> {
         self.source_of(doc)
             .await?
             .ok_or_else(|| Error::NotFound(doc.name.clone()))?

@@ -23,7 +23,7 @@ use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::payload::{Event, Label};
 use crate::storage::format::subscription::parked_answer::{
     REASON, has_overlooked_answers, reason_with_answer, without_answer,
@@ -61,7 +61,7 @@ impl Parking<'_> {
     /// Stores a copy of the next event of a subscription, which must have this position.
     pub(super) async fn copy(
         self,
-        source: &Source,
+        source: &TopicSource,
         doc: &Subscription,
         position: u64,
     ) -> Result<ParkedCopy> {
@@ -237,7 +237,7 @@ pub(super) fn report_parked(doc: &Subscription, position: u64, failed: Option<La
 
 /// The reason to store with a parked event. It includes the receiver's response only if that cannot quote anything that
 /// was erased since.
-async fn reason(source: &Source, doc: &Subscription, event: &Event) -> Result<String> {
+async fn reason(source: &TopicSource, doc: &Subscription, event: &Event) -> Result<String> {
     let progress = &doc.progress;
     let failed = progress.batches.failed.as_ref();
     let failed = failed.filter(|failed| failed.events == 1 && failed.first == event.position());

@@ -17,7 +17,7 @@ use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reading::delay::Delay;
 use crate::service::subscriptions::reading::losses;
 use crate::service::subscriptions::reading::reader::{SelectedEvents, SourceReader};
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::timers::Steps;
 use crate::service::subscriptions::wake_streams;
 use crate::service::subscriptions::work::Work;
@@ -32,7 +32,7 @@ const PAGES_MAX: usize = 32;
 const LOOKUPS_AT_ONCE: usize = 32;
 
 /// Advances a subscription towards the tail, as far as that needs no delivery.
-pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work> {
+pub(super) async fn scan(source: &TopicSource, doc: &mut Subscription) -> Result<Work> {
     Positions(source).check(doc).await?;
     if doc.progress.timers.is_some() {
         return Box::pin(Steps::new(source, doc)?.scan()).await;
@@ -47,7 +47,7 @@ pub(super) async fn scan(source: &Source, doc: &mut Subscription) -> Result<Work
     Ok(work)
 }
 
-async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
+async fn scan_pages(source: &TopicSource, doc: &mut Subscription) -> Result<Work> {
     let tail = source.tail()?;
     // A stream is searched with the query, and a limit of one byte returns only the first match. A feed is filtered
     // after the read, so it needs full pages.
@@ -104,7 +104,7 @@ async fn scan_pages(source: &Source, doc: &mut Subscription) -> Result<Work> {
 ///
 /// That map has a size limit. If it is full, the position stops at the first event of a further stream, until a worker
 /// has acknowledged others.
-async fn track(source: &Source, doc: &mut Subscription, page: &SelectedEvents) -> Result<()> {
+async fn track(source: &TopicSource, doc: &mut Subscription, page: &SelectedEvents) -> Result<()> {
     let Subscription {
         settings, progress, ..
     } = doc;
@@ -144,7 +144,7 @@ async fn track(source: &Source, doc: &mut Subscription, page: &SelectedEvents) -
 /// Leaves out the streams that get wake events. Subscriptions whose patterns matched those could wake each other
 /// forever.
 async fn without_wake_streams(
-    source: &Source,
+    source: &TopicSource,
     streams: BTreeMap<Incarnation, StreamName>,
 ) -> Result<BTreeSet<Incarnation>> {
     let store = source.subscriptions.context.store();
@@ -161,7 +161,11 @@ async fn without_wake_streams(
 }
 
 /// Says whether `record`, the next one to send, is due or must wait for the subscription's delay.
-async fn work_for(source: &Source, settings: &Settings, record: &SequencedRecord) -> Result<Work> {
+async fn work_for(
+    source: &TopicSource,
+    settings: &Settings,
+    record: &SequencedRecord,
+) -> Result<Work> {
     let delay = Delay::new(source, settings);
     if record.seq_num < delay.due_end().await? {
         return Ok(Work::Due {

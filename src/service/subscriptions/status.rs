@@ -8,7 +8,7 @@ use crate::service::error::durable;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::lag::Lag;
 use crate::service::subscriptions::reading::delay::Delay;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::{timers, work::Work};
 use crate::storage::format::subscription::{EXPIRED_LEASE, Entry, Failure, Subscription};
@@ -49,7 +49,7 @@ impl Status {
 
     /// The status after a creation or change. It falls back to the bare document, because an error would tell the
     /// client that the commit had failed.
-    pub(super) async fn committed(source: &Source, doc: Subscription, tail: u64) -> Self {
+    pub(super) async fn committed(source: &TopicSource, doc: Subscription, tail: u64) -> Self {
         Self::new(source, doc.clone()).await.unwrap_or(Self {
             doc,
             tail,
@@ -59,7 +59,7 @@ impl Status {
         })
     }
 
-    pub(super) async fn new(source: &Source, mut doc: Subscription) -> Result<Self> {
+    pub(super) async fn new(source: &TopicSource, mut doc: Subscription) -> Result<Self> {
         doc.progress
             .batches
             .forget_answer_before(source.collection_epoch());
@@ -135,7 +135,7 @@ impl Status {
     }
 }
 
-async fn scan_with_lag(source: &Source, doc: &mut Subscription) -> Result<(Work, Lag)> {
+async fn scan_with_lag(source: &TopicSource, doc: &mut Subscription) -> Result<(Work, Lag)> {
     let work = scan(source, doc).await?;
     Ok((work, Box::pin(Lag::measure(source, doc, work)).await?))
 }

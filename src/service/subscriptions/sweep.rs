@@ -21,7 +21,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::lag::Lag;
 use crate::service::subscriptions::overlooked_answers;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::scan::scan;
 use crate::service::subscriptions::sending::idle_scans;
 use crate::service::subscriptions::swept_container::SweptContainer;
@@ -69,7 +69,7 @@ impl SweepSummary {
 
     /// Like [`Self::failure`], but without a failure if the error only means that a client has just deleted the source.
     /// The next sweep ends its subscriptions.
-    async fn failure_in(source: Option<&Source>, error: &Error, what: &str) -> Self {
+    async fn failure_in(source: Option<&TopicSource>, error: &Error, what: &str) -> Self {
         match source {
             Some(source) if Box::pin(source.is_deletion(error)).await => Self::default(),
             _ => Self::failure(error, what),
@@ -275,7 +275,7 @@ async fn visit_topic(
 
 async fn visit(
     subscriptions: &Subscriptions,
-    source: Option<&Source>,
+    source: Option<&TopicSource>,
     entry: &Entry,
     written_ms: u64,
 ) -> Result<SweepSummary> {

@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::types::{id::Incarnation, name::ContainerName};
 
 /// What the visits of one sweep to the topics of a container share.
@@ -34,8 +34,8 @@ impl<'a> SweptContainer<'a> {
         }
     }
 
-    /// Like [`Source::check_basin`], but one successful check counts for all streams of that incarnation of the basin.
-    pub(super) async fn check_basin(&self, source: &Source) -> Result<()> {
+    /// Like [`TopicSource::check_basin`], but one successful check counts for all streams of that incarnation of the basin.
+    pub(super) async fn check_basin(&self, source: &TopicSource) -> Result<()> {
         if source.feed.is_some() {
             return Ok(());
         }

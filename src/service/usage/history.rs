@@ -45,7 +45,7 @@ pub struct History {
 impl History {
     /// An empty history of the intervals that this period touches.
     #[must_use]
-    pub fn new(scope: Scope, period: &Range<u64>, interval: Interval) -> Self {
+    pub(crate) fn new(scope: Scope, period: &Range<u64>, interval: Interval) -> Self {
         let last_secs = period.end.saturating_sub(1).max(period.start);
         Self {
             scope,
@@ -62,18 +62,18 @@ impl History {
 
     /// The period in whole intervals.
     #[must_use]
-    pub fn period(&self) -> &Range<u64> {
+    pub(crate) fn period(&self) -> &Range<u64> {
         &self.period
     }
 
     /// The length of the intervals by which the amounts are summed up.
     #[must_use]
-    pub fn interval(&self) -> Interval {
+    pub(crate) fn interval(&self) -> Interval {
         self.interval
     }
 
     /// Adds usage that was written at this time. Usage must be added in the order of time.
-    pub fn add(&mut self, written_secs: u64, usage: Usage) {
+    pub(crate) fn add(&mut self, written_secs: u64, usage: Usage) {
         let is_within = written_secs < self.period.end;
         for (incarnation, container) in usage.0 {
             if !self.selects(incarnation, container.name.as_ref()) {

@@ -44,7 +44,7 @@ use crate::types::usage::Counter;
 
 /// Counts, writes and reads the usage of a store.
 #[derive(Debug)]
-pub(crate) struct Usage {
+pub struct Usage {
     context: Arc<Context>,
     containers: Arc<Containers>,
     writer: Arc<UsageWriter>,
@@ -71,16 +71,18 @@ impl Usage {
         }
     }
 
-    pub(crate) fn writer(&self) -> &Arc<UsageWriter> {
+    /// Writes the usage of this process to the store.
+    pub fn writer(&self) -> &Arc<UsageWriter> {
         &self.writer
     }
 
     /// Sums up the usage of all hours that are over.
-    pub(crate) async fn sum_up(&self) -> engine::Result<()> {
+    pub async fn sum_up(&self) -> engine::Result<()> {
         sum_up::sum_up_usage(&self.context).await
     }
 
-    pub(crate) fn query(&self) -> UsageQuery<'_> {
+    /// Reads the usage of all processes.
+    pub fn query(&self) -> UsageQuery<'_> {
         UsageQuery {
             context: &self.context,
             containers: &self.containers,

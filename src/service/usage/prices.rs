@@ -16,20 +16,20 @@ const MILLION: f64 = 1_000_000.0;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Prices {
     /// A million PUT, COPY or LIST requests.
-    pub million_writes: f64,
+    pub(crate) million_writes: f64,
     /// A million GET requests.
-    pub million_reads: f64,
+    pub(crate) million_reads: f64,
     /// A GB written.
-    pub gb_written: f64,
+    pub(crate) gb_written: f64,
     /// A GB read.
-    pub gb_read: f64,
+    pub(crate) gb_read: f64,
     /// A GB stored for a month.
-    pub gb_month: f64,
+    pub(crate) gb_month: f64,
 }
 
 impl Prices {
     /// S3 Standard in the region us-east-1.
-    pub const S3_STANDARD: Self = Self {
+    pub(crate) const S3_STANDARD: Self = Self {
         million_writes: 5.0,
         million_reads: 0.4,
         gb_written: 0.0,
@@ -37,7 +37,7 @@ impl Prices {
         gb_month: 0.023,
     };
     /// S3 Express One Zone in the region us-east-1.
-    pub const S3_EXPRESS: Self = Self {
+    pub(crate) const S3_EXPRESS: Self = Self {
         million_writes: 1.13,
         million_reads: 0.03,
         gb_written: 0.0032,
@@ -62,7 +62,7 @@ impl Prices {
 
     /// Costs by name and start of the interval. `total` contains all others.
     #[must_use]
-    pub fn costs(
+    pub(crate) fn costs(
         &self,
         history: &History,
         now_secs: u64,

@@ -26,7 +26,7 @@ use crate::types::usage::Interval;
 
 /// Reads usage and the sizes of streams for metrics.
 #[derive(Clone, Copy)]
-pub(crate) struct UsageQuery<'a> {
+pub struct UsageQuery<'a> {
     pub(super) context: &'a Context,
     pub(super) containers: &'a Containers,
     pub(super) writer: &'a UsageWriter,
@@ -34,7 +34,7 @@ pub(crate) struct UsageQuery<'a> {
 
 impl UsageQuery<'_> {
     /// The usage of a period, in seconds since the Unix epoch.
-    pub(crate) async fn usage(
+    pub async fn usage(
         self,
         scope: Scope,
         period: Range<u64>,

@@ -94,8 +94,8 @@ async fn create_usage_stream(
         retention_policy: retention(which),
         ..StreamConfig::default()
     };
-    let visit_at_ms = key::due_not_before(next_visit_ms(&manifest, created_at_ms));
-    manifest.due = stream
+    let visit_at_ms = key::visit_not_before(next_visit_ms(&manifest, created_at_ms));
+    manifest.due_marker = stream
         .schedule_visit(entry.incarnation, visit_at_ms)
         .await?;
     if stream
@@ -103,7 +103,7 @@ async fn create_usage_stream(
         .await?
         == Attempt::Conflict
     {
-        context.remove_unused(&manifest.due).await;
+        context.remove_unused(&manifest.due_marker).await;
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ const PAUSE_MS_MAX: u64 = 10 * 60 * 1_000;
 
 /// Writes the usage of this process when that is due.
 #[derive(Debug)]
-pub(crate) struct UsageWriter {
+pub struct UsageWriter {
     context: Arc<Context>,
     containers: Arc<Containers>,
     interval_ms: u64,
@@ -130,7 +130,7 @@ impl UsageWriter {
     }
 
     /// Writes the usage of this process, if there is any. If that fails, it is written later.
-    pub(crate) async fn write_usage(&self) {
+    pub async fn write_usage(&self) {
         let mut writes = self.wait_for_lock(self.writes.write()).await;
         let meter = self.context.engine.meter();
         let began_ms = self.context.now_ms();

@@ -16,12 +16,13 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::runtime::backoff::Backoff;
 use crate::runtime::priority::Priority;
 use crate::storage::Error;
-use crate::storage::cas::backoff::Backoff;
 use crate::storage::cas::document::Versioned;
-use crate::storage::cas::header::{Document, DocumentHeader};
+use crate::storage::cas::header::{CasHeader, Document};
 use crate::storage::cas::sends::{Decision, Response, Sends};
+use crate::storage::frame::WRITER_MAX;
 use crate::store::{ETag, Object, Store};
 use crate::types::time::{Deadline, monotonic};
 
@@ -94,9 +95,9 @@ impl<D: Document> Commit<'_, D> {
 }
 
 /// Checks that this version of Leat may replace a document.
-pub fn check_writer<D: Document>(base: &D, id: &D::Id) -> Result<(), Error> {
+pub(crate) fn check_writer<D: Document>(base: &D, id: &D::Id) -> Result<(), Error> {
     let min_writer = base.header().min_writer;
-    if min_writer > base.writer() {
+    if min_writer > WRITER_MAX {
         Err(Error::NewerFormat {
             key: D::key(id),
             min_writer,
@@ -215,7 +216,7 @@ impl<D: Document> Put<'_, D> {
         // The version that the PUT would replace is gone for good, so it cannot succeed any more. But did it?
         let base = self.commit.base.map(|base| base.doc.header());
         let base_version = base.map_or(0, |base| base.version);
-        let has_ended = |base: &DocumentHeader| {
+        let has_ended = |base: &CasHeader<D::Features>| {
             base.is_live() && (current.incarnation != base.incarnation || !current.is_live())
         };
         if has_conflict {
@@ -241,7 +242,7 @@ impl PutLatency {
     /// Typical duration in S3 Standard.
     pub const STANDARD: Duration = Duration::from_millis(50);
     /// Typical duration in S3 Express One Zone.
-    pub const EXPRESS: Duration = Duration::from_millis(8);
+    pub(crate) const EXPRESS: Duration = Duration::from_millis(8);
 
     /// Creates an estimate that is `usual` until PUTs have been observed.
     #[must_use]
@@ -253,12 +254,12 @@ impl PutLatency {
 
     /// Estimated median.
     #[must_use]
-    pub fn estimate(&self) -> Duration {
+    pub(crate) fn estimate(&self) -> Duration {
         Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 
     /// Records the duration of a PUT that was sent at `sent`: the estimate moves towards it by a tenth of itself.
-    pub fn observe(&self, sent: Instant) {
+    pub(crate) fn observe(&self, sent: Instant) {
         let took = u64::try_from(monotonic().saturating_duration_since(sent).as_micros())
             .unwrap_or(u64::MAX);
         let estimate = self.micros.load(Ordering::Relaxed);
@@ -273,7 +274,7 @@ impl PutLatency {
 
     /// Time after which an unanswered PUT is sent again: three medians, at least 250 ms.
     #[must_use]
-    pub fn hedge_after(&self) -> Duration {
+    pub(crate) fn hedge_after(&self) -> Duration {
         (self.estimate() * 3).clamp(Duration::from_millis(250), Duration::from_secs(3))
     }
 }

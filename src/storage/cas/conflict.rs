@@ -6,7 +6,7 @@
 //! removes nor reuses what the first attempt has named. See `docs/design/commits.md`.
 
 use crate::storage::Error;
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{CasHeader, Document, Features, State};
 
 /// What the current version of a document shows about a commit that has ended in a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,12 +60,12 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     /// Records an attempt to replace this version.
-    pub(crate) fn note_base(&mut self, base: &DocumentHeader) {
+    pub(crate) fn note_base(&mut self, base: &CasHeader<impl Features>) {
         self.first_base_version.get_or_insert(base.version);
     }
 
     /// Whether the ring of the `current` version cannot rule out that one of the attempts has succeeded.
-    pub(crate) fn may_have_committed(&self, current: &DocumentHeader) -> bool {
+    pub(crate) fn may_have_committed(&self, current: &CasHeader<impl Features>) -> bool {
         self.first_base_version
             .is_some_and(|version| !current.covers_since(version))
     }

@@ -14,12 +14,12 @@ pub struct Versioned<D> {
     /// The document.
     pub doc: D,
     /// ETag of this version, exactly as the store sent it.
-    pub etag: ETag,
+    pub(crate) etag: ETag,
 }
 
 /// Result of a conditional load.
 #[derive(Debug)]
-pub enum Reloaded<D> {
+pub(crate) enum Reloaded<D> {
     /// The store still holds the known version.
     Unchanged,
     /// The current version, or `None` if the key was never written.
@@ -43,7 +43,7 @@ pub async fn load<D: Document>(
 }
 
 /// Loads a document unless it still is the `known` version: one request.
-pub async fn reload<D: Document>(
+pub(crate) async fn reload<D: Document>(
     store: &dyn Store,
     id: &D::Id,
     known: Option<&ETag>,

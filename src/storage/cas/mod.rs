@@ -5,10 +5,8 @@
 //! others load the new version and retry. Everything here is generic over the kind of document. See
 //! `docs/design/commits.md`.
 
-pub mod backoff;
 pub mod commit;
 pub(crate) mod conflict;
 pub mod document;
-mod features;
 pub mod header;
 mod sends;

@@ -27,7 +27,7 @@ const LIST_KEYS: usize = 1_000;
     "manifest `{manifest}` was lost, and the records below `{}` cannot be read without it: run `leat repair`",
     prefixes.join("` and `")
 )]
-pub(crate) struct LostStream {
+pub struct LostStream {
     /// Key of the manifest. A later incarnation may use it.
     manifest: String,
     /// Prefixes of its chunks and index pages.

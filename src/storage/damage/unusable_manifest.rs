@@ -102,14 +102,14 @@ impl<'a> UnusableManifest<'a> {
         }
         let incarnation = next.header.incarnation;
         if next.maintenance.copy.is_some() {
-            next.due = key::due_urgent(now_ms, &next.hash, incarnation);
+            next.due_marker = key::due_urgent(now_ms, &next.hash, incarnation);
             let marker = DueMarker::stream(self.identity, incarnation, false).encode();
             self.store
-                .put(&next.due, marker)
+                .put(&next.due_marker, marker)
                 .await
                 .map_err(Error::Store)?;
         } else {
-            next.due = self.schedule_visit(incarnation, now_ms).await?;
+            next.due_marker = self.schedule_visit(incarnation, now_ms).await?;
         }
         next.header = next.header.restored();
         // Taking the epoch from the clock puts it above that of every lost version, which invalidates uncommitted

@@ -6,16 +6,14 @@
 //! ```text
 //! token := frame( protobuf TokenProto )
 //! ```
-//! A token with `only_events` has its operations in that field. Earlier releases ignore it, and find a token that permits nothing.
+//! A token with `only_events` has its operations in that field, and none outside it.
 
 use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::storage::frame::{self, Damaged, Kind};
-use crate::types::access::{
-    AccessToken, Groups, IssuedToken, Names, Operations, Scope, StoredToken,
-};
+use crate::types::access::{AccessToken, Groups, Names, Operations, Scope, StoredToken};
 use crate::types::{name::TokenId, secret::PublicKey};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -96,21 +94,10 @@ fn from_proto(names: Option<NamesProto>) -> Names {
     }
 }
 
-impl IssuedToken {
+impl StoredToken {
     /// Stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        StoredToken::from(self.clone()).encode()
-    }
-
-    /// Reads the stored form.
-    pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
-        StoredToken::decode(bytes).map(Self::from)
-    }
-}
-
-impl StoredToken {
-    pub(crate) fn encode(&self) -> Bytes {
         let AccessToken {
             id,
             expires_at_ns,
@@ -143,7 +130,8 @@ impl StoredToken {
         frame::seal(Kind::Token, &proto.encode_to_vec())
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
+    /// Reads the stored form.
+    pub fn decode(bytes: &Bytes) -> Result<Self, Damaged> {
         let damaged = |why: &str| Damaged::new("access token", why);
         let payload = frame::open(Kind::Token, "access token", bytes)?.payload;
         let proto = TokenProto::decode(payload).map_err(|error| damaged(&error.to_string()))?;
@@ -205,11 +193,8 @@ mod tests {
             auto_prefix_streams: true,
             scope,
         };
-        let stored = IssuedToken {
-            token,
-            public_key: PublicKey([7; 32]),
-        };
-        assert_eq!(IssuedToken::decode(&stored.encode()), Ok(stored));
+        let stored = StoredToken::new(token, PublicKey([7; 32]));
+        assert_eq!(StoredToken::decode(&stored.encode()), Ok(stored));
     }
 
     #[test]
@@ -234,7 +219,7 @@ mod tests {
         assert!(issued.operations.may_erase);
         assert_eq!(stored.encode(), frozen);
 
-        let scope = IssuedToken::decode(&frozen).unwrap().token.scope;
+        let scope = stored.token.scope;
         assert_eq!(scope.groups, Groups::default());
         assert_eq!(scope.operations, Operations::default());
     }
@@ -242,7 +227,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_payload_is_read_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            let _ = IssuedToken::decode(&frame::seal(Kind::Token, &bytes));
+            let _ = StoredToken::decode(&frame::seal(Kind::Token, &bytes));
         }
     }
 }

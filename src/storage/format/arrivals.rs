@@ -10,7 +10,7 @@ use crate::storage::format::manifest::Manifest;
 
 /// Records of a stream by arrival time.
 #[derive(Clone, Debug)]
-pub struct Arrivals {
+pub(crate) struct Arrivals {
     /// In the order of arrival.
     parts: Vec<Part>,
     /// Time after which records expire.
@@ -54,13 +54,13 @@ fn retention_ms(manifest: &Manifest) -> Option<u64> {
 impl Arrivals {
     /// All records that the stream still holds, even if they are trimmed or expired.
     #[must_use]
-    pub fn of_held(manifest: &Manifest) -> Self {
+    pub(crate) fn of_held(manifest: &Manifest) -> Self {
         Self::since(manifest, 0)
     }
 
     /// Records that are not trimmed at this time.
     #[must_use]
-    pub fn of_readable(manifest: &Manifest, now_ms: u64) -> Self {
+    pub(crate) fn of_readable(manifest: &Manifest, now_ms: u64) -> Self {
         Self::since(manifest, manifest.log.trimmed_to(now_ms))
     }
 
@@ -109,7 +109,7 @@ impl Arrivals {
 
     /// Metered bytes of the records that arrived before a time.
     #[must_use]
-    pub fn arrived_before(&self, ms: u64) -> u64 {
+    pub(crate) fn arrived_before(&self, ms: u64) -> u64 {
         let next = self.parts.partition_point(|part| part.last_ms < ms);
         match self.parts.get(next) {
             Some(part) => part.before + part.before(ms),
@@ -119,7 +119,7 @@ impl Arrivals {
 
     /// Metered bytes of the records that arrived before a time and had not expired then.
     #[must_use]
-    pub fn bytes_at(&self, ms: u64) -> u64 {
+    pub(crate) fn bytes_at(&self, ms: u64) -> u64 {
         let expired_ms = self.age_ms.map_or(0, |age_ms| ms.saturating_sub(age_ms));
         self.arrived_before(ms)
             .saturating_sub(self.arrived_before(expired_ms))
@@ -128,7 +128,7 @@ impl Arrivals {
 
 /// Earliest time at which the size of a stream is known. Before that it had records that are gone, or did not exist.
 #[must_use]
-pub fn size_known_since_ms(manifest: &Manifest, now_ms: u64) -> u64 {
+pub(crate) fn size_known_since_ms(manifest: &Manifest, now_ms: u64) -> u64 {
     let log = &manifest.log;
     let oldest = manifest.first_arrival_ms();
     match retention_ms(manifest) {

@@ -40,11 +40,8 @@ pub(crate) const CLOCK_ERROR_MS_MAX: u64 = 5 * 60 * 1_000;
 pub(crate) const DAMAGE_MAX: usize = 1_000;
 
 const MAGIC: &[u8; 7] = b"LEATBAK";
-/// Newest backup format that this process reads. Increase it for every change that an older process must not ignore.
+/// Format of the objects of a backup. Increase it for every change that the last release must not ignore.
 const VERSION: u8 = 2;
-/// Format version of all backup objects, except generations that protect earlier ones (`kept`). Those need a newer
-/// version, because an older release would prune what they protect.
-const VERSION_WITHOUT_KEPT: u8 = 1;
 const COMPRESSION_LEVEL: i32 = 3;
 
 /// What one run of a backup has saved.
@@ -113,8 +110,7 @@ impl Generation {
 
     /// Time at which the run began. It names the generation.
     pub(crate) fn began_ms(&self) -> u64 {
-        // Earlier releases wrote no `clock_ms`. If their `started_ms` lies after the end of the run, the end is the
-        // better estimate.
+        // Backups up to 0.1.2 lack `clock_ms`. If `started_ms` lies after the end of the run, the end is the better estimate.
         let by_end = self
             .finished_ms
             .filter(|finished_ms| finished_ms.saturating_add(CLOCK_ERROR_MS_MAX) < self.started_ms);
@@ -151,14 +147,7 @@ impl Generation {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        encode(
-            self,
-            if self.kept.is_empty() {
-                VERSION_WITHOUT_KEPT
-            } else {
-                VERSION
-            },
-        )
+        encode(self)
     }
 
     pub(crate) fn packs(&self) -> impl Iterator<Item = &PackRef> {
@@ -196,7 +185,7 @@ pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
 /// The object that a store has while it is being restored.
 ///
 /// ```text
-/// marker := key of the generation  "\n"  time in milliseconds             earlier releases wrote only the key
+/// marker := key of the generation  "\n"  time in milliseconds             data up to 0.1.3 has only the key
 /// ```
 pub(crate) struct RestoreMarker {
     pub(crate) generation: String,
@@ -301,7 +290,7 @@ pub(crate) struct Pack {
 
 impl Pack {
     pub(crate) fn encode(&self) -> Bytes {
-        encode(self, VERSION_WITHOUT_KEPT)
+        encode(self)
     }
 }
 
@@ -488,11 +477,11 @@ impl fmt::Display for Subject {
 }
 
 /// Stored form of a generation or pack.
-fn encode(message: &impl Message, version: u8) -> Bytes {
+fn encode(message: &impl Message) -> Bytes {
     let compressed = zstd::bulk::compress(&message.encode_to_vec(), COMPRESSION_LEVEL);
     let compressed = compressed.expect("compression into memory does not fail");
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&[version]), &compressed);
-    [&MAGIC[..], &[version], &crc.to_le_bytes(), &compressed]
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&[VERSION]), &compressed);
+    [&MAGIC[..], &[VERSION], &crc.to_le_bytes(), &compressed]
         .concat()
         .into()
 }

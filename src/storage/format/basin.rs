@@ -11,9 +11,10 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::config::{ConfigProto, cipher_from_number};
 use crate::storage::frame::{self, Damaged, Kind, Place};
+use crate::storage::header::{DocumentFeatures, DocumentHeader, DocumentHeaderProto};
 use crate::storage::key;
 use crate::types::config::{BasinConfig, StreamConfigLayer};
 use crate::types::name::BasinName;
@@ -71,6 +72,7 @@ impl BasinRecord {
 impl Document for BasinRecord {
     type Id = BasinName;
     type Limits = ();
+    type Features = DocumentFeatures;
 
     fn key(name: &BasinName) -> String {
         key::basin(name)
@@ -92,17 +94,10 @@ impl Document for BasinRecord {
             create_stream_on_read: self.config.create_stream_on_read,
             stream_cipher: self.config.stream_cipher.map_or(0, |cipher| cipher as u32),
         };
-        // A basin that is not live accepts no new streams, so its cipher need not lock out releases without encryption.
-        let cipher = if self.header.is_live() {
-            self.config.stream_cipher
-        } else {
-            None
-        };
-        let format = frame::format_for(cipher);
         frame::build_for(
             self.header.writer(),
             Kind::Basin,
-            self.header.format(format),
+            frame::BASE_FORMAT,
             Place::Main,
             proto.encoded_len(),
             |out| {

@@ -11,8 +11,9 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::frame::{self, Damaged, Kind, Place};
+use crate::storage::header::{DocumentFeatures, DocumentHeader, DocumentHeaderProto};
 use crate::storage::key;
 use crate::types::name::BucketName;
 
@@ -40,7 +41,7 @@ struct BucketProto {
 impl BucketRecord {
     /// The next version, in another state.
     #[must_use]
-    pub fn next(&self, state: State) -> Self {
+    pub(crate) fn next(&self, state: State) -> Self {
         Self {
             header: self.header.next(self.header.incarnation, state),
             ..self.clone()
@@ -51,6 +52,7 @@ impl BucketRecord {
 impl Document for BucketRecord {
     type Id = BucketName;
     type Limits = ();
+    type Features = DocumentFeatures;
 
     fn key(name: &BucketName) -> String {
         key::bucket(name)
@@ -69,7 +71,7 @@ impl Document for BucketRecord {
         frame::build_for(
             self.header.writer(),
             Kind::Bucket,
-            self.header.format(1),
+            frame::BASE_FORMAT,
             Place::Main,
             proto.encoded_len(),
             |out| {

@@ -68,7 +68,7 @@ impl CatalogMarker {
             .split_once('-')?;
         Some(Self {
             basin: Incarnation::parse(basin)?,
-            due_ms: key::due_at_ms(key)?,
+            due_ms: key::visit_time_ms(key)?,
             step: step.parse().ok()?,
         })
     }

@@ -39,23 +39,23 @@ pub(super) const TRAILER_BYTES: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Block {
     /// Index of the first record within the chunk.
-    pub first: u64,
+    pub(crate) first: u64,
     /// Number of records, at least 1.
-    pub count: u64,
+    pub(crate) count: u64,
     /// Position in the object.
     pub at: u64,
     /// Size in bytes, with the checksum.
     pub len: u64,
     /// Timestamp of the first record.
-    pub first_timestamp: u64,
+    pub(crate) first_timestamp: u64,
     /// Timestamp of the last record.
-    pub last_timestamp: u64,
+    pub(crate) last_timestamp: u64,
 }
 
 impl Block {
     /// Range of bytes in the object.
     #[must_use]
-    pub fn range(&self) -> Range<u64> {
+    pub(crate) fn range(&self) -> Range<u64> {
         self.at..self.at + self.len
     }
 }
@@ -64,9 +64,9 @@ impl Block {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Footer {
     /// Incarnation of the stream that wrote the chunk.
-    pub incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     /// Blocks in order.
-    pub blocks: Vec<Block>,
+    pub(crate) blocks: Vec<Block>,
     /// Index of the first record and arrival time of each original commit, in order.
     pub commits: Vec<(u64, u64)>,
 }
@@ -93,13 +93,13 @@ pub struct Encoded {
     /// Checksum of the footer.
     pub footer_crc: u32,
     /// Number of records.
-    pub count: u64,
+    pub(crate) count: u64,
 }
 
 impl Encoded {
     /// Refers to the whole chunk, stored in this class.
     #[must_use]
-    pub fn target(&self, class: DataClass) -> Target {
+    pub(crate) fn target(&self, class: DataClass) -> Target {
         let bytes = self.bytes.len() as u64;
         let footer_at = self.footer_at;
         let footer_crc = Some(self.footer_crc);
@@ -166,7 +166,7 @@ impl ChunkWriter {
     }
 
     /// Adds a commit of an inline tail without decoding it. Yields the timestamp of its first record.
-    pub fn push_commit(&mut self, commit: &InlineCommit) -> Result<u64, Damaged> {
+    pub(crate) fn push_commit(&mut self, commit: &InlineCommit) -> Result<u64, Damaged> {
         self.begin_commit(commit.arrival_ms);
         let is_new_block = self.run.is_empty();
         let first = self
@@ -373,7 +373,7 @@ impl Footer {
 
     /// Arrival time of a record.
     #[must_use]
-    pub fn arrival_ms(&self, record: u64) -> u64 {
+    pub(crate) fn arrival_ms(&self, record: u64) -> u64 {
         let after = self.commits.partition_point(|(first, _)| *first <= record);
         after
             .checked_sub(1)
@@ -383,7 +383,7 @@ impl Footer {
 
     /// Index of the first record that arrived at or after this time, or the number of records if there is none.
     #[must_use]
-    pub fn first_arrived_at(&self, arrival_ms: u64) -> u64 {
+    pub(crate) fn first_arrived_at(&self, arrival_ms: u64) -> u64 {
         let at = self
             .commits
             .partition_point(|(_, arrival)| *arrival < arrival_ms);
@@ -394,7 +394,7 @@ impl Footer {
 
     /// Number of records.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.blocks
             .last()
             .map_or(0, |block| block.first + block.count)
@@ -421,7 +421,7 @@ pub fn decode_block(run: &Bytes, block: &Block) -> Result<Vec<StampedRecord>, Da
 
 /// Reads the records that a reference names from a whole chunk, and passes them to `each` with their arrival times. Neither
 /// time is below the lower bound in the reference.
-pub fn read_records(
+pub(crate) fn read_records(
     object: &Bytes,
     chunk: &Ref,
     incarnation: Incarnation,

@@ -14,7 +14,7 @@ use crate::types::encryption::Cipher;
 
 /// A configuration or a layer of one. A configuration leaves out zeros.
 ///
-/// A new field needs a higher [`WRITER`](crate::storage::frame::WRITER), or older processes would drop it, and a new fixture.
+/// A new field needs a higher [writer version](crate::storage::frame), so that no process drops it, and a new fixture.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ConfigProto {
     #[prost(uint32, optional, tag = "1")]

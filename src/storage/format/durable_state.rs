@@ -111,7 +111,7 @@ impl DurableState {
     }
 
     /// Checks that the stream can be used at this time.
-    pub fn check_usable(&self, now_ms: u64) -> Result<(), Unusable> {
+    pub(crate) fn check_usable(&self, now_ms: u64) -> Result<(), Unusable> {
         match self.stage {
             Stage::Creating => Err(Unusable::BeingCreated),
             Stage::DeletedWithForks => Err(Unusable::Deleted),
@@ -122,7 +122,7 @@ impl DurableState {
 
     /// Whether the lifetime is over.
     #[must_use]
-    pub fn has_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.lifetime
             .ends_ms(self.last_used_ms)
             .is_some_and(|ends_ms| ends_ms <= now_ms)
@@ -131,7 +131,7 @@ impl DurableState {
     /// The state with a use recorded, unless it is recorded already. A quarter of the lifetime is recorded ahead, so that
     /// uses cost one commit per quarter, and no stream expires early.
     #[must_use]
-    pub fn renewed(&self, now_ms: u64) -> Option<Self> {
+    pub(crate) fn renewed(&self, now_ms: u64) -> Option<Self> {
         let Lifetime::IdleSecs(secs) = self.lifetime else {
             return None;
         };
@@ -172,7 +172,7 @@ impl DurableState {
 
     /// Adds a fork. Returns whether there was room for it.
     #[must_use]
-    pub fn add_fork(&mut self, fork: StreamId) -> bool {
+    pub(crate) fn add_fork(&mut self, fork: StreamId) -> bool {
         let bytes = |stream_id: &StreamId| stream_id.name.as_str().len() + 48;
         if self.forks.iter().map(bytes).sum::<usize>() + bytes(&fork) > FORK_REFS_BYTES_MAX {
             return false;
@@ -183,7 +183,12 @@ impl DurableState {
 
     /// Whether one of the tags names this state.
     #[must_use]
-    pub fn matches_any(&self, incarnation: Incarnation, tail: u64, tags: &[StateTag]) -> bool {
+    pub(crate) fn matches_any(
+        &self,
+        incarnation: Incarnation,
+        tail: u64,
+        tags: &[StateTag],
+    ) -> bool {
         tags.contains(&StateTag {
             incarnation,
             tail,
@@ -192,7 +197,11 @@ impl DurableState {
     }
 
     /// Records the producer, the `Stream-Seq` and the closing of an append.
-    pub fn record(&mut self, conditions: &AppendConditions, now_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn record(
+        &mut self,
+        conditions: &AppendConditions,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
         if let Some(producer) = &conditions.producer
             && !self.producers.remember(producer, now_ms)
         {
@@ -209,7 +218,7 @@ impl DurableState {
     }
 
     /// Checks that one state may follow the other (I-15).
-    pub fn check_transition(was: Option<&Self>, is: Option<&Self>) -> Result<(), String> {
+    pub(crate) fn check_transition(was: Option<&Self>, is: Option<&Self>) -> Result<(), String> {
         match (was, is) {
             (Some(was), Some(is)) => was.check_follows(is),
             (None, None) => Ok(()),

@@ -17,22 +17,22 @@ use crate::types::record::SequencedRecord;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prefix {
     /// Whether the batch was appended with `match_seq_num`. Then the tag also depends on its position in the stream.
-    pub is_fixed: bool,
+    pub(crate) is_fixed: bool,
     /// Metered bytes of the plain record.
-    pub metered_bytes: u32,
+    pub(crate) metered_bytes: u32,
     /// Index of the record in its batch.
-    pub index: u16,
+    pub(crate) index: u16,
     /// Number of records in the batch.
-    pub count: u16,
+    pub(crate) count: u16,
 }
 
 impl Prefix {
     /// Encoded size.
-    pub const BYTES: usize = 9;
+    pub(crate) const BYTES: usize = 9;
 
     /// Stored form.
     #[must_use]
-    pub fn encode(self) -> [u8; Self::BYTES] {
+    pub(crate) fn encode(self) -> [u8; Self::BYTES] {
         let [m0, m1, m2, m3] = self.metered_bytes.to_be_bytes();
         let [i0, i1] = self.index.to_be_bytes();
         let [c0, c1] = self.count.to_be_bytes();
@@ -41,7 +41,9 @@ impl Prefix {
 
     /// Reads the stored form; `None` if the format is unknown.
     #[must_use]
-    pub fn decode([format, m0, m1, m2, m3, i0, i1, c0, c1]: [u8; Self::BYTES]) -> Option<Self> {
+    pub(crate) fn decode(
+        [format, m0, m1, m2, m3, i0, i1, c0, c1]: [u8; Self::BYTES],
+    ) -> Option<Self> {
         matches!(format, 1 | 2).then_some(Self {
             is_fixed: format == 2,
             metered_bytes: u32::from_be_bytes([m0, m1, m2, m3]),
@@ -53,7 +55,7 @@ impl Prefix {
 
 /// Metered bytes that a record of an encrypted stream has for clients. Correct only if the record can be decrypted.
 #[must_use]
-pub fn metered_bytes(record: &SequencedRecord) -> u64 {
+pub(crate) fn metered_bytes(record: &SequencedRecord) -> u64 {
     plain_metered_bytes(record.headers.len(), &record.body)
         .unwrap_or_else(|| record.metered_bytes())
 }

@@ -16,9 +16,9 @@ use crate::storage::frame::Place;
 use crate::types::config::RetentionPolicy;
 
 /// Delay between the expiry of records or streams and their removal.
-pub const SLACK_MS: u64 = 60_000;
+pub(crate) const SLACK_MS: u64 = 60_000;
 /// Number of small chunks that are worth merging.
-pub const MERGED_CHUNKS_MIN: usize = 32;
+pub(crate) const MERGED_CHUNKS_MIN: usize = 32;
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -88,7 +88,7 @@ impl Removable {
 
     /// Whether some records of a chunk or index page are removable, but not all.
     #[must_use]
-    pub fn contains_some(&self, object: &Ref) -> bool {
+    pub(crate) fn contains_some(&self, object: &Ref) -> bool {
         !self.contains_all(object)
             && (object.base_seq < self.below_seq_num || object.first_arrival_ms < self.before_ms)
     }
@@ -101,7 +101,7 @@ impl Removable {
 
     /// Whether the stream has no records, or only removable ones.
     #[must_use]
-    pub fn is_all_of(&self, manifest: &Manifest) -> bool {
+    pub(crate) fn is_all_of(&self, manifest: &Manifest) -> bool {
         let log = &manifest.log;
         log.next_seq_num == 0 || self.contains(log.next_seq_num, log.last_arrival_ms)
     }
@@ -115,7 +115,7 @@ impl Removable {
     }
 
     /// Removes records from the manifest itself, and raises the trim point to the first remaining record.
-    pub fn remove_inline(&self, manifest: &mut Manifest) {
+    pub(crate) fn remove_inline(&self, manifest: &mut Manifest) {
         // Records in chunks are older, so they must be removed first.
         if manifest.levels.iter().all(Vec::is_empty) {
             let mut end_seq = manifest.tail_base();
@@ -132,7 +132,7 @@ impl Removable {
 
 /// Whether the stream must be deleted because of its setting `delete_on_empty`.
 #[must_use]
-pub fn is_empty_for_too_long(manifest: &Manifest, now_ms: u64) -> bool {
+pub(crate) fn is_empty_for_too_long(manifest: &Manifest, now_ms: u64) -> bool {
     let wait_ms = manifest
         .config
         .delete_on_empty_min_age_secs
@@ -153,7 +153,7 @@ fn last_write_ms(manifest: &Manifest) -> u64 {
 ///
 /// A visit costs as much as two appends. So streams are visited only when there is something to do.
 #[must_use]
-pub fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
+pub(crate) fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
     if manifest.maintenance.copy.is_some() {
         return now_ms;
     }

@@ -15,7 +15,7 @@ use crate::types::id::{Incarnation, ObjectId};
 use crate::types::record::StreamPosition;
 
 /// Epochs for which a submission counts. Processes with another number need another `min_writer`.
-pub const SUBMISSION_EPOCHS: u64 = 3;
+pub(crate) const SUBMISSION_EPOCHS: u64 = 3;
 /// Time after the last closed epoch until an ordinary commit drops the outcomes.
 const KEPT_MS: u64 = 60_000;
 /// Encoded size up to which the outcomes of more than three epochs are kept, for processes that look seldom.
@@ -34,24 +34,24 @@ pub struct Inbox {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClosedEpoch {
     /// Number of the epoch.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// Time at which the epoch was closed.
-    pub closed_at_ms: u64,
+    pub(crate) closed_at_ms: u64,
     /// Whether the process that closed the epoch has more to commit, and will take submissions again.
-    pub continues: bool,
+    pub(crate) continues: bool,
     /// About how many processes write through the inbox.
-    pub writers: u64,
+    pub(crate) writers: u64,
     /// Each submission, with the outcomes of its batches, in the order in which the commit has admitted them.
-    pub submissions: Vec<(ObjectId, Vec<BatchOutcome>)>,
+    pub(crate) submissions: Vec<(ObjectId, Vec<BatchOutcome>)>,
 }
 
 /// Outcome of a submitted batch: its first position and the position after it, or `None` if it was rejected.
-pub type BatchOutcome = Option<(StreamPosition, StreamPosition)>;
+pub(crate) type BatchOutcome = Option<(StreamPosition, StreamPosition)>;
 
 impl Inbox {
     /// The inbox of the next incarnation or of a tombstone.
     #[must_use]
-    pub fn without_outcomes(&self) -> Self {
+    pub(crate) fn without_outcomes(&self) -> Self {
         Self {
             epoch: self.epoch,
             closed: Vec::new(),
@@ -60,7 +60,7 @@ impl Inbox {
 
     /// Whether a commit may take a submission that was made in this epoch.
     #[must_use]
-    pub fn accepts(&self, epoch: u64, id: ObjectId) -> bool {
+    pub(crate) fn accepts(&self, epoch: u64, id: ObjectId) -> bool {
         epoch <= self.epoch && self.epoch < epoch + SUBMISSION_EPOCHS && self.outcome(id).is_none()
     }
 
@@ -71,7 +71,7 @@ impl Inbox {
     }
 
     /// Closes the open epoch with these outcomes.
-    pub fn close(
+    pub(crate) fn close(
         &mut self,
         closed_at_ms: u64,
         continues: bool,
@@ -113,7 +113,7 @@ impl Inbox {
     }
 
     /// Drops the outcomes when the last ones are old. This closes three epochs at once, without outcomes.
-    pub fn drop_old_outcomes(&mut self, now_ms: u64) {
+    pub(crate) fn drop_old_outcomes(&mut self, now_ms: u64) {
         if self.has_old_outcomes(now_ms) {
             self.closed.clear();
             self.epoch += SUBMISSION_EPOCHS;
@@ -121,7 +121,7 @@ impl Inbox {
     }
 
     /// Checks that `next` may replace `self`: the outcomes of its last three epochs must be complete.
-    pub fn check_next(&self, next: &Self) -> Result<(), String> {
+    pub(crate) fn check_next(&self, next: &Self) -> Result<(), String> {
         if next.epoch < self.epoch {
             return Err("the epoch of the inbox cannot decrease".to_owned());
         }
@@ -139,7 +139,7 @@ impl Inbox {
     }
 
     /// Checks that `next` may replace `self` in a tombstone or another incarnation.
-    pub fn check_without_outcomes(&self, next: &Self) -> Result<(), String> {
+    pub(crate) fn check_without_outcomes(&self, next: &Self) -> Result<(), String> {
         if *next == self.without_outcomes() {
             Ok(())
         } else {
@@ -158,7 +158,7 @@ impl Inbox {
 
     /// Writes the stored form: nothing if there are no outcomes.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         self.closed
             .iter()
@@ -167,7 +167,7 @@ impl Inbox {
     }
 
     /// Reads the stored form.
-    pub fn decode(epoch: u64, mut rest: Bytes) -> Result<Self, Damaged> {
+    pub(crate) fn decode(epoch: u64, mut rest: Bytes) -> Result<Self, Damaged> {
         let mut closed = Vec::new();
         while rest.has_remaining() {
             closed.push(ClosedEpoch::decode(&mut rest)?);
@@ -264,20 +264,20 @@ impl ClosedEpoch {
 
 /// A submission of this process, and the epochs that it has seen closed without it.
 #[derive(Clone, Copy, Debug)]
-pub struct PendingSubmission {
+pub(crate) struct PendingSubmission {
     /// Random id, which is part of the key and under which the manifest records the outcomes.
-    pub id: ObjectId,
+    pub(crate) id: ObjectId,
     /// Incarnation of the stream.
-    pub incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     /// The epoch that was open when the submission was made.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// All epochs before this one were seen closed without the submission.
     seen: u64,
 }
 
 /// What a version of the manifest says about a submission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SubmissionState {
+pub(crate) enum SubmissionState {
     /// The submission may still be committed.
     Open,
     /// A commit has accepted or rejected each of the submission's batches.
@@ -291,7 +291,7 @@ pub enum SubmissionState {
 impl PendingSubmission {
     /// A new submission to this inbox.
     #[must_use]
-    pub fn new(incarnation: Incarnation, inbox: &Inbox) -> Self {
+    pub(crate) fn new(incarnation: Incarnation, inbox: &Inbox) -> Self {
         Self {
             id: ObjectId::fresh(),
             incarnation,
@@ -301,7 +301,7 @@ impl PendingSubmission {
     }
 
     /// The state of the submission in a later version of the same incarnation. Remembers the epochs that it has checked.
-    pub fn check(&mut self, inbox: &Inbox) -> SubmissionState {
+    pub(crate) fn check(&mut self, inbox: &Inbox) -> SubmissionState {
         if let Some(outcomes) = inbox.outcome(self.id) {
             return SubmissionState::Decided(outcomes.clone());
         }

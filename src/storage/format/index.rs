@@ -86,7 +86,7 @@ pub struct Ref {
 impl Target {
     /// Incarnation that wrote the chunk; `incarnation` is that of the stream.
     #[must_use]
-    pub fn written_by(&self, incarnation: Incarnation) -> Incarnation {
+    pub(crate) fn written_by(&self, incarnation: Incarnation) -> Incarnation {
         match self {
             Self::Chunk {
                 writer: Some(writer),
@@ -109,7 +109,7 @@ impl Ref {
 
     /// Size of the chunk; 0 for a page.
     #[must_use]
-    pub fn chunk_bytes(&self) -> u64 {
+    pub(crate) fn chunk_bytes(&self) -> u64 {
         match self.target {
             Target::Chunk { bytes, .. } => bytes,
             Target::Page { .. } => 0,
@@ -126,7 +126,7 @@ impl Ref {
         self.base_seq..self.end_seq()
     }
 
-    /// Identifies the bytes of a chunk, whatever its key is. Refs of early releases lack the checksum for that.
+    /// Identifies the bytes of a chunk, whatever its key is. Refs in data of 0.1.0 lack the checksum for that.
     pub(crate) fn content(&self) -> Option<(u32, u64)> {
         match self.target {
             Target::Chunk {
@@ -189,7 +189,7 @@ impl Ref {
 }
 
 /// Writes a list of contiguous refs.
-pub fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
+pub(crate) fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
     encode_varint(refs.len() as u64, out);
     let Some(first) = refs.first() else { return };
     encode_varint(first.base_seq, out);
@@ -248,7 +248,7 @@ pub fn encode_refs(refs: &[Ref], out: &mut BytesMut) {
 }
 
 /// Reads a list of refs from the start of `rest`.
-pub fn decode_refs(rest: &mut Bytes) -> Result<Vec<Ref>, Damaged> {
+pub(crate) fn decode_refs(rest: &mut Bytes) -> Result<Vec<Ref>, Damaged> {
     let count = get_varint(rest)?;
     if count > rest.remaining() as u64 {
         return Err(Damaged::new("refs", "more refs than bytes"));
@@ -408,7 +408,7 @@ impl Page {
     }
 
     /// Reads the page that `named_by` names. It is an error if another page of the stream is in its place.
-    pub fn decode_named(
+    pub(crate) fn decode_named(
         bytes: &Bytes,
         incarnation: Incarnation,
         named_by: &Ref,

@@ -16,11 +16,12 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::durable_state::{DurableState, DurableStateProto};
 use crate::storage::format::manifest::{Attachment, LogState, Manifest, PendingTrim};
 use crate::storage::format::tail::Tail;
 use crate::storage::frame::{self, Damaged, Kind, Place};
+use crate::storage::header::{DocumentFeatures, DocumentHeader, DocumentHeaderProto};
 use crate::storage::key;
 use crate::storage::ranges::check_numbers;
 use crate::types::id::{Incarnation, StreamHash};
@@ -102,7 +103,7 @@ impl Entry {
 
     /// The portion of a stream.
     #[must_use]
-    pub fn portion(&self, hash: &StreamHash) -> Option<&Portion> {
+    pub(crate) fn portion(&self, hash: &StreamHash) -> Option<&Portion> {
         match &self.content {
             Content::Append(portions) => portions.iter().find(|portion| portion.hash == *hash),
             Content::Release(_) | Content::End => None,
@@ -127,7 +128,7 @@ impl Portion {
 
     /// Adds the commits that an earlier entry has.
     #[must_use]
-    pub fn after(self, earlier: &Self) -> Self {
+    pub(crate) fn after(self, earlier: &Self) -> Self {
         Self {
             commits: Tail(
                 earlier
@@ -145,7 +146,7 @@ impl Portion {
 
 impl Manifest {
     /// This version with the records of a portion from entry `number`.
-    pub fn with_portion(&self, number: u64, portion: Portion) -> Result<Self, Damaged> {
+    pub(crate) fn with_portion(&self, number: u64, portion: Portion) -> Result<Self, Damaged> {
         let journal = self.journal.map(|at| Attachment {
             included: number + 1,
             ..at
@@ -300,6 +301,7 @@ fn damaged(why: &str) -> Damaged {
 impl Document for Entry {
     type Id = EntryId;
     type Limits = ();
+    type Features = DocumentFeatures;
 
     fn key(id: &EntryId) -> String {
         key::journal_entry(id.journal, id.number)
@@ -431,7 +433,12 @@ impl Index {
 
     /// The next version.
     #[must_use]
-    pub fn next(&self, next: u64, written_ms: u64, newest: HashMap<StreamHash, u64>) -> Self {
+    pub(crate) fn next(
+        &self,
+        next: u64,
+        written_ms: u64,
+        newest: HashMap<StreamHash, u64>,
+    ) -> Self {
         let header = self.header.next(self.header.incarnation, State::Live);
         Self {
             header,
@@ -446,6 +453,7 @@ impl Index {
 impl Document for Index {
     type Id = Incarnation;
     type Limits = ();
+    type Features = DocumentFeatures;
 
     fn key(id: &Incarnation) -> String {
         key::journal_index(*id)

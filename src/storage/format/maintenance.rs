@@ -19,7 +19,7 @@ pub struct Maintenance {
     pub copy: Option<PendingCopy>,
 }
 
-/// Value of [`Maintenance::collected_ms`] that requests a search. Earlier releases take it for a search long ago.
+/// Value of [`Maintenance::collected_ms`] that requests a search.
 const SEARCH_REQUESTED: u64 = 1;
 
 impl Maintenance {

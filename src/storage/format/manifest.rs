@@ -19,7 +19,7 @@
 
 use bytes::Bytes;
 
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::durable_state::{DurableState, Stage};
 use crate::storage::format::encrypted_record;
 use crate::storage::format::identity::Identity;
@@ -30,6 +30,7 @@ use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::storage::format::marks::Marks;
 use crate::storage::format::tail::Tail;
 use crate::storage::frame::{Damaged, Place};
+use crate::storage::header::{DocumentFeatures, DocumentHeader};
 use crate::storage::header_fields::erasure_list::Cause;
 use crate::storage::header_fields::feed_role::FeedRole;
 use crate::storage::key::{self, CatalogEntry, DataClass};
@@ -38,13 +39,13 @@ use crate::types::encryption::Cipher;
 use crate::types::id::{Incarnation, Lineage, StreamHash};
 use crate::types::limits::{ERASURE_LIST_BYTES_MAX, INDEX_LEVELS_MAX};
 use crate::types::name::StreamName;
-use crate::types::query::Source;
+use crate::types::query::RecordLayout;
 use crate::types::record::{FencingToken, SequencedRecord, StreamPosition};
 
 /// Bit in [`Manifest::classes_used`]: the stream had chunks, so there may be index pages.
-pub const INDEX_USED: u32 = 1 << 8;
+pub(crate) const INDEX_USED: u32 = 1 << 8;
 /// Bit in [`Manifest::classes_used`]: the manifest was in the express store.
-pub const EXPRESS_USED: u32 = 1 << 9;
+pub(crate) const EXPRESS_USED: u32 = 1 << 9;
 
 /// The part of a stream's state that appends are checked against and change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,10 +71,10 @@ pub struct LogState {
 pub struct PendingTrim {
     /// Sequence number of the first record that the trim leaves.
     #[prost(uint64, tag = "1")]
-    pub to: u64,
+    pub(crate) to: u64,
     /// Time at which the trim takes effect.
     #[prost(uint64, tag = "2")]
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
 }
 
 /// Names the journal that has the newest records of a stream. Only the server that writes the journal commits there.
@@ -121,7 +122,7 @@ pub struct Manifest {
     /// Bit set of every data class in which chunks may lie, and [`EXPRESS_USED`]. In a tombstone, also [`INDEX_USED`].
     pub classes_used: u32,
     /// Key of the due marker under which the sweeper will visit the stream, if it [has one](Self::has_marker).
-    pub due: String,
+    pub due_marker: String,
     /// Progress of the sweeper.
     pub maintenance: Maintenance,
     /// Journal with newer records.
@@ -133,7 +134,7 @@ pub struct Manifest {
 impl Manifest {
     /// An empty stream, over nothing or over the tombstone of an earlier incarnation.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         identity: &Identity,
         tombstone: Option<&Self>,
         entry: &CatalogEntry,
@@ -151,7 +152,7 @@ impl Manifest {
     /// A tombstone for a stream whose creation was not finished, over nothing or over an earlier tombstone. A creation that
     /// is still under way cannot succeed after it.
     #[must_use]
-    pub fn tombstone_of_creation(
+    pub(crate) fn tombstone_of_creation(
         identity: &Identity,
         tombstone: Option<&Self>,
         entry: &CatalogEntry,
@@ -213,7 +214,7 @@ impl Manifest {
                 .unwrap_or_default(),
             collection_epoch: previous.map_or(0, |previous| previous.collection_epoch),
             classes_used: previous.map_or(0, |previous| previous.classes_used),
-            due,
+            due_marker: due,
             maintenance: Maintenance::default(),
             journal: None,
             place: Place::Main,
@@ -241,7 +242,7 @@ impl Manifest {
             log: self.log.clone(),
             levels: self.levels.clone(),
             inbox: self.inbox.clone(),
-            due: self.due.clone(),
+            due_marker: self.due_marker.clone(),
             journal: None,
             place: Place::Main,
             ..*self
@@ -256,7 +257,7 @@ impl Manifest {
 
     /// Whether earlier versions may lie in the express store.
     #[must_use]
-    pub fn has_used_express(&self) -> bool {
+    pub(crate) fn has_used_express(&self) -> bool {
         self.classes_used & EXPRESS_USED != 0
     }
 
@@ -267,13 +268,13 @@ impl Manifest {
 
     /// Orders the versions of a stream. Commits to a journal do not change the version of the document.
     #[must_use]
-    pub fn revision(&self) -> (u64, u64) {
+    pub(crate) fn revision(&self) -> (u64, u64) {
         (self.header.version, self.log.next_seq_num)
     }
 
     /// The next version with another durable state.
     #[must_use]
-    pub fn with_durable(&self, durable: DurableState) -> Self {
+    pub(crate) fn with_durable(&self, durable: DurableState) -> Self {
         let mut next = self.next();
         next.log.durable = Some(Box::new(durable));
         next
@@ -281,7 +282,12 @@ impl Manifest {
 
     /// The next version with another configuration and, if given, another due marker.
     #[must_use]
-    pub fn reconfigured(&self, config: StreamConfig, due: Option<String>, now_ms: u64) -> Self {
+    pub(crate) fn reconfigured(
+        &self,
+        config: StreamConfig,
+        due: Option<String>,
+        now_ms: u64,
+    ) -> Self {
         let old_class = self.data_class();
         let new_class = self.data_class_under(&config);
         let copy = (new_class > old_class).then(|| PendingCopy {
@@ -294,7 +300,7 @@ impl Manifest {
             // A new epoch makes writers upload their uncommitted chunks again, in the new data class.
             collection_epoch: self.collection_epoch + u64::from(new_class != old_class),
             classes_used: self.classes_used | old_class.bit(),
-            due: due.unwrap_or_else(|| self.due.clone()),
+            due_marker: due.unwrap_or_else(|| self.due_marker.clone()),
             maintenance: Maintenance {
                 copy: copy
                     .filter(|copy| copy.from < copy.to)
@@ -316,7 +322,7 @@ impl Manifest {
     /// Whether the stream has or had chunks. Also true if it has an event index, if its name was used before, or if its
     /// retention was changed.
     #[must_use]
-    pub fn may_have_chunks(&self) -> bool {
+    pub(crate) fn may_have_chunks(&self) -> bool {
         let any = if self.header.state == State::Tombstone {
             INDEX_USED
         } else {
@@ -334,7 +340,7 @@ impl Manifest {
     /// Whether the manifest names a due marker. Once a stream has one, it always has one.
     #[must_use]
     pub fn has_marker(&self) -> bool {
-        self.due != key::NEVER_DUE
+        self.due_marker != key::NEVER_DUE
     }
 
     /// Whether the sweeper may have work. It has none with an S2 stream that keeps all its records, in its manifest (I-13).
@@ -362,14 +368,14 @@ impl Manifest {
 
     /// Checks I-13.
     fn check_marker(&self) -> Result<(), String> {
-        if self.due.is_empty() || !self.has_marker() && self.needs_marker() {
+        if self.due_marker.is_empty() || !self.has_marker() && self.needs_marker() {
             return Err("the stream needs a due marker".to_owned());
         }
         Ok(())
     }
 
     /// Appends a ref to an index level.
-    pub fn push_ref(&mut self, level: usize, object: Ref) {
+    pub(crate) fn push_ref(&mut self, level: usize, object: Ref) {
         if self.levels.len() <= level {
             self.levels.resize_with(level + 1, Vec::new);
         }
@@ -379,7 +385,7 @@ impl Manifest {
     }
 
     /// Appends a chunk to the index.
-    pub fn push_chunk(&mut self, chunk: Ref) {
+    pub(crate) fn push_chunk(&mut self, chunk: Ref) {
         self.push_ref(0, chunk);
         if let Target::Chunk { class, .. } = chunk.target {
             self.classes_used |= class.bit();
@@ -434,7 +440,7 @@ impl Manifest {
 
     /// Position of the next record.
     #[must_use]
-    pub fn tail_position(&self) -> StreamPosition {
+    pub(crate) fn tail_position(&self) -> StreamPosition {
         StreamPosition {
             seq_num: self.log.next_seq_num,
             timestamp: self.log.last_timestamp,
@@ -463,17 +469,17 @@ impl Manifest {
     }
 
     /// How the headers of its records are read as events.
-    pub(crate) fn source(&self) -> Source {
+    pub(crate) fn source(&self) -> RecordLayout {
         if self.is_feed() {
-            Source::Feed
+            RecordLayout::Feed
         } else {
-            Source::Stream
+            RecordLayout::Stream
         }
     }
 
     /// Metered bytes that a record has for clients.
     #[must_use]
-    pub fn metered_bytes_of(&self, record: &SequencedRecord) -> u64 {
+    pub(crate) fn metered_bytes_of(&self, record: &SequencedRecord) -> u64 {
         match self.cipher {
             Some(_) => encrypted_record::metered_bytes(record),
             None => record.metered_bytes(),
@@ -518,6 +524,14 @@ impl Manifest {
         Ok(())
     }
 
+    /// Whether the next version may have a lower trim point (I-3). It must end the work of sweepers and writers on this
+    /// version, and leave no event index that lacks the returning records.
+    fn may_be_untrimmed_by(&self, next: &Self) -> bool {
+        let index_of = |version: &Self| version.header.event_index().map(|index| index.id);
+        next.collection_epoch > self.collection_epoch
+            && (index_of(next).is_none() || index_of(next) != index_of(self))
+    }
+
     /// Checks that the manifest is bounded, whatever the length of the stream (I-6).
     fn check_size(&self, limits: &ManifestLimits) -> Result<(), String> {
         if self.levels.len() > INDEX_LEVELS_MAX
@@ -546,6 +560,7 @@ impl Manifest {
 impl Document for Manifest {
     type Id = Identity;
     type Limits = ManifestLimits;
+    type Features = DocumentFeatures;
 
     fn key(identity: &Identity) -> String {
         key::manifest(&identity.hash())
@@ -610,7 +625,7 @@ impl Document for Manifest {
         // The sweeper relies on its decisions staying valid for as long as the manifest names the same due marker.
         let needs_new_marker = !next.config.expires_like(&self.config)
             || next.collection_epoch != self.collection_epoch;
-        if needs_new_marker && next.due == self.due {
+        if needs_new_marker && next.due_marker == self.due_marker {
             return Err("a change of retention needs another due marker".to_owned());
         }
         let old = &self.log;
@@ -618,7 +633,7 @@ impl Document for Manifest {
         if new.next_seq_num < old.next_seq_num
             || new.last_timestamp < old.last_timestamp
             || new.last_arrival_ms < old.last_arrival_ms
-            || new.trim_point < old.trim_point
+            || new.trim_point < old.trim_point && !self.may_be_untrimmed_by(next)
             || new.trim_point > new.next_seq_num
         {
             return Err(format!("the log cannot go back from {old:?} to {new:?}"));
@@ -651,7 +666,7 @@ fn first_header(
 
 /// Data class of chunks under this configuration.
 #[must_use]
-pub fn data_class(config: &StreamConfig) -> DataClass {
+pub(crate) fn data_class(config: &StreamConfig) -> DataClass {
     DataClass::for_age_secs(config.retention_policy.age_secs())
 }
 
@@ -664,7 +679,10 @@ mod tests {
         let frozen = include_bytes!("../../../tests/fixtures/manifest-1-erasures.bin");
         let frozen = Bytes::from_static(frozen);
         let manifest = Manifest::decode_any(&frozen).unwrap();
-        assert_eq!(manifest.encode(), frozen);
+        assert!(crate::storage::frame::have_same_payload(
+            &manifest.encode(),
+            &frozen
+        ));
 
         let mark = |epoch: u64| format!("e153b63d7d4b3fab{epoch:016x}").parse().unwrap();
         assert_eq!(manifest.marks().current(), Some(mark(3)));

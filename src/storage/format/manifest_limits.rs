@@ -47,7 +47,7 @@ impl ManifestLimits {
 
     /// Largest encoded size of a manifest (I-6).
     #[must_use]
-    pub fn manifest_bytes_max(&self, has_durable_state: bool, has_outcomes: bool) -> usize {
+    pub(crate) fn manifest_bytes_max(&self, has_durable_state: bool, has_outcomes: bool) -> usize {
         self.inline_bytes_max
             + MANIFEST_FIXED_BYTES_MAX
             + if has_durable_state {

@@ -2,16 +2,12 @@
 //!
 //! `manifest.rs` explains the fields, whose numbers must never change. The decoder rejects a manifest with a gap in its
 //! records (I-2).
-//!
-//! An earlier release ignores unknown fields, and drops them when it commits. Two numbers in the frame guard against that
-//! (`storage/frame.rs`): a higher *writer version* keeps such a release from replacing the manifest, and a higher *format*
-//! keeps it from reading it. The encoder chooses the lowest format that the stream's features allow.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use crate::storage::cas::header::{DocumentHeader, DocumentHeaderProto, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::config::{ConfigProto, cipher_from_number};
 use crate::storage::format::durable_state::{DurableState, DurableStateProto};
 use crate::storage::format::identity::{Identity, IdentityProto};
@@ -20,7 +16,8 @@ use crate::storage::format::index::{Ref, decode_refs, encode_refs};
 use crate::storage::format::maintenance::{Maintenance, MaintenanceProto};
 use crate::storage::format::manifest::{Attachment, LogState, Manifest, PendingTrim};
 use crate::storage::format::tail::Tail;
-use crate::storage::frame::{self, Damaged, Kind, Place};
+use crate::storage::frame::{self, Damaged, Kind};
+use crate::storage::header::{DocumentHeader, DocumentHeaderProto};
 use crate::storage::ranges::{check_at_most, check_metered_bytes, check_numbers};
 use crate::types::config::StreamConfig;
 use crate::types::id::{Incarnation, StreamHash};
@@ -141,7 +138,7 @@ impl Manifest {
             inbox: Inbox::decode(proto.inbox_epoch, proto.inbox)?,
             collection_epoch: proto.collection_epoch,
             classes_used: proto.classes_used,
-            due: proto.due,
+            due_marker: proto.due,
             maintenance: proto.maintenance.map(Maintenance::from).unwrap_or_default(),
             journal: Incarnation::from_slice(&proto.journal).map(|journal| Attachment {
                 journal,
@@ -200,7 +197,7 @@ impl Manifest {
             inbox_epoch: self.inbox.epoch,
             collection_epoch: self.collection_epoch,
             classes_used: self.classes_used,
-            due: self.due.clone(),
+            due: self.due_marker.clone(),
             ..ManifestProto::default()
         };
         let after_tail = ManifestProto {
@@ -222,24 +219,10 @@ impl Manifest {
         let write = |proto: &ManifestProto, out: &mut BytesMut| {
             proto.encode(out).expect("a growing buffer has room");
         };
-        // The newest feature in use decides which releases may read the manifest; `frame::FORMAT` lists the numbers. The
-        // origin differs for an encrypted stream from a backup, whose key is derived from its former incarnation.
-        let format = if self.header.origin() != self.header.incarnation {
-            5
-        } else if self.place == Place::Express {
-            4
-        } else if self.journal.is_some() {
-            3
-        } else if self.header.is_live() {
-            frame::format_for(self.cipher)
-        } else {
-            // Releases without encryption can read a tombstone, too.
-            frame::format_for(None)
-        };
         frame::build_for(
             self.header.writer(),
             Kind::Manifest,
-            self.header.format(format),
+            frame::BASE_FORMAT,
             self.place,
             bytes,
             |out| {

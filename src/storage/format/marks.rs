@@ -4,7 +4,7 @@
 //! a later version lists what was erased since (I-47). Both follow from the header and the collection epoch of a manifest.
 //! An append needs none of this. See `docs/design/erasure.md`.
 
-use crate::storage::cas::header::DocumentHeader;
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::erasure_list::{Cause, ErasureList};
 use crate::storage::key;
 use crate::types::mark::{Mark, Positions};

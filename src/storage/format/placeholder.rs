@@ -1,9 +1,8 @@
 //! Chunks in which placeholders stand for lost records (*pure*).
 //!
 //! A stream cannot have gaps (I-2), so a read stops at a damaged chunk. A repair replaces that chunk by one with all
-//! salvaged records, and a *placeholder* for each lost one. Later records keep their sequence numbers, and every
-//! release can read the result. The functions here only build chunks and edit a manifest in memory. The caller must
-//! upload the chunks before it commits.
+//! salvaged records, and a *placeholder* for each lost one. Later records keep their sequence numbers. The functions here only
+//! build chunks and edit a manifest in memory. The caller must upload the chunks before it commits.
 
 use std::{collections::HashMap, ops::Range};
 

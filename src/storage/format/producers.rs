@@ -53,13 +53,13 @@ pub struct Producers {
 impl Producers {
     /// Looks a producer up among the recent ones. After `None`, it may still be in the page.
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<&ProducerState> {
+    pub(crate) fn get(&self, id: &str) -> Option<&ProducerState> {
         self.newest.iter().find(|known| known.last.id() == id)
     }
 
     /// Records the last append of a producer. Returns whether there was room for it.
     #[must_use]
-    pub fn remember(&mut self, producer: &Producer, at_ms: u64) -> bool {
+    pub(crate) fn remember(&mut self, producer: &Producer, at_ms: u64) -> bool {
         let mut last = producer.clone();
         if producer.seq > 0 {
             let earlier = self.get(producer.id());
@@ -78,7 +78,7 @@ impl Producers {
     }
 
     /// Adds a producer from the page to the recent ones.
-    pub fn recall(&mut self, known: ProducerState) {
+    pub(crate) fn recall(&mut self, known: ProducerState) {
         if self.get(known.last.id()).is_none() {
             self.newest.insert(0, known);
         }
@@ -86,13 +86,13 @@ impl Producers {
 
     /// Whether the recent producers take more than `bytes_max`.
     #[must_use]
-    pub fn overflow(&self, bytes_max: usize) -> bool {
+    pub(crate) fn overflow(&self, bytes_max: usize) -> bool {
         bytes(&self.newest) > bytes_max
     }
 
     /// Keeps the most recent producers, up to half of `bytes_max`, and yields the others together with those of the old
     /// page: the content of the new page.
-    pub fn spill(
+    pub(crate) fn spill(
         &mut self,
         page: Vec<ProducerState>,
         bytes_max: usize,
@@ -195,7 +195,7 @@ struct ProducersProto {
 
 /// Writes the content of a page.
 #[must_use]
-pub fn encode(producers: &[ProducerState]) -> Bytes {
+pub(crate) fn encode(producers: &[ProducerState]) -> Bytes {
     ProducersProto {
         producers: producers.iter().map(ProducerProto::from).collect(),
     }
@@ -204,7 +204,7 @@ pub fn encode(producers: &[ProducerState]) -> Bytes {
 }
 
 /// Reads the content of a page.
-pub fn decode(bytes: Bytes) -> Result<Vec<ProducerState>, Damaged> {
+pub(crate) fn decode(bytes: Bytes) -> Result<Vec<ProducerState>, Damaged> {
     let page = ProducersProto::decode(bytes)
         .map_err(|error| Damaged::new("producers", error.to_string()))?;
     page.producers.iter().map(ProducerProto::known).collect()

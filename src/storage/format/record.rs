@@ -23,7 +23,7 @@ pub struct StampedRecord {
     /// Timestamp. Never below that of the record before it.
     pub timestamp: u64,
     /// Headers.
-    pub headers: Vec<Header>,
+    pub(crate) headers: Vec<Header>,
     /// Body.
     pub body: Bytes,
 }
@@ -74,7 +74,7 @@ impl RunWriter {
     }
 
     /// Adds all records of another run without decoding them. Yields the timestamp of the first.
-    pub fn push_run(
+    pub(crate) fn push_run(
         &mut self,
         run: &Bytes,
         count: u64,
@@ -94,19 +94,19 @@ impl RunWriter {
 
     /// Encoded size so far.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.out.len()
     }
 
     /// Whether there are no records.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Number of records so far.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
@@ -119,7 +119,7 @@ impl RunWriter {
 
 /// Encoded size of a record in a run, without its timestamp.
 #[must_use]
-pub fn encoded_len(record: &Record) -> usize {
+pub(crate) fn encoded_len(record: &Record) -> usize {
     let field = |bytes: &Bytes| encoded_len_varint(bytes.len() as u64) + bytes.len();
     let headers: usize = record
         .headers
@@ -130,7 +130,7 @@ pub fn encoded_len(record: &Record) -> usize {
 }
 
 /// Encoded size of the timestamps of a run.
-pub fn timestamps_len<'a>(timestamps: impl IntoIterator<Item = &'a u64>) -> usize {
+pub(crate) fn timestamps_len<'a>(timestamps: impl IntoIterator<Item = &'a u64>) -> usize {
     let mut last = 0;
     let delta =
         |timestamp: &u64| encoded_len_varint(timestamp - std::mem::replace(&mut last, *timestamp));
@@ -143,7 +143,7 @@ fn put_bytes(out: &mut BytesMut, bytes: &Bytes) {
 }
 
 /// Reads a run of exactly `count` records.
-pub fn decode_run(run: &Bytes, count: u64) -> Result<Vec<StampedRecord>, Damaged> {
+pub(crate) fn decode_run(run: &Bytes, count: u64) -> Result<Vec<StampedRecord>, Damaged> {
     let stamped = |packed: PackedRecord| {
         let record = packed.unpack();
         StampedRecord {

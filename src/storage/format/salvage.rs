@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use crate::storage::format::chunk::{CRC_BYTES, Footer, HEAD, TRAILER_BYTES, open_block};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::record::{StampedRecord, decode_run, get_bytes, get_varint};
-use crate::storage::frame::{CRC_AT, Damaged, FORMAT, HEADER_BYTES, WRITER};
+use crate::storage::frame::{CRC_AT, Damaged, FORMAT_MAX, HEADER_BYTES, WRITER_MAX};
 use crate::storage::key::DataClass;
 use crate::storage::ranges::{LOST_RECORDS_MAX, check_at_most};
 use crate::types::id::{Incarnation, ObjectId};
@@ -47,7 +47,7 @@ impl<D> SalvageOutcome<D> {
         let Some(original) = original_frame(bytes) else {
             return Ok(Self::Destroyed);
         };
-        let is_newer = matches!(*original, [_, _, _, _, _, format, writer, ..] if format > FORMAT || writer > WRITER);
+        let is_newer = matches!(*original, [_, _, _, _, _, format, writer, ..] if format > FORMAT_MAX || writer > WRITER_MAX);
         match decode(&original) {
             Ok(doc) => Ok(Self::Corrected(doc, original)),
             Err(error) if is_newer || error.is_in_express() => Err(error),

@@ -13,14 +13,10 @@ use prost::Message;
 use crate::storage::frame::{self, Damaged, Kind, Place};
 use crate::types::id::Incarnation;
 
-/// Format of the record once the store has had a journal in a folder. The layout is the same, but releases that would miss entries
-/// after a power failure do not read it.
-pub(crate) const FOLDER_JOURNAL_FORMAT: u8 = 5;
-
 /// Record of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreRecord {
-    /// Oldest writer format that may replace the record.
+    /// Lowest writer version that may replace the record.
     pub min_writer: u8,
     /// Id of the store.
     pub id: Incarnation,
@@ -39,7 +35,7 @@ pub struct StoreRecord {
 pub struct ExpressRecord {
     /// Id of the store, in its own record.
     #[prost(string, tag = "1")]
-    pub id: String,
+    pub(crate) id: String,
     /// URL of the store.
     #[prost(string, tag = "2")]
     pub url: String,
@@ -62,7 +58,7 @@ pub struct ProbeRecord {
 impl ProbeRecord {
     /// Whether this is a probe of that version and endpoint.
     #[must_use]
-    pub fn is_of(&self, version: u32, endpoint: &str) -> bool {
+    pub(crate) fn is_of(&self, version: u32, endpoint: &str) -> bool {
         self.version == version && self.endpoint == endpoint
     }
 }
@@ -98,11 +94,6 @@ impl StoreRecord {
     /// Stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_as(1)
-    }
-
-    /// Stored form with the number of a format.
-    pub(crate) fn encode_as(&self, format: u8) -> Bytes {
         let id = Bytes::copy_from_slice(self.id.as_bytes());
         let Self {
             created_at_ms,
@@ -119,9 +110,13 @@ impl StoreRecord {
             main_url,
         };
         let payload = proto.encode_to_vec();
-        frame::build((Kind::Store, format, Place::Main), payload.len(), |out| {
-            out.put_slice(&payload);
-        })
+        frame::build(
+            (Kind::Store, frame::BASE_FORMAT, Place::Main),
+            payload.len(),
+            |out| {
+                out.put_slice(&payload);
+            },
+        )
     }
 
     /// Reads the stored form.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::storage::frame::{
-    self, Damaged, INDEXED_WRITER, Kind, Place, SEVERAL_IDS_WRITER, WRITER,
+    self, Damaged, INDEXED_WRITER, Kind, Place, SEVERAL_IDS_WRITER, WRITER, WRITER_MAX,
 };
 use crate::storage::ranges::check_at_most;
 use crate::types::durable::{
@@ -70,15 +70,13 @@ struct GuardProto {
     /// The query of the append condition, as JSON.
     #[prost(string, optional, tag = "3")]
     query: Option<String>,
-    /// Releases up to 0.1.11 read this field as one optional string.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     ids: Vec<Bytes>,
     #[prost(uint64, tag = "5")]
     searched_from: u64,
-    /// What each item of the query tolerates, unless that is 0 for all. Release 0.1.3 ignores it, and rejects too much.
+    /// What each item of the query tolerates, unless that is 0 for all.
     #[prost(uint32, repeated, tag = "6")]
     tolerated: Vec<u32>,
-    /// Releases up to 0.1.11 ignore this field, and so accept a search that took too many events for expired.
     #[prost(uint64, optional, tag = "7")]
     expired_after_secs: Option<u64>,
 }
@@ -174,7 +172,7 @@ pub fn decode(
     incarnation: Incarnation,
 ) -> Result<Vec<SubmittedBatch<AppendInput>>, Damaged> {
     let opened = frame::open(Kind::Submission, "submission", bytes)?;
-    if opened.min_writer > SEVERAL_IDS_WRITER {
+    if opened.min_writer > WRITER_MAX {
         return Err(damaged("it was written by a newer version: update Leat"));
     }
     let proto = SubmissionProto::decode(opened.payload).map_err(damaged)?;

@@ -38,7 +38,7 @@ pub struct InlineCommit {
 impl InlineCommit {
     /// Largest size in a tail.
     #[must_use]
-    pub fn bytes_max(&self) -> usize {
+    pub(crate) fn bytes_max(&self) -> usize {
         // The size is computed with two deltas of zero, which take one byte each. A varint can take nine more.
         self.bytes_after(self.arrival_ms, self.last_timestamp) + 2 * 9
     }
@@ -75,7 +75,7 @@ impl Clone for Tail {
 impl Tail {
     /// Number of records.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.iter().map(|commit| commit.count).sum()
     }
 
@@ -168,7 +168,7 @@ impl Tail {
     }
 
     /// Writes the stored form.
-    pub fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut arrival = 0u64;
         let mut timestamp = 0u64;
         for commit in &self.0 {
@@ -185,7 +185,7 @@ impl Tail {
     }
 
     /// Reads the stored form.
-    pub fn decode(mut rest: Bytes) -> Result<Self, Damaged> {
+    pub(crate) fn decode(mut rest: Bytes) -> Result<Self, Damaged> {
         let mut commits = Vec::new();
         let mut arrival = 0u64;
         let mut timestamp = 0u64;

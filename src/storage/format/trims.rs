@@ -15,7 +15,7 @@ const PENDING_MAX: usize = 2;
 
 impl LogState {
     /// Adds a trim that was appended at `now_ms`.
-    pub fn trim_later(&mut self, to: u64, now_ms: u64) {
+    pub(crate) fn trim_later(&mut self, to: u64, now_ms: u64) {
         if to <= self.last_trim() {
             return;
         }
@@ -33,7 +33,7 @@ impl LogState {
 
     /// Sequence number of the first record that is not trimmed at this time.
     #[must_use]
-    pub fn trimmed_to(&self, now_ms: u64) -> u64 {
+    pub(crate) fn trimmed_to(&self, now_ms: u64) -> u64 {
         let effective = self
             .pending_trims
             .iter()
@@ -50,7 +50,7 @@ impl LogState {
     }
 
     /// Moves the trim point to where it is at this time.
-    pub fn settle_trims(&mut self, now_ms: u64) {
+    pub(crate) fn settle_trims(&mut self, now_ms: u64) {
         self.trim_point = self.trimmed_to(now_ms);
         self.pending_trims
             .retain(|trim| trim.at_ms > now_ms && trim.to > self.trim_point);

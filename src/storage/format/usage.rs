@@ -23,7 +23,7 @@ use crate::types::name::{BasinName, BucketName, ContainerName, StreamName};
 use crate::types::usage::{Counter, Interval, MINUTE_SECS};
 
 /// Basins and buckets in one record. The figures of others count for the whole store only.
-pub const CONTAINERS_MAX: usize = 25_000;
+pub(crate) const CONTAINERS_MAX: usize = 25_000;
 
 /// A stream with usage records. No basin lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum UsageStream {
 
 impl UsageStream {
     /// Both streams.
-    pub const ALL: [Self; 2] = [Self::Minutes, Self::Hours];
+    pub(crate) const ALL: [Self; 2] = [Self::Minutes, Self::Hours];
 
     fn name(self) -> &'static str {
         match self {
@@ -58,7 +58,7 @@ impl UsageStream {
 
     /// Whether this is the identity of the stream.
     #[must_use]
-    pub fn has(self, identity: &Identity) -> bool {
+    pub(crate) fn has(self, identity: &Identity) -> bool {
         identity.container == INTERNAL && identity.name.as_str() == self.name()
     }
 }
@@ -110,7 +110,7 @@ pub struct UsageRecord {
 
 impl Contents {
     /// Adds changes. Those before the last count are part of it.
-    pub fn add(&mut self, counted: &Intervals) {
+    pub(crate) fn add(&mut self, counted: &Intervals) {
         for (start_secs, amounts) in counted {
             if self.counted_secs == 0 && amounts.contains_key(&Counter::Created) {
                 self.counted_secs = *start_secs;
@@ -133,7 +133,7 @@ pub(crate) fn add_amounts(to: &mut Amounts, amounts: impl IntoIterator<Item = (C
 
 impl Usage {
     /// Counts something that happens at this time, in seconds since the Unix epoch.
-    pub fn count(&mut self, container: Incarnation, secs: u64, amounts: &[(Counter, i64)]) {
+    pub(crate) fn count(&mut self, container: Incarnation, secs: u64, amounts: &[(Counter, i64)]) {
         let counted = &mut self.0.entry(container).or_default().counted;
         add_amounts(
             counted.entry(Interval::Minute.start_of(secs)).or_default(),
@@ -142,7 +142,7 @@ impl Usage {
     }
 
     /// Adds usage, summed up by intervals of this length.
-    pub fn add(&mut self, other: Self, interval: Interval) {
+    pub(crate) fn add(&mut self, other: Self, interval: Interval) {
         for (
             container,
             ContainerUsage {
@@ -167,7 +167,7 @@ impl Usage {
     }
 
     /// Moves what happened before this minute into it.
-    pub fn move_late(&mut self, oldest_secs: u64) {
+    pub(crate) fn move_late(&mut self, oldest_secs: u64) {
         let oldest_secs = Interval::Minute.start_of(oldest_secs);
         for container in self.0.values_mut() {
             let recent = container.counted.split_off(&oldest_secs);
@@ -179,7 +179,7 @@ impl Usage {
     }
 
     /// Keeps at most this many basins and buckets apart, always the same ones. What the others did is kept as a sum.
-    pub fn limit(&mut self, containers_max: usize) {
+    pub(crate) fn limit(&mut self, containers_max: usize) {
         let containers = self.0.keys().filter(|container| **container != INTERNAL);
         let others: Vec<_> = containers.skip(containers_max).copied().collect();
         for container in others {

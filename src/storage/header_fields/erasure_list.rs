@@ -39,8 +39,8 @@ pub(crate) struct ErasureList {
     /// One entry for each erasing commit, or for several joined ones. Oldest first.
     #[prost(message, repeated, tag = "4")]
     entries: Vec<Entry>,
-    /// Epoch since which only erasures have changed the edition; `None` means `last_epoch`. Release 0.1.5 continues the
-    /// list when it drops saved states, but drops this field, which invalidates all earlier states.
+    /// Epoch since which only erasures have changed the edition; `None` means `last_epoch`. Absent in data up to 0.1.5, which
+    /// invalidates all earlier states.
     #[prost(uint64, optional, tag = "5")]
     states_epoch: Option<u64>,
 }

@@ -30,7 +30,7 @@ pub(crate) enum FeedRole {
         /// Sequence number from which events may be newer than the checkpoint, so that the sweeper must keep them.
         kept_from: u64,
         /// Sequence number of the feed's first event. A repair needs this copy if the record of the basin or bucket is lost.
-        /// Release 0.1.5 drops it when it commits. After such a repair, a rebuilt feed then seems to have lost its start.
+        /// It is absent in data up to 0.1.5. After such a repair, a rebuilt feed then seems to have lost its start.
         first_seq_num: u64,
         completeness: Completeness,
     },
@@ -41,7 +41,7 @@ pub(crate) enum FeedRole {
 /// Whether a fold of a feed has the result that it had before all restores and repairs, unless events have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Completeness {
-    /// The feed is complete only if it begins at position 0. Each commit of a release up to 0.1.6 leaves this value.
+    /// The feed is complete only if it begins at position 0. Data up to 0.1.6 always has this value.
     Unstated = 0,
     /// A restore has found the feed complete, or an operator has accepted it.
     Complete = 1,

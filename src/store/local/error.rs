@@ -7,7 +7,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::store::{Error, Operation, Source, is_out_of_space, local::owner};
+use crate::store::{BoxedError, Error, Operation, is_out_of_space, local::owner};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} `{}`: {reason}", path.display())]
@@ -20,7 +20,7 @@ struct FileError {
 }
 
 impl FileError {
-    fn boxed(action: &'static str, path: &Path, source: io::Error) -> Source {
+    fn boxed(action: &'static str, path: &Path, source: io::Error) -> BoxedError {
         Box::new(Self {
             action,
             path: path.to_owned(),
@@ -36,11 +36,11 @@ pub(crate) enum Failure {
     /// The condition was not met.
     Conflict,
     /// A folder or file was removed meanwhile. Nothing was written, and a retry may succeed.
-    Missing(Source),
+    Missing(BoxedError),
     /// Nothing was written, and a retry would fail again.
-    Refused(Source),
+    Refused(BoxedError),
     /// The outcome is unknown.
-    Indefinite(Source),
+    Indefinite(BoxedError),
 }
 
 impl Failure {

@@ -43,9 +43,6 @@ pub(super) struct Root {
     unsynced: Mutex<HashSet<Version>>,
 }
 
-// Part of the public API. The locks of `parking_lot` do not have this trait.
-impl std::panic::RefUnwindSafe for Root {}
-
 /// Condition of a write.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Condition {

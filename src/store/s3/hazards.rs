@@ -16,7 +16,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::store::aws::cli::bucket_options;
 use crate::store::s3::{S3Options, settings::settings_config};
-use crate::store::{ProbeError, Source};
+use crate::store::{BoxedError, ProbeError};
 use crate::types::error::describe;
 
 tokio::task_local! {
@@ -117,7 +117,7 @@ fn expiring_rule(header: &str) -> Option<String> {
     Some(percent_decode_str(id).decode_utf8_lossy().into_owned())
 }
 
-async fn has_versioning(bucket: &str, options: &S3Options) -> Result<bool, Source> {
+async fn has_versioning(bucket: &str, options: &S3Options) -> Result<bool, BoxedError> {
     let endpoint = options.endpoint.as_deref();
     let config = settings_config(bucket, options.region(), endpoint, None).await?;
     let client = aws_sdk_s3::Client::from_conf(config.build());

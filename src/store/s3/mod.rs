@@ -79,7 +79,7 @@ pub struct S3Options {
 impl S3Options {
     /// Takes the settings from the configuration of the AWS SDK.
     #[must_use]
-    pub fn new(config: &SdkConfig) -> Self {
+    pub(crate) fn new(config: &SdkConfig) -> Self {
         Self {
             endpoint: endpoint(config, "s3"),
             region: config.region().map(ToString::to_string),

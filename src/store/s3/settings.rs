@@ -3,7 +3,7 @@
 use aws_sdk_s3::config::endpoint::{Endpoint, EndpointFuture, Params, ResolveEndpoint};
 use aws_sdk_s3::config::{Builder, Region};
 
-use crate::store::Source;
+use crate::store::BoxedError;
 use crate::store::aws::service_config;
 use crate::store::s3::{check_endpoint, fips_bucket_url};
 
@@ -13,7 +13,7 @@ pub(crate) async fn settings_config(
     region: &str,
     endpoint: Option<&str>,
     profile: Option<&str>,
-) -> Result<Builder, Source> {
+) -> Result<Builder, BoxedError> {
     let mut config = Builder::from(&service_config(profile).await?);
     config.set_endpoint_url(None);
     config.set_region(Some(Region::new(region.to_owned())));

@@ -1,7 +1,7 @@
 //! Queues the requests of a process while a store throttles.
 //!
 //! S3 answers 503 `SlowDown` when a bucket gets too many requests, and raises its limits only after some minutes. More
-//! requests would make it worse. So [`Pace`] sets a rate, and the requests above it wait here by their [`Priority`].
+//! requests would make it worse. So [`RequestSchedule`] sets a rate, and the requests above it wait here by their [`Priority`].
 //!
 //! A task of its own hands out the turns, so a request whose future nobody polls wastes one turn, and blocks nothing. A
 //! request that waits too long fails as [`Unsent`]. Otherwise each request of an overloaded process would be sent just
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::STORE_THROTTLED;
 use crate::runtime::timeout::within;
-use crate::store::transport::pace::{Pace, Verdict};
+use crate::store::transport::pace::{RequestSchedule, Verdict};
 use crate::store::transport::trouble::Trouble;
 use crate::types::id::random_below;
 use crate::types::time::{Deadline, monotonic};
@@ -64,7 +64,7 @@ type Queue = BTreeMap<(Instant, u64), oneshot::Sender<()>>;
 
 #[derive(Debug)]
 struct State {
-    pace: Pace,
+    pace: RequestSchedule,
     /// The queues that are not empty.
     queues: BTreeMap<Priority, Queue>,
     /// Number of requests that have joined a queue.
@@ -78,7 +78,7 @@ struct State {
 impl Limiter {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(State {
-            pace: Pace::new(monotonic()),
+            pace: RequestSchedule::new(monotonic()),
             queues: BTreeMap::new(),
             arrivals: 0,
             turns: 0,

@@ -47,7 +47,7 @@ struct Limit {
 
 /// Decides when a process may send its next request.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RequestSchedule {
     limit: Option<Limit>,
     next_turn: Instant,
     /// Accepted requests per second at `last_response`, as an exponential moving average.
@@ -57,7 +57,7 @@ pub(crate) struct Pace {
     excess_refusals: f64,
 }
 
-impl Pace {
+impl RequestSchedule {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             limit: None,
@@ -131,7 +131,11 @@ mod tests {
 
     /// Offers 3,000 requests a second. `accepts` gets the number of requests that were accepted in the current second.
     /// Returns the accepted and the refused requests per second.
-    fn run(pace: &mut Pace, secs: u32, mut accepts: impl FnMut(u32) -> bool) -> (u32, u32) {
+    fn run(
+        pace: &mut RequestSchedule,
+        secs: u32,
+        mut accepts: impl FnMut(u32) -> bool,
+    ) -> (u32, u32) {
         let mut now = pace.last_response;
         let mut accepted = 0;
         let mut refused = 0;
@@ -157,7 +161,7 @@ mod tests {
 
     #[test]
     fn requests_are_limited_while_the_store_refuses_many() {
-        let mut pace = Pace::new(monotonic());
+        let mut pace = RequestSchedule::new(monotonic());
         assert_eq!(run(&mut pace, 10, |_| true), (3_000, 0));
         let (accepted, refused) = run(&mut pace, 60, |in_second| in_second < 500);
         assert!(
@@ -172,7 +176,7 @@ mod tests {
     fn a_small_share_of_refusals_sets_no_limit() {
         let mut random = fastrand::Rng::with_seed(1);
         for percent in [1, 5, 10] {
-            let mut pace = Pace::new(monotonic());
+            let mut pace = RequestSchedule::new(monotonic());
             let (accepted, refused) = run(&mut pace, 20, |_| random.u32(..100) >= percent);
             assert!(accepted + refused >= 2_999, "{percent} %");
         }
@@ -180,7 +184,7 @@ mod tests {
 
     #[test]
     fn one_burst_of_refusals_lowers_the_limit_once() {
-        let mut pace = Pace::new(monotonic());
+        let mut pace = RequestSchedule::new(monotonic());
         run(&mut pace, 10, |_| true);
         let now = pace.last_response;
         for _ in 0..500 {
@@ -193,7 +197,7 @@ mod tests {
     fn background_work_slows_down_before_clients_do() {
         for (priority, is_limited) in [(Priority::New, false), (Priority::Background, true)] {
             let now = monotonic();
-            let mut pace = Pace::new(now);
+            let mut pace = RequestSchedule::new(now);
             for _ in 0..100 {
                 pace.count_response(Verdict::Refused, priority, now);
                 for _ in 0..5 {

@@ -16,6 +16,7 @@ use std::{ops::Range, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 
+use crate::runtime::backoff::Delays;
 use crate::runtime::priority::Priority;
 use crate::runtime::timeout::until;
 use crate::store::transport::hedging::{hedge_if_harmless, is_resent_by_caller};
@@ -28,13 +29,11 @@ use crate::store::{
 use crate::types::time::Deadline;
 
 /// Longest time for which a request waits for the end of an outage. The SDKs of S2 stop waiting for a response after 5 s.
-pub const OUTAGE_WAIT: Duration = Duration::from_secs(4);
+pub(crate) const OUTAGE_WAIT: Duration = Duration::from_secs(4);
 /// Longest time for which background work retries a request that the store keeps refusing with 503.
 pub(crate) const THROTTLING_WAIT: Duration = Duration::from_secs(120);
-/// Delay before the first retry. It doubles with each retry.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// Longest pause.
-const PAUSE_MAX: Duration = Duration::from_millis(800);
+/// Delays between the attempts of a request.
+const DELAYS: Delays = Delays::new(Duration::from_millis(100), Duration::from_millis(800));
 /// Slowest rate at which a part of an object is read from a store that reports no progress, in bytes per second.
 const TRANSFER_RATE_MIN: u64 = 128 * 1024;
 /// Longest time for the transfer of a part.
@@ -129,8 +128,9 @@ where
     let waits_for_outage = is_read || operation == Operation::Put;
     let mut patience = Patience::new(time_limit);
     let mut last = None;
-    let mut pause = PAUSE_MIN;
+    let mut delays = DELAYS;
     loop {
+        let pause = delays.advance();
         match limit_silence(silence_limit(operation), patience.wait_for(send())).await {
             None => return Err(last.unwrap_or_else(|| Error::unanswered(operation, key))),
             Some(Err(error @ Error::Indefinite { .. })) => {
@@ -152,7 +152,6 @@ where
         if let Some(error) = last.take_if(|_| patience.last_retry.has_passed()) {
             return Err(error);
         }
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

@@ -43,7 +43,7 @@ const BUFFERED_BYTES_MAX: usize = 6 * 1024 * 1024;
 const DRAINED_BYTES_PER_TICK: usize = 128 * 1024;
 
 tokio::task_local! {
-    static ATTEMPT: Attempt;
+    static ATTEMPT: RequestSignals;
     static HAS_STALLED: Cell<bool>;
 }
 
@@ -65,7 +65,7 @@ impl SilenceLimit {
 }
 
 /// What the HTTP client and its caller tell each other, past the `object_store` library.
-struct Attempt {
+struct RequestSignals {
     limit: SilenceLimit,
     /// When the attempt has last received data, or waited behind slow responses.
     progress_at: Cell<Option<Instant>>,
@@ -76,7 +76,7 @@ pub(crate) fn limit_silence<F: Future>(
     limit: SilenceLimit,
     attempt: F,
 ) -> impl Future<Output = F::Output> {
-    let state = Attempt {
+    let state = RequestSignals {
         limit,
         progress_at: Cell::new(None),
     };

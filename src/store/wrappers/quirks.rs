@@ -17,7 +17,7 @@ const REPLACES_MISSING: &str = " +replaces-missing";
 
 /// Deviations of a store, as found by the consistency probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Quirks {
+pub struct Quirks {
     /// An ETag matches only without its quotes, as in some versions of Ceph.
     pub(crate) needs_unquoted_etags: bool,
     /// Any ETag matches a missing object, as in older versions of MinIO. A process that remembers a deleted manifest would

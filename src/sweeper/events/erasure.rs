@@ -108,7 +108,7 @@ impl<'a> ErasureVisit<'a> {
                 if stored.doc.journals.is_some() && removal == Removal::Waiting =>
             {
                 stored
-                    .schedule(store, key::due_not_before(later_ms))
+                    .schedule(store, key::visit_not_before(later_ms))
                     .await?;
             }
             _ => stored.schedule(store, self.now_ms()).await?,

@@ -11,7 +11,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::backup::{self, Pack, Row};
 use crate::storage::format::basin::BasinRecord;
 use crate::storage::format::bucket::BucketRecord;
@@ -27,6 +27,7 @@ use crate::storage::format::tail::{InlineCommit, Tail};
 use crate::storage::format::usage::{UsageRecord, UsageStream};
 use crate::storage::format::{placeholder, salvage};
 use crate::storage::frame::{Damaged, Place};
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::{FeedLink, FeedRole, FeedRoleProto, Membership};
 use crate::storage::key::{self, DataClass, StreamKind};
 use crate::storage::placement::Pointer;
@@ -164,8 +165,8 @@ fn add_stream(objects: &mut Objects, frozen: &Manifest) -> String {
         objects.insert(entry, Bytes::new());
     }
     let marker = DueMarker::stream(identity, stream.header.incarnation, false);
-    stream.due = marker.key(stream.log.last_arrival_ms);
-    objects.insert(stream.due.clone(), marker.encode());
+    stream.due_marker = marker.key(stream.log.last_arrival_ms);
+    objects.insert(stream.due_marker.clone(), marker.encode());
     if let Some(at) = &mut stream.journal {
         objects.insert(key::journal_index(at.journal), read("journal-index-1.bin"));
         objects.insert(

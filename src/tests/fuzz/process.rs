@@ -15,7 +15,7 @@ use tower::ServiceExt;
 
 use crate::api::{self, ApiOptions};
 use crate::engine;
-use crate::service::subscriptions::{Answer, Call, Remaining, Webhooks, deliver};
+use crate::service::subscriptions::{Answer, Call, Remaining, Webhooks};
 use crate::service::{DurableResult, Options, Service};
 use crate::storage::format::manifest_limits::ManifestLimits;
 use crate::tests::fuzz::bucket::Bucket;
@@ -127,7 +127,7 @@ impl Process {
 
     pub(super) async fn deliver(&self, container: &ContainerName) -> DurableResult<Remaining> {
         let deadline = Deadline::after(Duration::from_secs(2));
-        Box::pin(deliver(self.service.subscriptions(), container, deadline)).await
+        Box::pin(self.service.subscriptions().deliver(container, deadline)).await
     }
 }
 

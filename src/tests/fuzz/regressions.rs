@@ -392,7 +392,7 @@ fn a_deleted_stream_whose_tombstone_is_refused_gets_no_further_due_markers() {
         .keys()
         .filter(|key| key.starts_with("due/") && key.contains(&hash))
         .collect();
-    assert_eq!(markers, [&stream.due]);
+    assert_eq!(markers, [&stream.due_marker]);
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn a_sweep_ends_although_each_visit_to_a_stream_fails_and_leaves_a_marker() {
     let scene = scene_named("manifest-3-fork.bin");
     let store = with_manifest(&scene, |stream| {
         // The marker that the manifest names is missing.
-        stream.due.push('0');
+        stream.due_marker.push('0');
     });
     let mut tree = Node::parse(&store.objects[&store.mutant_key]);
     // A protection makes the deletion of the expired stream fail.

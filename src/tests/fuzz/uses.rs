@@ -320,7 +320,7 @@ impl User<'_> {
         });
         let inspector = Inspector::with_clock(store, record, self.clock());
         let overview = async |container: Option<&_>, stream: Option<&_>| {
-            let overview = inspector.overview(container, stream, Listing::All, Progress::default());
+            let overview = inspector.inspect(container, stream, Listing::All, Progress::default());
             overview.boxed_local().await
         };
         self.show("inspect", overview(None, None).await);

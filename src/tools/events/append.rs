@@ -5,7 +5,7 @@
 //! event must have its own id, because a random one would never be found in the stream.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, ErrorKind, IsTerminal};
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
@@ -13,12 +13,13 @@ use serde_json::{Value, value::RawValue};
 
 use crate::config::stores::BoxError;
 use crate::config::tools::events::{AppendArgs, Data};
+use crate::runtime::text_input::read_text;
 use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
 use crate::tools::events::versions::newest_version;
 use crate::types::event_version::VERSION;
 use crate::types::sent_event::any_owned_value;
-use crate::types::text::{explain_json, parse_json, without_bom};
+use crate::types::text::{explain_json, parse_json};
 use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
 
 /// An event as the API takes it, or as a read has printed it. The server checks the values.
@@ -34,8 +35,6 @@ struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
     data_base64: Option<String>,
-    /// Omitted if unset, because servers before 0.1.7 refuse this field even if it is `null`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     due_at: Option<Value>,
     #[serde(skip_serializing)]
     position: Option<u64>,
@@ -76,8 +75,6 @@ impl Event {
 pub(crate) struct Append<'a> {
     events: Vec<Event>,
     condition: Option<&'a RawValue>,
-    /// Omitted unless set, because servers before 0.1.12 refuse this field.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     skip_stored: bool,
     /// The id of the first event, if this command generated it.
     #[serde(skip)]
@@ -167,9 +164,6 @@ impl<'a> Append<'a> {
             Err(failure) if failure.is_indefinite => {
                 return Err(self.unknown(&failure.to_string()));
             }
-            Err(failure) if failure.to_string().contains("unknown field `due_at`") => {
-                return Err("nothing was stored, because this server knows no timers: upgrade it to Leat 0.1.7 or later".into());
-            }
             Err(failure) => return Err(failure.into()),
         };
         let is_repeat = answer.is_repeat();
@@ -247,17 +241,16 @@ fn has_waiting_input() -> bool {
     !stdin.is_terminal() && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
 }
 
-fn read_stdin() -> Result<Vec<u8>, BoxError> {
-    let mut input = Vec::new();
-    let mut stdin = io::stdin().take(REQUEST_BODY_BYTES_MAX as u64 + 1);
-    stdin
-        .read_to_end(&mut input)
-        .map_err(|error| format!("cannot read stdin: {error}"))?;
-    if input.len() > REQUEST_BODY_BYTES_MAX {
-        let max = size(REQUEST_BODY_BYTES_MAX as u64);
-        return Err(format!("stdin has more than {max}, which is too much for one append").into());
+fn read_stdin() -> Result<Vec<u8>, String> {
+    let bytes_max = REQUEST_BODY_BYTES_MAX as u64;
+    match read_text(io::stdin(), bytes_max) {
+        Ok(text) => Ok(text.into_bytes()),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(format!(
+            "stdin has more than {}, which is too much for one append",
+            size(bytes_max)
+        )),
+        Err(error) => Err(format!("cannot read stdin: {error}")),
     }
-    Ok(input)
 }
 
 /// Parses a sequence of events, or of arrays of events.
@@ -274,7 +267,6 @@ fn parse_sequence(input: &[u8]) -> serde_json::Result<Vec<Event>> {
 }
 
 fn parse_events(input: &[u8]) -> Result<Vec<Event>, BoxError> {
-    let input = without_bom(input)?;
     let parsed = parse_sequence(input).map_err(|error| {
         let why = explain_json(input, &error);
         format!(

@@ -126,16 +126,10 @@ impl<'a> Client<'a> {
     /// The message of a failure, with the remedies that the command has.
     fn explain(&self, failure: &client::Failure) -> String {
         let url = &self.config.url;
-        let lacks = |route: &str| failure.code() == "not_found" && failure.reason().contains(route);
-        let lacks_method = failure.has_status(405) && !failure.code().is_empty();
         if let Some(status) = failure.status.filter(|status| status.is_redirection()) {
             format!("{url} has answered {status}, and redirects are not followed: check --url")
         } else if failure.has_status(401) && self.config.token.is_none() {
             format!("{url} needs a token: put it into the variable LEAT_TOKEN")
-        } else if lacks("/events/query`") {
-            format!("{url} runs a release that takes no long queries: shorten the query")
-        } else if lacks_method || lacks("/timers`") {
-            format!("{url} runs a release that lacks this request: update it")
         } else {
             failure.to_string()
         }

@@ -144,8 +144,8 @@ async fn fetch(
     Ok(answer.await?.body)
 }
 
-/// Fails if a page does not continue directly after the position `after`. The client must check this itself: release
-/// 0.1.3 accepts any position, and later ones accept a position beyond the end if the read has a limit.
+/// Fails if a page does not continue directly after the position `after`. The client must check this itself, because
+/// the server accepts a position beyond the end if the read has a limit.
 ///
 /// `--until` ends a page before the end of the stream, and `--from-time` begins it later, where the server checks for a gap.
 fn check_continues(

@@ -14,90 +14,90 @@ use crate::types::{durable::Lifetime, time::rfc3339};
 
 /// Properties that only Durable Streams have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DurableReport {
+pub(crate) struct DurableReport {
     /// Content type of all messages.
-    pub content_type: String,
+    pub(crate) content_type: String,
     /// `creating` until the initial content is complete, then `ready`. `deleted` if the stream is kept only because it
     /// has forks.
-    pub stage: &'static str,
+    pub(crate) stage: &'static str,
     /// Whether the stream is closed.
-    pub is_closed: bool,
+    pub(crate) is_closed: bool,
     /// The stream expires this long after its last use.
-    pub ttl_secs: Option<u64>,
+    pub(crate) ttl_secs: Option<u64>,
     /// Time at which the stream expires if it is not used again.
-    pub expires_at: Option<String>,
+    pub(crate) expires_at: Option<String>,
     /// Last value of the header `stream-seq`.
-    pub writer_seq: Option<String>,
+    pub(crate) writer_seq: Option<String>,
     /// Producers that appended recently; the latest is the last.
-    pub producers: Vec<ProducerReport>,
+    pub(crate) producers: Vec<ProducerReport>,
     /// Object with further producers.
-    pub producer_page: Option<ProducerPageReport>,
+    pub(crate) producer_page: Option<ProducerPageReport>,
     /// Source of a fork.
-    pub forked_from: Option<ForkSourceReport>,
+    pub(crate) forked_from: Option<ForkSourceReport>,
     /// Forks of this stream.
-    pub forks: Vec<StreamIdReport>,
+    pub(crate) forks: Vec<StreamIdReport>,
     /// Snapshot that replaces the first messages.
-    pub snapshot: Option<SnapshotReport>,
+    pub(crate) snapshot: Option<SnapshotReport>,
 }
 
 /// Producer of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ProducerReport {
+pub(crate) struct ProducerReport {
     /// Producer id.
-    pub id: String,
+    pub(crate) id: String,
     /// Current epoch.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// Number of the last append in this epoch.
-    pub seq: u64,
+    pub(crate) seq: u64,
     /// Time of the last append.
-    pub last_append_at: String,
+    pub(crate) last_append_at: String,
 }
 
 /// Object that contains producers which have not appended recently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ProducerPageReport {
+pub(crate) struct ProducerPageReport {
     /// Object id.
-    pub id: String,
+    pub(crate) id: String,
     /// Metered size of the object.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Time of the oldest last append of a producer in it.
-    pub oldest_append_at: String,
+    pub(crate) oldest_append_at: String,
 }
 
 /// Identity of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct StreamIdReport {
+pub(crate) struct StreamIdReport {
     /// Incarnation of the bucket.
-    pub bucket: String,
+    pub(crate) bucket: String,
     /// Stream name.
-    pub stream: String,
+    pub(crate) stream: String,
     /// Incarnation of the stream.
-    pub incarnation: String,
+    pub(crate) incarnation: String,
 }
 
 /// Source of a fork.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ForkSourceReport {
+pub(crate) struct ForkSourceReport {
     /// Source stream.
     #[serde(flatten)]
-    pub source: StreamIdReport,
+    pub(crate) source: StreamIdReport,
     /// Offset of the fork. The fork contains the messages of the source before it.
-    pub at: u64,
+    pub(crate) at: u64,
     /// Sub-offset: number of bytes or JSON messages that the fork contains beyond `at`.
-    pub sub_offset: u64,
+    pub(crate) sub_offset: u64,
 }
 
 /// Snapshot of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct SnapshotReport {
+pub(crate) struct SnapshotReport {
     /// Offset of the snapshot. It replaces the messages before it.
-    pub at: u64,
+    pub(crate) at: u64,
     /// Content type.
-    pub content_type: String,
+    pub(crate) content_type: String,
     /// Metered size of the snapshot.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Object id.
-    pub id: String,
+    pub(crate) id: String,
 }
 
 impl DurableReport {

@@ -16,13 +16,8 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 use futures::TryStreamExt;
 use serde::Serialize;
 
-pub use durable::{
-    DurableReport, ForkSourceReport, ProducerPageReport, ProducerReport, SnapshotReport,
-    StreamIdReport,
-};
-pub use show::{
-    ContainerReport, ContainerSummary, JournalReport, ObjectReport, StoreReport, StreamReport,
-};
+pub(crate) use show::ContainerSummary;
+pub use show::{ContainerReport, JournalReport, StoreReport, StreamReport};
 pub(crate) use verify::{Damage, Finding, verify};
 pub use verify::{Problem, Verification};
 
@@ -84,43 +79,19 @@ pub enum Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Store(store) => store.fmt(f),
-            Self::Container(container) => container.fmt(f),
-            Self::Stream(stream) => stream.fmt(f),
-        }
-    }
-}
-
-/// A report with the settings of its basins and buckets, the event indexes of its streams, and its erasures.
-#[derive(Debug, Serialize)]
-pub(crate) struct Overview {
-    #[serde(flatten)]
-    pub(crate) report: Report,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    settings: Vec<Settings>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    event_indexes: Vec<IndexReport>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    erasures: Option<ErasuresReport>,
-}
-
-impl fmt::Display for Overview {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.report {
-            Report::Store(store) => store.write(f, &self.settings),
-            Report::Container(container) => container.write(f, &self.settings, &self.event_indexes),
-            Report::Stream(stream) => stream.write(f, self.event_indexes.first()),
-        }?;
-        self.erasures
-            .iter()
-            .try_for_each(|erasures| erasures.fmt(f))
+        let (report, erasures): (&dyn fmt::Display, _) = match self {
+            Self::Store(store) => (store, &store.erasures),
+            Self::Container(container) => (container, &container.erasures),
+            Self::Stream(stream) => (stream, &stream.erasures),
+        };
+        report.fmt(f)?;
+        erasures.iter().try_for_each(|erasures| erasures.fmt(f))
     }
 }
 
 /// The streams that the report on a basin or bucket lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Listing {
+pub enum Listing {
     /// All streams, in the order of their names.
     All,
     /// This many streams with the most metered bytes, largest first. Only these are kept in memory.
@@ -159,45 +130,47 @@ impl Inspector {
     }
 
     /// Reports on a stream, on a container if `stream` is `None`, or on the store if both are `None`.
-    pub(crate) async fn overview(
+    pub async fn inspect(
         &self,
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,
         listing: Listing,
         progress: Progress,
-    ) -> Result<Overview> {
-        let overview = match (container, stream) {
-            (None, _) => self.inspect_store().await?,
+    ) -> Result<Report> {
+        Ok(match (container, stream) {
+            (None, _) => Report::Store(self.inspect_store().await?),
             (Some(container), None) => {
-                self.inspect_container(container, listing, &progress)
-                    .await?
+                let report = self.inspect_container(container, listing, &progress);
+                Report::Container(report.await?)
             }
             (Some(container), Some(stream)) => {
-                let manifest = self.load_live_stream(container, stream).await?;
-                let report = Report::Stream(Box::new(StreamReport::new(stream, &manifest)));
-                let mut event_indexes = Vec::from_iter(IndexReport::new(stream, &manifest));
-                if let Some(index) = event_indexes.first_mut() {
-                    let listed = list_all(&*self.store, StateKeys::folder(&manifest)).await;
-                    let states = listed.map_err(storage::Error::Store)?;
-                    let states = states.iter().filter(|it| !StateKeys::is_note(&it.key));
-                    index.saved_states = Some(states.count());
-                    index.erasure_list = ErasureListReport::new(&manifest);
-                }
-                Overview {
-                    report,
-                    settings: Vec::new(),
-                    event_indexes,
-                    erasures: None,
-                }
+                Report::Stream(Box::new(self.inspect_stream(container, stream).await?))
             }
-        };
-        Ok(Overview {
-            erasures: ErasuresReport::load(&*self.store, container, stream).await?,
-            ..overview
         })
     }
 
-    async fn inspect_store(&self) -> Result<Overview> {
+    async fn inspect_stream(
+        &self,
+        container: &ContainerName,
+        stream: &StreamName,
+    ) -> Result<StreamReport> {
+        let manifest = self.load_live_stream(container, stream).await?;
+        let mut event_indexes = Vec::from_iter(IndexReport::new(stream, &manifest));
+        if let Some(index) = event_indexes.first_mut() {
+            let listed = list_all(&*self.store, StateKeys::folder(&manifest)).await;
+            let states = listed.map_err(storage::Error::Store)?;
+            let states = states.iter().filter(|it| !StateKeys::is_note(&it.key));
+            index.saved_states = Some(states.count());
+            index.erasure_list = ErasureListReport::new(&manifest);
+        }
+        Ok(StreamReport {
+            event_indexes,
+            erasures: ErasuresReport::load(&*self.store, Some(container), Some(stream)).await?,
+            ..StreamReport::new(stream, &manifest)
+        })
+    }
+
+    async fn inspect_store(&self) -> Result<StoreReport> {
         let mut basins = Vec::new();
         let mut buckets = Vec::new();
         let mut settings = Vec::new();
@@ -225,15 +198,11 @@ impl Inspector {
             .into_iter()
             .map(JournalReport::from)
             .collect();
-        let report = StoreReport {
+        Ok(StoreReport {
             journals,
-            ..StoreReport::new(&self.record, basins, buckets)
-        };
-        Ok(Overview {
-            report: Report::Store(report),
             settings,
-            event_indexes: Vec::new(),
-            erasures: None,
+            erasures: ErasuresReport::load(&*self.store, None, None).await?,
+            ..StoreReport::new(&self.record, basins, buckets)
         })
     }
 
@@ -242,7 +211,7 @@ impl Inspector {
         name: &ContainerName,
         listing: Listing,
         progress: &Progress,
-    ) -> Result<Overview> {
+    ) -> Result<ContainerReport> {
         let container = self.load_existing_container(name).await?;
         let mut listed = BTreeMap::new();
         let mut damaged_streams = Vec::new();
@@ -277,19 +246,14 @@ impl Inspector {
             }
         }
         let (streams, indexes): (_, Vec<_>) = listed.into_values().unzip();
-        let event_indexes = indexes.into_iter().flatten().collect();
-        let summary = summary_of(&container);
-        let report = ContainerReport {
+        Ok(ContainerReport {
             kind: name.kind(),
-            summary,
+            summary: summary_of(&container),
             streams,
             damaged_streams,
-        };
-        Ok(Overview {
-            report: Report::Container(report),
-            settings: vec![settings_of(&container)],
-            event_indexes,
-            erasures: None,
+            settings: [settings_of(&container)],
+            event_indexes: indexes.into_iter().flatten().collect(),
+            erasures: ErasuresReport::load(&*self.store, Some(name), None).await?,
         })
     }
 

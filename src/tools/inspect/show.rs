@@ -1,4 +1,4 @@
-//! The reports of `leat inspect` about a store, a basin or bucket, and a stream (*pure*).
+//! The reports of `leat inspect` about a store, a basin or bucket, and a stream.
 //!
 //! Each report can be formatted as text for people and serialized as JSON for programs, which rely on the field names.
 //! The figures come from manifests alone, so they do not prove that the chunks exist. `--verify` checks that.
@@ -13,6 +13,7 @@ use crate::storage::format::{manifest::Manifest, store_record::StoreRecord};
 use crate::storage::key;
 use crate::tools::inspect::durable::DurableReport;
 use crate::tools::inspect::erasure_list::ErasureListReport;
+use crate::tools::inspect::erasures::ErasuresReport;
 use crate::tools::inspect::text::{quoted, write_property, write_table};
 use crate::types::display::{count, duration, size};
 use crate::types::encryption::Cipher;
@@ -20,52 +21,56 @@ use crate::types::name::{ContainerName, StreamName};
 use crate::types::time::rfc3339;
 
 /// Store with its basins and buckets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Serialize)]
 pub struct StoreReport {
     /// Store id.
-    pub id: String,
+    pub(crate) id: String,
     /// Time of creation.
-    pub created_at: String,
+    pub(crate) created_at: String,
     /// Time at which the store last passed the consistency probe.
-    pub probed_at: Option<String>,
+    pub(crate) probed_at: Option<String>,
     /// Endpoint of that probe.
-    pub probed_endpoint: Option<String>,
+    pub(crate) probed_endpoint: Option<String>,
     /// URL of the express store.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub express_store: Option<String>,
+    pub(crate) express_store: Option<String>,
     /// Basins, including deleted ones.
-    pub basins: Vec<ContainerSummary>,
+    pub(crate) basins: Vec<ContainerSummary>,
     /// Buckets of Durable Streams, including deleted ones.
-    pub buckets: Vec<ContainerSummary>,
+    pub(crate) buckets: Vec<ContainerSummary>,
     /// Journals of servers, which have the newest records of some streams.
     pub journals: Vec<JournalReport>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) settings: Vec<Settings>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) erasures: Option<ErasuresReport>,
 }
 
 /// Journal of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct JournalReport {
     /// The journal's id.
-    pub id: String,
+    pub(crate) id: String,
     /// `open` or `ended`.
     pub state: &'static str,
     /// Number of entries that were written.
     pub entries: u64,
     /// Time of the last entry.
-    pub last_entry_at: String,
+    pub(crate) last_entry_at: String,
     /// The URL of the journal's owner, if it advertises one and the journal is open.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
+    pub(crate) address: Option<String>,
 }
 
 /// Basin or bucket in a [`StoreReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ContainerSummary {
+pub(crate) struct ContainerSummary {
     /// The name of the basin or bucket.
-    pub name: String,
+    pub(crate) name: String,
     /// `live`, `deleting`, `deleted` or `damaged`.
-    pub state: &'static str,
+    pub(crate) state: &'static str,
     /// Time of creation; `unknown` if the record of the basin or bucket is damaged.
-    pub created_at: String,
+    pub(crate) created_at: String,
 }
 
 /// The protection and the default retention of a basin or bucket.
@@ -112,86 +117,96 @@ impl IndexReport {
 }
 
 /// Basin or bucket with its streams.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Serialize)]
 pub struct ContainerReport {
     /// `basin` or `bucket`.
-    pub kind: &'static str,
+    pub(crate) kind: &'static str,
     /// Name, state and time of creation.
     #[serde(flatten)]
-    pub summary: ContainerSummary,
+    pub(crate) summary: ContainerSummary,
     /// Streams in the order of their names, without their objects.
     pub streams: Vec<StreamReport>,
     /// Names of the streams whose manifest is damaged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub damaged_streams: Vec<String>,
+    pub(crate) damaged_streams: Vec<String>,
+    /// A list, as in the JSON of a [`StoreReport`].
+    pub(super) settings: [Settings; 1],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) event_indexes: Vec<IndexReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) erasures: Option<ErasuresReport>,
 }
 
 /// Stream, according to its manifest.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Serialize)]
 pub struct StreamReport {
     /// The stream's name.
     pub name: String,
     /// `live` or `deleted`.
-    pub state: &'static str,
+    pub(crate) state: &'static str,
     /// Time of creation.
-    pub created_at: String,
+    pub(crate) created_at: String,
     /// Time of the last append.
-    pub last_append_at: Option<String>,
+    pub(crate) last_append_at: Option<String>,
     /// Sequence number of the first record that was not trimmed.
-    pub first_seq_num: u64,
+    pub(crate) first_seq_num: u64,
     /// Sequence number of the next record.
-    pub next_seq_num: u64,
+    pub(crate) next_seq_num: u64,
     /// Metered bytes of the stored records.
-    pub metered_bytes: u64,
+    pub(crate) metered_bytes: u64,
     /// `standard` or `express`.
-    pub storage_class: &'static str,
+    pub(crate) storage_class: &'static str,
     /// Age at which records are deleted; `None` if they are kept until trimmed.
-    pub retention_secs: Option<u64>,
+    pub(crate) retention_secs: Option<u64>,
     /// Cipher of the records, if they are encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cipher: Option<Cipher>,
+    pub(crate) cipher: Option<Cipher>,
     /// Current fencing token.
-    pub fencing_token: String,
+    pub(crate) fencing_token: String,
     /// Properties that only Durable Streams have.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub durable: Option<DurableReport>,
+    pub(crate) durable: Option<DurableReport>,
     /// Incarnation. A stream that is deleted and created again gets a new one.
-    pub incarnation: String,
+    pub(crate) incarnation: String,
     /// Number of commits to the manifest, including those of earlier incarnations.
-    pub version: u64,
+    pub(crate) version: u64,
     /// Size of the manifest.
-    pub manifest_bytes: usize,
+    pub(crate) manifest_bytes: usize,
     /// Records stored in the manifest, or in the journal.
-    pub inline_records: u64,
+    pub(crate) inline_records: u64,
     /// Journal that has the newest records.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub journal: Option<String>,
+    pub(crate) journal: Option<String>,
     /// Small chunks with records below this sequence number are merged.
-    pub merged_to: u64,
+    pub(crate) merged_to: u64,
     /// First and last sequence number of chunks that must be copied to a data class with a longer lifetime.
-    pub copies_pending: Option<(u64, u64)>,
+    pub(crate) copies_pending: Option<(u64, u64)>,
     /// Time from which the sweeper processes the stream.
-    pub next_sweep_at: Option<String>,
+    pub(crate) next_sweep_at: Option<String>,
     /// Chunks and index pages that the manifest refers to, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub objects: Vec<ObjectReport>,
+    pub(crate) objects: Vec<ObjectReport>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) event_indexes: Vec<IndexReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) erasures: Option<ErasuresReport>,
 }
 
 /// Chunk or index page of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ObjectReport {
+pub(crate) struct ObjectReport {
     /// `chunk` or `page`.
-    pub kind: &'static str,
+    pub(crate) kind: &'static str,
     /// Sequence number of the first record.
-    pub first_seq_num: u64,
+    pub(crate) first_seq_num: u64,
     /// Number of records, for a page including all pages below it.
-    pub records: u64,
+    pub(crate) records: u64,
     /// Metered size of the records in or below this object.
-    pub metered_bytes: u64,
+    pub(crate) metered_bytes: u64,
     /// Time at which the last record arrived.
-    pub last_append_at: String,
+    pub(crate) last_append_at: String,
     /// Key in the store.
-    pub key: String,
+    pub(crate) key: String,
 }
 
 impl StoreReport {
@@ -212,6 +227,8 @@ impl StoreReport {
             basins,
             buckets,
             journals: Vec::new(),
+            settings: Vec::new(),
+            erasures: None,
         }
     }
 }
@@ -261,7 +278,7 @@ impl StreamReport {
                 .copy
                 .map(|copy| (copy.from, copy.to.saturating_sub(1))),
             next_sweep_at: if manifest.has_marker() {
-                key::due_at_ms(&manifest.due).map(rfc3339)
+                key::visit_time_ms(&manifest.due_marker).map(rfc3339)
             } else {
                 None
             },
@@ -269,6 +286,8 @@ impl StreamReport {
                 .refs()
                 .map(|object| ObjectReport::new(manifest, object))
                 .collect(),
+            event_indexes: Vec::new(),
+            erasures: None,
         }
     }
 }
@@ -313,12 +332,6 @@ impl Settings {
 
 impl fmt::Display for StoreReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write(f, &[])
-    }
-}
-
-impl StoreReport {
-    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, settings: &[Settings]) -> fmt::Result {
         writeln!(f, "Store {}", self.id)?;
         write_property(f, "created", &self.created_at)?;
         match (&self.probed_at, &self.probed_endpoint) {
@@ -335,7 +348,8 @@ impl StoreReport {
         }
         for (kind, containers) in [("BASIN", &self.basins), ("BUCKET", &self.buckets)] {
             if !containers.is_empty() {
-                let of_kind = settings
+                let of_kind = self
+                    .settings
                     .iter()
                     .filter(|settings| settings.kind.eq_ignore_ascii_case(kind));
                 let by_name: HashMap<_, _> =
@@ -383,17 +397,6 @@ impl StoreReport {
 
 impl fmt::Display for ContainerReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write(f, &[], &[])
-    }
-}
-
-impl ContainerReport {
-    pub(super) fn write(
-        &self,
-        f: &mut fmt::Formatter<'_>,
-        settings: &[Settings],
-        indexes: &[IndexReport],
-    ) -> fmt::Result {
         let is_bucket = self.kind == "bucket";
         writeln!(
             f,
@@ -403,11 +406,10 @@ impl ContainerReport {
         )?;
         write_property(f, "state", self.summary.state)?;
         write_property(f, "created", &self.summary.created_at)?;
-        if let Some([retention, protected]) = settings.first().map(Settings::cells) {
-            write_property(f, "default retention", retention)?;
-            write_property(f, "protected", protected)?;
-        }
-        for IndexReport { stream, state, .. } in indexes {
+        let [retention_cell, protected] = self.settings[0].cells();
+        write_property(f, "default retention", retention_cell)?;
+        write_property(f, "protected", protected)?;
+        for IndexReport { stream, state, .. } in &self.event_indexes {
             write_property(
                 f,
                 "event index",
@@ -456,16 +458,7 @@ impl ContainerReport {
 
 impl fmt::Display for StreamReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write(f, None)
-    }
-}
-
-impl StreamReport {
-    pub(super) fn write(
-        &self,
-        f: &mut fmt::Formatter<'_>,
-        index: Option<&IndexReport>,
-    ) -> fmt::Result {
+        let index = self.event_indexes.first();
         writeln!(f, "Stream {}", quoted(&self.name))?;
         write_property(f, "created", &self.created_at)?;
         write_property(

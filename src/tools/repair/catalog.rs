@@ -10,11 +10,12 @@ use futures::TryStreamExt;
 
 use crate::service::walk::{self, Container};
 use crate::storage::cas::document::load;
-use crate::storage::cas::header::{Document, DocumentHeader, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::damage::damaged::salvage;
 use crate::storage::damage::lost_container::LostContainer;
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord, due_marker::DueMarker};
 use crate::storage::format::{identity::Identity, manifest::Manifest, salvage::SalvageOutcome};
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, CatalogEntry, DataClass, StreamKind};
 use crate::store::{Object, Store, list_all};
 use crate::tools::repair::erasures::warn_of_revival;
@@ -284,7 +285,7 @@ pub(super) async fn add_marker(work: &mut Work<'_>, identity: &Identity) -> Resu
     let manifest = load_live(work, identity).await?.ok_or(Error::Changed)?;
     work.does("write the due marker again");
     work.put(
-        &manifest.due,
+        &manifest.due_marker,
         DueMarker::stream(identity, manifest.header.incarnation, false).encode(),
     )
     .await

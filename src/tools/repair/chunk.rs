@@ -10,7 +10,7 @@ use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::{metered_bytes, rebuild};
 use crate::storage::format::salvage::{Slot, bounded, fill_gaps, is_whole};
 use crate::tools::repair::overlap::{Digest, is_compatible};
-use crate::tools::repair::piece::Source;
+use crate::tools::repair::piece::PieceOrigin;
 use crate::tools::repair::{numbering::Numbering, unreferenced::UnreferencedChunks};
 use crate::tools::repair::{work::Result, writer::Writer};
 
@@ -23,7 +23,7 @@ pub(super) async fn complete_from_store(
 ) -> Result<Vec<Slot>> {
     let stream = writer.stream;
     if let Some(copy) = unreferenced.find(lost)
-        && let Source::Unreferenced = copy.source
+        && let PieceOrigin::Unreferenced = copy.source
     {
         fill_gaps(&mut remains, copy.read(writer).await?);
         return Ok(remains);

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::{index::Ref, manifest::Manifest, salvage::Slot};
 use crate::tools::repair::overlap::{Digest, has_times_within, is_erased};
-use crate::tools::repair::piece::{Piece, Source};
+use crate::tools::repair::piece::{Piece, PieceOrigin};
 use crate::tools::repair::unreferenced::UnreferencedChunks;
 use crate::tools::repair::{work::Result, writer::Writer};
 
@@ -25,8 +25,8 @@ pub(super) async fn find(
     };
     let stream = writer.stream;
     let is_saved = |piece: &Piece| match piece.source {
-        Source::Saved | Source::Unerased => true,
-        Source::Unreferenced => !piece.is_guess,
+        PieceOrigin::Saved | PieceOrigin::Unerased => true,
+        PieceOrigin::Unreferenced => !piece.is_guess,
         _ => false,
     };
     for chunk in unreferenced.chunks.values() {

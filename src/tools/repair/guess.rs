@@ -12,7 +12,7 @@ use crate::storage::format::index::Ref;
 use crate::tools::repair::overlap::{
     has_more_erased, has_times_within, is_compatible, overlap, uncovered,
 };
-use crate::tools::repair::piece::{Digests, Piece, Source};
+use crate::tools::repair::piece::{Digests, Piece, PieceOrigin};
 use crate::tools::repair::unreferenced::Chunk;
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{PLACEHOLDERS_MAX, Writer};
@@ -64,16 +64,16 @@ impl Unnumbered {
         let mut placeholders = HashSet::new();
         for chunk in chunks {
             let source = if chunk.is_intact {
-                Source::Unreferenced
+                PieceOrigin::Unreferenced
             } else {
-                Source::Damaged
+                PieceOrigin::Damaged
             };
             let piece = Piece {
                 is_guess: true,
                 ..Piece::new(source, chunk.summary)
             };
             let mut copies = Copies::default();
-            // Earlier releases wrote equal chunks of this size for different positions.
+            // Old data can have equal chunks of this size for different positions.
             if chunk.lost != PLACEHOLDERS_MAX || !chunk.has_only_placeholders() {
                 copies = Copies::find(writer, digests, &piece, &known).await?;
             }
@@ -226,7 +226,7 @@ impl Copies {
             }
             let own = digests.load(writer, piece).await?;
             let others = digests.load(writer, other).await?;
-            if matches!(other.source, Source::Saved) && has_more_erased(&own, &others) {
+            if matches!(other.source, PieceOrigin::Saved) && has_more_erased(&own, &others) {
                 copies.revived.push(other.span.seq_nums());
             }
             // The replacement of a damaged chunk may share no record with it, but has its count and its last times.

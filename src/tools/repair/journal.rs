@@ -308,7 +308,7 @@ pub(super) async fn detach(
         || next.log.last_trim() > base.doc.log.last_trim()
     {
         // The sweeper has new work (I-13).
-        next.due = work
+        next.due_marker = work
             .engine
             .stream(identity)
             .schedule_visit_of(&next, work.now_ms())

@@ -21,7 +21,7 @@ use crate::tools::repair::guess::Unnumbered;
 use crate::tools::repair::overlap::{
     has_times_within, intersection, is_compatible, skip, uncovered,
 };
-use crate::tools::repair::piece::{Digests, Piece, Source};
+use crate::tools::repair::piece::{Digests, Piece, PieceOrigin};
 use crate::tools::repair::unreferenced::{Chunk, UnreferencedChunks, moved};
 use crate::tools::repair::writer::{Uploaded, Writer, check_gap, span};
 use crate::tools::repair::{memory::REQUESTS_AT_ONCE, work::Result};
@@ -120,20 +120,20 @@ async fn upload(
     };
     let is_unchanged = piece.is_whole() && erased.range(span.seq_nums()).next().is_none();
     match piece.source {
-        Source::Indexed if is_unchanged && !piece.is_guess => Ok(Uploaded::unchanged(whole)),
-        Source::Indexed | Source::Unreferenced if is_unchanged => {
+        PieceOrigin::Indexed if is_unchanged && !piece.is_guess => Ok(Uploaded::unchanged(whole)),
+        PieceOrigin::Indexed | PieceOrigin::Unreferenced if is_unchanged => {
             let _memory = work.memory.for_object(whole.chunk_bytes()).await;
             let copy = moved(&whole, ObjectId::fresh(), writer.stream.data_class());
             work.copy(&writer.key(&whole), &writer.key(&copy)).await?;
             Ok(Uploaded::unchanged(copy))
         }
-        Source::Lost => {
+        PieceOrigin::Lost => {
             let _memory = work.memory.for_records(&span).await;
             writer.upload_gap(span).await
         }
         _ => {
             let _memory = work.memory.for_records(&piece.chunk).await;
-            if let Source::Damaged = piece.source {
+            if let PieceOrigin::Damaged = piece.source {
                 work.set_aside(&writer.key(&piece.chunk)).await?;
             }
             let mut slots = Box::pin(piece.read(writer)).await?;
@@ -167,7 +167,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         for piece in &mut tentative {
             piece.is_guess = true;
             if chunk_of(piece).is_some_and(Chunk::has_only_placeholders) {
-                piece.source = Source::Lost;
+                piece.source = PieceOrigin::Lost;
             }
         }
         let mut numbering = Self {
@@ -228,7 +228,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let mut parts = Vec::new();
         for free in uncovered(range.clone(), taken) {
             let part = self.cut(&piece, free.clone()).await?;
-            if free != range && matches!(part.source, Source::Lost) {
+            if free != range && matches!(part.source, PieceOrigin::Lost) {
                 continue;
             }
             let before = self.stored.range(..free.start).next_back();
@@ -257,7 +257,10 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
 
     /// Keeps the records of a piece that a compatible `rival` lacks, although it has won their numbers.
     async fn back_up(&mut self, mut rival: Piece, piece: &Piece) -> Result<()> {
-        if !matches!(rival.source, Source::Saved | Source::Damaged | Source::Lost) {
+        if !matches!(
+            rival.source,
+            PieceOrigin::Saved | PieceOrigin::Damaged | PieceOrigin::Lost
+        ) {
             return Ok(());
         }
         let both = intersection(&rival.span.seq_nums(), &piece.span.seq_nums());
@@ -271,7 +274,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             return Ok(());
         }
         self.covered.insert(piece.chunk.id);
-        if matches!(rival.source, Source::Saved) && !piece.is_guess {
+        if matches!(rival.source, PieceOrigin::Saved) && !piece.is_guess {
             rival.fallbacks.push(piece.clone());
             // The digests under the former id are outdated.
             rival.span.id = ObjectId::fresh();
@@ -313,8 +316,9 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let has_guess = pieces.iter().any(|piece| piece.is_guess);
         if has_guess && !self.writer.stream.header.is_without_losses() {
             for piece in &mut pieces {
-                piece.is_guess |= matches!(piece.source, Source::Indexed | Source::Damaged)
-                    && piece.span.end_seq() > saved_end;
+                piece.is_guess |=
+                    matches!(piece.source, PieceOrigin::Indexed | PieceOrigin::Damaged)
+                        && piece.span.end_seq() > saved_end;
             }
         }
         pieces
@@ -340,7 +344,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             && last.is_none_or(|last| last.end_seq() < end.base_seq && is_ordered(&last, &end))
         {
             self.stored
-                .insert(end.base_seq, Piece::new(Source::Lost, end));
+                .insert(end.base_seq, Piece::new(PieceOrigin::Lost, end));
         }
         if let Some(last) = self.stored.values().next_back() {
             let at_ms = last.span.last_arrival_ms;
@@ -378,7 +382,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         }
         pieces.retain(|piece| piece.span.end_seq() > trim_point || piece.span.count == 0);
         if let Some(Piece {
-            source: Source::Lost,
+            source: PieceOrigin::Lost,
             span,
             ..
         }) = pieces.first_mut()
@@ -401,7 +405,9 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
                 rest.first_arrival_ms..=piece.span.first_arrival_ms,
             );
             for mut filler in self.fill(gap) {
-                if let (Source::Lost, Source::Journal(_)) = (&filler.source, &piece.source) {
+                if let (PieceOrigin::Lost, PieceOrigin::Journal(_)) =
+                    (&filler.source, &piece.source)
+                {
                     // With all times of the next record, a placeholder would later look like its replacement.
                     filler.span.last_timestamp = filler.span.timestamp_floor;
                 }
@@ -424,7 +430,7 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
             }
         }
         if gap.count > 0 {
-            pieces.push(Piece::new(Source::Lost, gap));
+            pieces.push(Piece::new(PieceOrigin::Lost, gap));
         }
         pieces
     }
@@ -448,10 +454,10 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         for piece in &mut pieces {
             if piece.is_guess && writer.stream.is_feed() {
                 numbered.remove(&piece.chunk.id);
-                *piece = Piece::new(Source::Lost, piece.span);
+                *piece = Piece::new(PieceOrigin::Lost, piece.span);
             }
             let span = piece.span;
-            let is_lost = matches!(piece.source, Source::Lost);
+            let is_lost = matches!(piece.source, PieceOrigin::Lost);
             unreferenced.may_hold_lost_records |=
                 (is_lost || piece.is_guess) && span.end_seq() > writer.needed_from;
             if piece.is_guess && !is_lost {
@@ -468,11 +474,11 @@ impl<'n, 'a, 'w> Numbering<'n, 'a, 'w> {
         let mut refs = Vec::new();
         for (piece, uploaded) in pieces.iter().zip(uploads) {
             unreferenced.may_hold_lost_records |=
-                uploaded.has_placeholders() && !matches!(piece.source, Source::Lost);
+                uploaded.has_placeholders() && !matches!(piece.source, PieceOrigin::Lost);
             refs.extend(writer.accept(uploaded));
         }
         for piece in self.rejected {
-            if let Source::Journal(slots) = piece.source {
+            if let PieceOrigin::Journal(slots) = piece.source {
                 writer
                     .set_records_aside(piece.chunk, slots.to_vec())
                     .await?;

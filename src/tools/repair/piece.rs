@@ -23,7 +23,7 @@ const CACHED_DIGESTS_MAX: usize = 500_000;
 
 /// Where the records of a [`Piece`] are.
 #[derive(Clone)]
-pub(super) enum Source {
+pub(super) enum PieceOrigin {
     /// An intact chunk to which a surviving index page refers. It can keep its key.
     Indexed,
     /// An intact chunk to which no page refers. It is copied to a new key, because a server or sweeper may still delete it as garbage.
@@ -44,7 +44,7 @@ pub(super) enum Source {
 /// Consecutive records of one source.
 #[derive(Clone)]
 pub(super) struct Piece {
-    pub(super) source: Source,
+    pub(super) source: PieceOrigin,
     /// The ref to all records of the source, of which this piece may be a part.
     pub(super) chunk: Ref,
     /// Number of the records of `chunk` that come before this piece.
@@ -59,7 +59,7 @@ pub(super) struct Piece {
 
 impl Piece {
     /// All records that a ref names.
-    pub(super) fn new(source: Source, chunk: Ref) -> Self {
+    pub(super) fn new(source: PieceOrigin, chunk: Ref) -> Self {
         let id = ObjectId::fresh();
         Self {
             source,
@@ -86,7 +86,7 @@ impl Piece {
             oldest.timestamp..=newest.last_timestamp,
             *first_ms..=newest.arrival_ms,
         );
-        Some(Self::new(Source::Journal(slots.into()), all))
+        Some(Self::new(PieceOrigin::Journal(slots.into()), all))
     }
 
     /// Whether this piece has all records of its source.
@@ -113,12 +113,12 @@ impl Piece {
     /// Reads the records of this piece. A damaged record is `None`, and the result ends early if the last ones are lost.
     pub(super) async fn read(&self, writer: &Writer<'_, '_>) -> Result<Vec<Slot>> {
         let all = match &self.source {
-            Source::Indexed | Source::Unreferenced | Source::Damaged => {
+            PieceOrigin::Indexed | PieceOrigin::Unreferenced | PieceOrigin::Damaged => {
                 writer.remains(&self.chunk).await?
             }
-            Source::Unerased | Source::Saved => Box::pin(self.read_saved(writer)).await?,
-            Source::Journal(slots) => slots.to_vec(),
-            Source::Lost => Vec::new(),
+            PieceOrigin::Unerased | PieceOrigin::Saved => Box::pin(self.read_saved(writer)).await?,
+            PieceOrigin::Journal(slots) => slots.to_vec(),
+            PieceOrigin::Lost => Vec::new(),
         };
         let numbered = (0..self.skipped + self.span.count).zip(all);
         Ok(numbered
@@ -132,7 +132,7 @@ impl Piece {
     async fn read_saved(&self, writer: &Writer<'_, '_>) -> Result<Vec<Slot>> {
         let chunk = &self.chunk;
         let mut slots = Vec::new();
-        if let (Source::Saved, Some(saved)) = (&self.source, &writer.work.saved) {
+        if let (PieceOrigin::Saved, Some(saved)) = (&self.source, &writer.work.saved) {
             slots = saved.read(chunk.seq_nums()).await?;
         }
         let is_inline_tail = chunk.is_page();
@@ -177,7 +177,7 @@ impl Piece {
     }
 
     /// The part of this piece with these sequence numbers. Its times come from the `digests` of the whole piece. If none of
-    /// its records is readable, its source is [`Source::Lost`].
+    /// its records is readable, its source is [`PieceOrigin::Lost`].
     fn part(&self, seq_nums: Range<u64>, digests: &[Option<Digest>]) -> Self {
         let skipped = seq_nums.start - self.span.base_seq;
         let own = seq_nums.clone().zip(skip(digests, skipped));
@@ -188,7 +188,7 @@ impl Piece {
                 _ => (self.span.last_timestamp, self.span.last_arrival_ms),
             };
             let lost = span(seq_nums, timestamp..=timestamp, at_ms..=at_ms);
-            return Self::new(Source::Lost, lost);
+            return Self::new(PieceOrigin::Lost, lost);
         };
         let last = known.last().unwrap_or(first);
         let (last_timestamp, last_ms) = if seq_nums.end == self.span.end_seq() {

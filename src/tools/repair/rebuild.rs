@@ -18,7 +18,7 @@ use crate::storage::format::maintenance::PendingCopy;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key::{self, StreamKind};
 use crate::tools::repair::numbering::{Numbering, unbounded};
-use crate::tools::repair::piece::{Piece, Source};
+use crate::tools::repair::piece::{Piece, PieceOrigin};
 use crate::tools::repair::saved;
 use crate::tools::repair::unreferenced::UnreferencedChunks;
 use crate::tools::repair::work::{Error, Result, Work};
@@ -148,7 +148,7 @@ async fn recover_records(
         next.log.next_seq_num = span.base_seq;
         next.log.last_timestamp = span.timestamp_floor;
         match (source, remains.journal) {
-            (Source::Journal(_), Some(journal)) => journal.push_commits(span.seq_nums(), next),
+            (PieceOrigin::Journal(_), Some(journal)) => journal.push_commits(span.seq_nums(), next),
             _ => {
                 writer
                     .append_lost(next, span.end_seq(), span.last_arrival_ms)
@@ -168,7 +168,7 @@ impl Layout {
             first_seq_num: pieces.first()?.span.base_seq,
             last: pieces.last()?.span,
             gap_after_backup: after_backup
-                .filter(|piece| matches!(piece.source, Source::Lost))
+                .filter(|piece| matches!(piece.source, PieceOrigin::Lost))
                 .map(|gap| gap.span.seq_nums()),
         })
     }
@@ -232,12 +232,13 @@ fn warn_of_changes_since_backup(work: &mut Work<'_>, layout: Option<&Layout>) {
 /// The index from which pieces go into the inline tail: the newest commits of a journal, and the gaps before them.
 fn inline_from(pieces: &[Piece]) -> usize {
     let is_journal = |piece: &Piece| {
-        matches!(piece.source, Source::Journal(_)) && piece.is_whole() && !piece.is_guess
+        matches!(piece.source, PieceOrigin::Journal(_)) && piece.is_whole() && !piece.is_guess
     };
     if !pieces.last().is_some_and(is_journal) {
         return pieces.len();
     }
-    let needs_chunk = |piece: &Piece| !is_journal(piece) && !matches!(piece.source, Source::Lost);
+    let needs_chunk =
+        |piece: &Piece| !is_journal(piece) && !matches!(piece.source, PieceOrigin::Lost);
     pieces
         .iter()
         .rposition(needs_chunk)
@@ -275,7 +276,7 @@ fn take_settings(work: &mut Work<'_>, next: &mut Manifest, saved: &Manifest) {
     work.loses(format!(
         "its retention and other settings that delete, which stay off: the backup has {limits}"
     ));
-    work.loses("changes since the backup: its configuration, fencing token, producers, snapshot and closing may be stale, and trimmed records may return");
+    work.loses("changes since the backup: its configuration, fencing token, producers, snapshot and closing may be stale, trimmed records may return, and an untrim must be repeated");
 }
 
 /// Describes the settings by which an S2 stream or its records are deleted.

@@ -15,7 +15,7 @@ use crate::storage::format::placeholder::is_placeholder;
 use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
 use crate::storage::key;
 use crate::tools::repair::chunk::{has_same_records, has_times_of, size_of_records};
-use crate::tools::repair::piece::{Digests, Piece, Source};
+use crate::tools::repair::piece::{Digests, Piece, PieceOrigin};
 use crate::tools::repair::work::{Result, Work};
 use crate::tools::repair::{memory::REQUESTS_AT_ONCE, numbering::unbounded};
 use crate::tools::repair::{
@@ -41,16 +41,19 @@ pub(super) fn pieces(
                 .find(chunk)
                 .filter(|found| unreferenced.is_complete(found))
             {
-                Some(found) if version.has_erasures() => Piece::new(Source::Unerased, found.chunk),
-                Some(found) => Piece::new(Source::Unreferenced, found.chunk),
-                None => Piece::new(Source::Saved, *chunk),
+                Some(found) if version.has_erasures() => {
+                    Piece::new(PieceOrigin::Unerased, found.chunk)
+                }
+                Some(found) => Piece::new(PieceOrigin::Unreferenced, found.chunk),
+                None => Piece::new(PieceOrigin::Saved, *chunk),
             },
         );
     }
     let tail =
         Piece::of_commits(saved.tail_base(), &saved.tail.0).filter(|tail| is_wanted(&tail.span));
-    pieces.extend(tail.map(|tail| Piece::new(Source::Saved, tail.span)));
-    pieces.retain(|piece| version.obstacle.is_none() || !matches!(piece.source, Source::Saved));
+    pieces.extend(tail.map(|tail| Piece::new(PieceOrigin::Saved, tail.span)));
+    pieces
+        .retain(|piece| version.obstacle.is_none() || !matches!(piece.source, PieceOrigin::Saved));
     pieces
 }
 

@@ -26,7 +26,7 @@ use crate::storage::key::{self, DataClass, StreamKind};
 use crate::store::{Listed, list_all};
 use crate::tools::repair::memory::REQUESTS_AT_ONCE;
 use crate::tools::repair::overlap::is_erased;
-use crate::tools::repair::piece::{Piece, Source};
+use crate::tools::repair::piece::{Piece, PieceOrigin};
 use crate::tools::repair::work::{Error, Result, Work};
 use crate::tools::repair::writer::is_tentative;
 use crate::types::id::{Incarnation, ObjectId};
@@ -230,7 +230,7 @@ impl UnreferencedChunks {
             chunk.is_intact && content.is_none_or(|_| content == chunk.summary.content())
         };
         if self.chunks.get(&named.id).filter(is_usable).is_some() {
-            return Some(Piece::new(Source::Indexed, *named));
+            return Some(Piece::new(PieceOrigin::Indexed, *named));
         }
         let copy = content.and_then(|content| self.chunks.get(self.by_content.get(&content)?));
         // The checksum has only 32 bits, so the time must fit, too.
@@ -239,18 +239,18 @@ impl UnreferencedChunks {
             && let Target::Chunk { class, .. } = summary.target
         {
             return Some(Piece::new(
-                Source::Unreferenced,
+                PieceOrigin::Unreferenced,
                 moved(named, summary.id, class),
             ));
         }
         let exists = self.keys.contains_key(&named.id);
-        exists.then(|| Piece::new(Source::Damaged, *named))
+        exists.then(|| Piece::new(PieceOrigin::Damaged, *named))
     }
 
     /// Whether the chunk of a piece is intact and has no placeholder, so that no other source can add anything.
     pub(super) fn is_complete(&self, piece: &Piece) -> bool {
         let chunk = self.chunks.get(&piece.chunk.id);
-        !matches!(piece.source, Source::Damaged) && chunk.is_some_and(|chunk| chunk.lost == 0)
+        !matches!(piece.source, PieceOrigin::Damaged) && chunk.is_some_and(|chunk| chunk.lost == 0)
     }
 
     /// Whether nothing shows that the stream had records.

@@ -135,6 +135,16 @@ pub(super) fn check_gap(lost: &Range<u64>, placeholders_max: u64) -> Result<()> 
     Ok(())
 }
 
+/// The position after the last ref of a stream that begins with an expired record, or 0 if there is none.
+fn end_of_expiring(stream: &Manifest, now_ms: u64) -> u64 {
+    let age_secs = stream.config.retention_policy.age_secs();
+    let before_ms = age_secs.map_or(0, |secs| now_ms.saturating_sub(secs.saturating_mul(1_000)));
+    let expiring = stream
+        .refs()
+        .filter(|object| object.first_arrival_ms < before_ms);
+    expiring.map(Ref::end_seq).max().unwrap_or(0)
+}
+
 impl<'a, 'w> Writer<'a, 'w> {
     pub(super) fn new(work: &'a mut Work<'w>, stream: &'a Manifest) -> Self {
         let mut first = stream.log.trimmed_to(work.now_ms());
@@ -145,7 +155,14 @@ impl<'a, 'w> Writer<'a, 'w> {
                 .retention_policy
                 .is_shorter_than(stream.config.retention_policy)
         {
-            first = first.max(saved.first_held());
+            // If the stream is as new as the backup, its own trim point counts, because an untrim may have lowered it.
+            let is_behind = stream.log.next_seq_num < saved.log.next_seq_num;
+            let limit = if is_behind {
+                u64::MAX
+            } else {
+                end_of_expiring(stream, work.now_ms())
+            };
+            first = first.max(saved.first_held().min(limit));
         }
         Self {
             needed_from: first.min(kept_from(stream)),

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use crate::store::aws::partition::Partition;
 use crate::store::{
-    DEFAULT_REGION, Source, explain_denial, explain_sdk_error, root_element, settings_config,
+    BoxedError, DEFAULT_REGION, explain_denial, explain_sdk_error, root_element, settings_config,
 };
 use crate::tools::setup::plan::{Encryption, Target, Versioning};
 use crate::tools::setup::rule::{ArchiveTier, Rule, unknown_element};
@@ -71,7 +71,7 @@ impl Client {
     pub(crate) async fn new(
         target: Target,
         profile: Option<&str>,
-    ) -> std::result::Result<Self, Source> {
+    ) -> std::result::Result<Self, BoxedError> {
         let endpoint = target.endpoint.as_deref();
         let mut config = settings_config(&target.bucket, &target.region, endpoint, profile).await?;
         if endpoint.is_some() {

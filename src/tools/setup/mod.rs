@@ -19,14 +19,14 @@ use std::io::{self, Write};
 
 use crate::config::SetupConfig;
 use crate::storage::startup::{OpenedStore, StartupError};
-use crate::store::{ProbeError, S3Options, Source, StoreUrl, UnsafeBucket, profile_config};
+use crate::store::{BoxedError, ProbeError, S3Options, StoreUrl, UnsafeBucket, profile_config};
 use crate::tools::setup::client::{Client, Failure};
 use crate::tools::setup::report::{Outcome, Report};
 use crate::tools::setup::{bucket::Bucket, plan::Target};
 use crate::types::error::describe;
 
 /// A run of `leat setup`.
-pub struct Setup {
+pub(crate) struct Setup {
     store_url: String,
     /// The S3 bucket to prepare, or `None` if the store is a folder or in memory.
     target: Option<Target>,
@@ -36,7 +36,11 @@ pub struct Setup {
 
 impl Setup {
     /// Prepares a run that writes its report to `out`.
-    pub async fn new(url: &StoreUrl, config: SetupConfig, out: Box<dyn Write + Send>) -> Self {
+    pub(crate) async fn new(
+        url: &StoreUrl,
+        config: SetupConfig,
+        out: Box<dyn Write + Send>,
+    ) -> Self {
         let target = target(url, None).await;
         let report = Report::new(out, config.format);
         Self {
@@ -50,7 +54,7 @@ impl Setup {
     /// Creates or checks the bucket, its access settings and its lifecycle rules.
     ///
     /// Failed steps appear in the report. An error means that the report cannot be written.
-    pub async fn bucket(&mut self) -> io::Result<()> {
+    pub(crate) async fn bucket(&mut self) -> io::Result<()> {
         let Some(target) = self.target.clone() else {
             let what = "the store is not in a bucket";
             return self.report.step("bucket", Outcome::Skipped, what);
@@ -79,7 +83,7 @@ impl Setup {
     }
 
     /// Creates the bucket of the express store if it does not exist. After a failed step, it only plans that.
-    pub async fn express_bucket(&mut self, url: &StoreUrl) -> io::Result<()> {
+    pub(crate) async fn express_bucket(&mut self, url: &StoreUrl) -> io::Result<()> {
         let Some(target) = target(url, None).await else {
             return Ok(());
         };
@@ -99,7 +103,7 @@ impl Setup {
     }
 
     /// Whether to run the consistency probe now. If not, the report says why.
-    pub fn should_probe(&mut self) -> io::Result<bool> {
+    pub(crate) fn should_probe(&mut self) -> io::Result<bool> {
         if !self.report.is_ok() {
             self.report
                 .step("probe", Outcome::Skipped, "fix the problems above first")?;
@@ -116,7 +120,7 @@ impl Setup {
     }
 
     /// Reports the result of the consistency probe.
-    pub fn probed(
+    pub(crate) fn probed(
         &mut self,
         opened: Result<OpenedStore, Box<dyn Error + Send + Sync>>,
     ) -> io::Result<()> {
@@ -157,7 +161,7 @@ impl Setup {
     }
 
     /// Reports whether the store uses this express store.
-    pub fn express_store(&mut self, known: Result<(), StartupError>) -> io::Result<()> {
+    pub(crate) fn express_store(&mut self, known: Result<(), StartupError>) -> io::Result<()> {
         match known {
             Ok(()) => Ok(()),
             // Not a failure: the operator may be preparing the replacement of a lost express store.
@@ -173,7 +177,7 @@ impl Setup {
     }
 
     /// Writes the summary and returns whether all steps succeeded.
-    pub fn end(self) -> io::Result<bool> {
+    pub(crate) fn end(self) -> io::Result<bool> {
         self.report.end()
     }
 }
@@ -184,7 +188,7 @@ pub(crate) async fn check_kept(
     profile: Option<&str>,
     region: Option<String>,
     folders: &[&str],
-) -> Result<(), Source> {
+) -> Result<(), BoxedError> {
     let Some(mut target) = target(url, profile).await else {
         return Ok(());
     };

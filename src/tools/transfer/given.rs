@@ -408,9 +408,6 @@ fn parse_object(json: &[u8]) -> Result<RawLine<'_>, Invalid> {
         [b'"', b'{', ..] => {
             "expected a JSON object, got one in quotation marks, as in CSV; write the lines without them"
         }
-        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'P', b'K', 3, 4, ..] => {
-            "the input is compressed; unpack it"
-        }
         [b'{', ..] => {
             return serde_json::from_slice(json).map_err(|error| {
                 let why = explain_json(json, &error)

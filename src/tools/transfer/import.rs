@@ -13,37 +13,31 @@
 //! later line without an earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::BufRead;
+use std::io::Read;
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
 
 use futures::StreamExt;
 use parking_lot::Mutex;
 
 use crate::config::tools::transfer::ImportConfig;
-use crate::engine::{ManifestVersion, Stream};
 use crate::runtime::progress::Progress;
 use crate::service::walk::Container;
-use crate::service::{DurableError, Service, s2::StreamRef};
+use crate::service::{Service, s2::StreamRef};
+use crate::tools::transfer::appender::{Appender, Target, is_command, take};
 use crate::tools::transfer::destination::{Destination, open_container};
 use crate::tools::transfer::input::{Entry, Input, Kind, Part};
 use crate::tools::transfer::repeat::{Dating, has_erased_mark, is_erased, is_placeholder, is_same};
 use crate::tools::transfer::stored::{Found, StoredRecords};
-use crate::tools::transfer::subscribers::{Subscriber, is_unawaited_timer};
+use crate::tools::transfer::subscribers::Subscriber;
 use crate::tools::transfer::summary::{Note, Summary};
-use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
+use crate::tools::transfer::timeline::Timeline;
 use crate::tools::transfer::versions::check_versions;
 use crate::tools::transfer::{BoxError, Failure, at_line, explain};
-use crate::types::config::TimestampingMode;
 use crate::types::display::{count, printable};
-use crate::types::durable::StateTag;
-use crate::types::error::{Invalid, describe};
-use crate::types::limits::{
-    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, CHUNK_BYTES_MAX, DURABLE_APPEND_BYTES_MAX,
-    DURABLE_APPEND_RECORDS_MAX,
-};
+use crate::types::error::Invalid;
+use crate::types::limits::{CHUNK_BYTES_MAX, DURABLE_APPEND_BYTES_MAX, DURABLE_APPEND_RECORDS_MAX};
 use crate::types::name::{BasinName, StreamName};
-use crate::types::record::{AppendInput, Command, Record, StreamPosition};
 use crate::types::time::rfc3339;
 
 /// Streams that are opened or written at the same time.
@@ -62,7 +56,7 @@ type Run<'a> = (&'a StreamName, &'a [Entry]);
 pub(crate) async fn run(
     service: &Service,
     config: &ImportConfig,
-    reader: &mut dyn BufRead,
+    reader: &mut dyn Read,
     progress: Progress,
 ) -> (Summary, Result<(), BoxError>) {
     let summary = Mutex::default();
@@ -78,7 +72,13 @@ pub(crate) async fn run(
             service,
             config,
             container,
-            subscribers: subscriptions.into_iter().map(Subscriber::new).collect(),
+            appender: Appender {
+                service,
+                config,
+                subscribers: subscriptions.into_iter().map(Subscriber::new).collect(),
+                summary: &summary,
+                progress: progress.clone(),
+            },
             summary: &summary,
             progress,
             notice: Once::new(),
@@ -99,7 +99,7 @@ struct Import<'a> {
     service: &'a Service,
     config: &'a ImportConfig,
     container: Container,
-    subscribers: Vec<Subscriber>,
+    appender: Appender<'a>,
     summary: &'a Mutex<Summary>,
     progress: Progress,
     /// Says that keeping the order takes time.
@@ -107,13 +107,6 @@ struct Import<'a> {
     to_index: Mutex<BTreeSet<StreamName>>,
     /// Position of the input's first line in each stream of a basin.
     starts: Mutex<BTreeMap<StreamName, u64>>,
-}
-
-/// A stream that is being imported.
-struct Target {
-    stream: Arc<Stream>,
-    version: Arc<ManifestVersion>,
-    tail: StreamPosition,
 }
 
 /// A stream that can take the new lines of a part.
@@ -271,9 +264,9 @@ impl Import<'_> {
             }
             let appended = match &self.container {
                 Container::Basin(basin) => {
-                    Box::pin(self.append_records(&basin.name, &mut target, span)).await
+                    Box::pin(self.appender.append_records(&basin.name, &mut target, span)).await
                 }
-                Container::Bucket(_) => self.append_messages(&mut target, span).await,
+                Container::Bucket(_) => self.appender.append_messages(&mut target, span).await,
             };
             let failed = || {
                 span.iter()
@@ -437,7 +430,8 @@ impl Import<'_> {
         } else if has_erased_mark(&entry.record.headers, &entry.record.body) {
             // Following the usual advice would duplicate the lines, and keep the erased content.
             return Err(format!(
-                "the line is erased, but the record at `seq_num` {seq_num} is not: erase that position, and repeat the import"
+                "the line is erased, but the record at `seq_num` {seq_num} is not: erase that position, and repeat the import; \
+                 but if `leat restore --undo-erasures` has brought it back, see \"A wrong erasure\" in docs/repair.md"
             ));
         } else {
             return mismatch("another record");
@@ -463,113 +457,6 @@ impl Import<'_> {
                     .to_owned()
         }
     }
-
-    /// Appends records at the tail. Several batches go through a session, so that they share their commits.
-    async fn append_records(
-        &self,
-        basin: &BasinName,
-        target: &mut Target,
-        mut span: &[Entry],
-    ) -> Result<(), String> {
-        let key = self.config.scope.key.clone();
-        let stream = StreamRef {
-            key,
-            ..StreamRef::new(basin.clone(), target.stream.identity.name.clone())
-        };
-        let mut batches = Vec::new();
-        while let Some(first) = span.first() {
-            let batch = take(&mut span, BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX);
-            let input = AppendInput::new(records(batch), Some(first.seq_num), None)
-                .map_err(|Invalid(why)| why)?;
-            if span.is_empty() && batches.is_empty() {
-                let ack = Box::pin(self.service.records().append(&stream, input))
-                    .await
-                    .map_err(|error| explain(&error))?;
-                self.advance(target, batch, ack.end);
-                return Ok(());
-            }
-            batches.push((batch, input));
-        }
-        let session = Box::pin(self.service.records().append_session(&stream))
-            .await
-            .map_err(|error| explain(&error))?;
-        let mut queued = Vec::new();
-        for (batch, input) in batches {
-            queued.push((batch, session.submit(session.prepare(input).await, None)));
-        }
-        for (batch, outcome) in queued {
-            self.advance(
-                target,
-                batch,
-                outcome.await.map_err(|error| explain(&error))?.end,
-            );
-        }
-        Ok(())
-    }
-
-    /// Appends messages at the tail of a Durable Stream.
-    async fn append_messages(&self, target: &mut Target, span: &[Entry]) -> Result<(), String> {
-        let incarnation = target.version.doc.header.incarnation;
-        let state = StateTag {
-            incarnation,
-            tail: target.tail.seq_num,
-            is_closed: false,
-        };
-        let appended = crate::service::append_messages(&target.stream, state, records(span)).await;
-        let ack = appended.map_err(|error| match error {
-            DurableError::StateMismatch => "another writer has changed it meanwhile".to_owned(),
-            error => describe(&error),
-        })?;
-        self.advance(target, span, ack.end);
-        Ok(())
-    }
-
-    /// Moves the tail past appended records. Counts them, and what the stream has made of their timestamps.
-    fn advance(&self, target: &mut Target, batch: &[Entry], end: StreamPosition) {
-        let config = target.version.doc.config;
-        let now_ms = self.service.engine().clock().now_ms();
-        let mut last = std::mem::replace(&mut target.tail, end).timestamp;
-        self.progress.add(batch.len() as u64);
-        let mut summary = self.summary.lock();
-        summary.imported += batch.len() as u64;
-        for subscriber in &self.subscribers {
-            let records = subscriber.count(&target.stream.identity.name, batch);
-            if records > 0 {
-                let name = subscriber.doc.name.clone();
-                *summary.deliveries.entry(name).or_default() += records;
-            }
-        }
-        for entry in batch {
-            let Entry {
-                line, record, kind, ..
-            } = entry;
-            if is_unawaited_timer(&self.subscribers, &target.stream.identity.name, entry) {
-                summary.note(Note::UnawaitedTimer, *line);
-            }
-            last = last
-                .max(record.timestamp.unwrap_or(now_ms))
-                .min(end.timestamp);
-            match record.timestamp {
-                Some(_) if config.timestamping.mode == TimestampingMode::Arrival => {
-                    summary.note(Note::Replaced, *line);
-                }
-                Some(given) if given < last => summary.note(Note::Raised, *line),
-                Some(given) if given > last => summary.note(Note::Lowered, *line),
-                Some(_) => {}
-                None if last > now_ms + FUTURE_MS_MIN => summary.note(Note::Raised, *line),
-                None => summary.note(Note::Undated, *line),
-            }
-            if is_command(record) {
-                summary.note(Note::Command, *line);
-            }
-            if *kind == Kind::Filler {
-                summary.note(Note::Filled, *line);
-            }
-            if let Some(secs) = config.retention_policy.age_secs() {
-                summary.note(Note::Expires(secs), *line);
-            }
-        }
-    }
 }
 
 /// Checks that lines have no gap, and that none lies before the first, at which a new stream begins. They may be repeated.
@@ -585,29 +472,6 @@ fn check_order(first: &Entry, entries: &[Entry]) -> Result<(), Failure> {
         next = next.max(seq_num + 1);
     }
     Ok(())
-}
-
-/// Whether a record changes its stream. A trim to 0 does not: a repair puts it in place of each lost record of an encrypted stream.
-fn is_command(record: &Record) -> bool {
-    matches!(
-        record.command(),
-        Ok(Some(Command::Fence(_) | Command::Trim(1..)))
-    )
-}
-
-/// Takes as many of the first entries as the limits allow, but at least one.
-fn take<'e>(entries: &mut &'e [Entry], count_max: usize, bytes_max: u64) -> &'e [Entry] {
-    let mut bytes = 0;
-    let fitting = entries.iter().take(count_max).take_while(|entry| {
-        bytes += entry.record.metered_bytes();
-        bytes <= bytes_max
-    });
-    let count = fitting.count().max(1);
-    entries.split_off(..count).unwrap_or_default()
-}
-
-fn records(entries: &[Entry]) -> Vec<Record> {
-    entries.iter().map(|entry| entry.record.clone()).collect()
 }
 
 fn by_stream(part: &Part) -> Vec<Run<'_>> {

@@ -5,11 +5,12 @@
 //! earlier parts are already stored by then.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{BufRead, Read};
+use std::io::{ErrorKind, Read};
 
 use parking_lot::Mutex;
 
 use crate::config::tools::transfer::ImportConfig;
+use crate::runtime::text_input::LineReader;
 use crate::storage::format::placeholder::empty_trim;
 use crate::tools::transfer::dump::has_doubled_backslashes;
 use crate::tools::transfer::summary::{Note, Summary};
@@ -20,7 +21,7 @@ use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, RECORD_METERED_BYTES_MAX, T
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::query::{TAG, TYPE};
 use crate::types::record::{Command, Header, Record};
-use crate::types::{display::size, durable::ContentType, error::Invalid, text::without_bom};
+use crate::types::{display::size, durable::ContentType, error::Invalid};
 
 /// Header that keeps a line's timestamp if the record is stored with a different one.
 pub(super) const ORIGINAL_TIMESTAMP: &str = "original-timestamp";
@@ -90,7 +91,7 @@ impl Entry {
 pub(super) type Part = BTreeMap<StreamName, Vec<Entry>>;
 
 pub(super) struct Input<'a> {
-    reader: &'a mut dyn BufRead,
+    lines: LineReader<&'a mut dyn Read>,
     config: &'a ImportConfig,
     summary: &'a Mutex<Summary>,
     /// Number of the last line.
@@ -110,12 +111,12 @@ pub(super) struct Input<'a> {
 
 impl<'a> Input<'a> {
     pub(super) fn new(
-        reader: &'a mut dyn BufRead,
+        reader: &'a mut dyn Read,
         config: &'a ImportConfig,
         summary: &'a Mutex<Summary>,
     ) -> Self {
         Self {
-            reader,
+            lines: LineReader::new(reader),
             config,
             summary,
             line: 0,
@@ -132,7 +133,7 @@ impl<'a> Input<'a> {
     pub(super) fn next_part(&mut self) -> Result<Part, Invalid> {
         let mut part = Part::new();
         let mut bytes = 0;
-        let mut text = Vec::new();
+        let mut text = String::new();
         while bytes < PART_BYTES && (!self.has_ended || self.waiting.is_some()) {
             let parsed = self.next_entry(&mut text);
             if let Some((stream, entry)) = parsed.map_err(|why| at_line(self.line, why))? {
@@ -146,7 +147,7 @@ impl<'a> Input<'a> {
     }
 
     /// The entry of the next line, or of a command before it; `None` if the line is blank or left out.
-    fn next_entry(&mut self, text: &mut Vec<u8>) -> Result<Option<(StreamName, Entry)>, Invalid> {
+    fn next_entry(&mut self, text: &mut String) -> Result<Option<(StreamName, Entry)>, Invalid> {
         text.clear();
         let line = match self.waiting.take() {
             Some(waiting) => Some(waiting),
@@ -167,22 +168,19 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a line; `None` if it is blank or left out.
-    fn next_line(&mut self, text: &mut Vec<u8>) -> Result<Option<Line>, Invalid> {
+    fn next_line(&mut self, text: &mut String) -> Result<Option<Line>, Invalid> {
         self.line += 1;
-        let read = (&mut *self.reader)
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', text);
-        if read.map_err(|error| Invalid(format!("cannot read the input: {error}")))? as u64
-            == LINE_BYTES_MAX
-        {
-            return Err(Invalid(format!(
-                "a line must be shorter than {}",
-                size(LINE_BYTES_MAX)
-            )));
-        }
-        self.has_ended = !text.ends_with(b"\n");
-        // Check each line, because concatenated files can have a byte order mark in the middle.
-        let json = without_bom(text)?.trim_ascii_end();
+        let read = self.lines.read_line(LINE_BYTES_MAX);
+        *text = read.map_err(|error| {
+            Invalid(match error.kind() {
+                ErrorKind::FileTooLarge => {
+                    format!("a line must be shorter than {}", size(LINE_BYTES_MAX))
+                }
+                _ => format!("cannot read the input: {error}"),
+            })
+        })?;
+        self.has_ended = !text.ends_with('\n');
+        let json = text.trim_ascii_end().as_bytes();
         if json.is_empty() {
             return Ok(None);
         }

@@ -77,8 +77,8 @@ struct EventLine<'a> {
     commands_before: Option<NonZeroU64>,
 }
 
-/// Turns a trim command that is not in effect in its stream into a no-op. That happens after a repair has rebuilt the
-/// stream, perhaps with other numbers. An import would otherwise execute the command, and delete live records.
+/// Turns a trim command that is not in effect in its stream into a no-op. That happens after an untrim, a restore from
+/// the feed, or a repair that has rebuilt the stream. An import would otherwise execute the command, and delete live records.
 pub(super) fn cancel_lost_trim(record: &mut SequencedRecord, trimmed_to: u64) {
     let is_trim =
         matches!(&*record.headers, [only] if only.name.is_empty() && only.value == "trim");

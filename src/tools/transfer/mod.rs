@@ -4,9 +4,10 @@
 //! subscriptions, so it is no backup. An import is not atomic, but can safely run again.
 //!
 //! `export` reads the streams, `lines` and `line` format them, and `output` writes the file. For an import, `input` and
-//! `given` parse the lines, `destination` opens the streams, and `import` compares or appends. The manual is
-//! `docs/export.md`.
+//! `given` parse the lines, `destination` opens the streams, `import` compares the lines that are stored already, and
+//! `appender` appends the others. The manual is `docs/export.md`.
 
+mod appender;
 mod destination;
 mod dump;
 pub(crate) mod export;

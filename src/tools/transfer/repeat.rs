@@ -14,7 +14,7 @@ use crate::tools::transfer::stored::StoredRecord;
 use crate::tools::transfer::timeline::{CHANGE_MS_MAX, FUTURE_MS_MIN};
 use crate::types::config::TimestampingMode;
 use crate::types::record::{Header, SequencedRecord};
-use crate::types::{erasure::ERASED, event::StoredEvent, query::Source};
+use crate::types::{erasure::ERASED, event::StoredEvent, query::RecordLayout};
 
 /// The largest change of a timestamp that leaves no header. The present moves on between the check of a line and its
 /// append, so this is more than the check allows.
@@ -112,8 +112,12 @@ pub(super) fn is_same(entry: &Entry, stored: &SequencedRecord) -> bool {
     if given.headers == headers && given.body == stored.body {
         return true;
     }
-    let is_command = Header::terms(headers, Source::Stream).is_none();
+    let is_command = Header::terms(headers, RecordLayout::Stream).is_none();
     match entry.kind {
+        // An export cancels a trim that is not in effect, as after an untrim.
+        Kind::Record if (given.headers.clone(), given.body.clone()) == empty_trim() => {
+            given.headers == headers
+        }
         Kind::Record | Kind::Message => false,
         Kind::Filler => is_command,
         // Compare in the exported form, which preserves neither the order of headers nor line breaks in the data.
@@ -131,7 +135,11 @@ fn event_line(headers: &[Header], body: &Bytes) -> Vec<u8> {
         ..SequencedRecord::default()
     };
     let mut text = Vec::new();
-    line::write_event(&mut text, &StoredEvent::new(record, Source::Stream), 0);
+    line::write_event(
+        &mut text,
+        &StoredEvent::new(record, RecordLayout::Stream),
+        0,
+    );
     text
 }
 

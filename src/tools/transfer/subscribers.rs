@@ -11,7 +11,7 @@ use crate::storage::format::subscription::{Delivery, Subscription};
 use crate::storage::header_fields::feed_role::parked_name;
 use crate::tools::transfer::input::Entry;
 use crate::types::feed::EventKind;
-use crate::types::query::{Query, Source};
+use crate::types::query::{Query, RecordLayout};
 use crate::types::{due::DueTime, name::StreamName, record::Header};
 
 pub(super) struct Subscriber {
@@ -35,7 +35,7 @@ impl Subscriber {
         if !self.follows(stream.as_str()) {
             return false;
         }
-        let Some(mut terms) = Header::terms(&entry.record.headers, Source::Stream) else {
+        let Some(mut terms) = Header::terms(&entry.record.headers, RecordLayout::Stream) else {
             return false;
         };
         terms.stream = Some(stream.as_str().as_bytes());
@@ -62,7 +62,7 @@ pub(super) fn is_unawaited_timer(
     stream: &StreamName,
     entry: &Entry,
 ) -> bool {
-    let terms = Header::terms(&entry.record.headers, Source::Stream);
+    let terms = Header::terms(&entry.record.headers, RecordLayout::Stream);
     let is_timer = terms.is_some_and(|terms| DueTime::in_tags(&terms.tags).is_some());
     let awaits = |subscriber: &Subscriber| {
         subscriber.doc.settings.has_timers && subscriber.selects(stream, entry)

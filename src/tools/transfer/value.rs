@@ -6,7 +6,8 @@
 use serde_json::value::RawValue;
 
 use crate::tools::transfer::summary::Note;
-use crate::types::{date::parse_date_ns, due::DueTime, error::Invalid};
+use crate::types::date::{parse_date, unix_ns};
+use crate::types::{due::DueTime, error::Invalid};
 
 const NS_PER_MS: u64 = 1_000_000;
 /// The plausible timestamps in milliseconds: the years 1973 to 2286. A present-day time in seconds, microseconds or
@@ -101,16 +102,13 @@ impl Time {
                 .or(has_exponent(raw).then_some(Note::Exponent));
             return Ok(Self { ms, doubt });
         }
-        match date_ms(text.trim()) {
-            Some(ms) => Ok(Self { ms, doubt: None }),
-            None if date_ms(&format!("{}Z", text.trim())).is_some() => Err(invalid(
-                "it lacks its time zone: add `Z` for UTC, or an offset such as `+01:00`",
-            )),
-            None => Err(invalid(
-                "it must be a number below 2^64 with all its digits, \
-                 or a time since 1970 with its zone, such as \"2026-01-31T12:00:00Z\"",
-            )),
-        }
+        let expected = "it must be a number below 2^64 with all its digits, \
+                        or a time since 1970 with its zone, such as \"2026-01-31T12:00:00Z\"";
+        let time = parse_date(text.trim()).map_err(|error| invalid(error.explain(expected)))?;
+        // Refuse an earlier year, which would silently become 0.
+        let ns = unix_ns(time).filter(|_| time.year() >= 1970);
+        let ms = ns.ok_or_else(|| invalid(expected))? / NS_PER_MS;
+        Ok(Self { ms, doubt: None })
     }
 }
 
@@ -120,9 +118,4 @@ pub(super) fn due_time(raw: &RawValue) -> Result<DueTime, Invalid> {
         Ok(time) => DueTime::from_ms(time.ms),
         Err(_) => Err(why),
     })
-}
-
-/// Cuts off what is finer than a millisecond.
-fn date_ms(text: &str) -> Option<u64> {
-    Some(parse_date_ns(text)? / NS_PER_MS)
 }

@@ -10,7 +10,7 @@ use crate::service::{Service, ServiceError, s2::StreamRef};
 use crate::tools::transfer::{Failure, explain, input::Entry};
 use crate::types::event::{EventRead, StoredEvent};
 use crate::types::event_version::{SAMPLE_EVENTS, VERSION, is_named};
-use crate::types::query::{QueryItem, Source};
+use crate::types::query::{QueryItem, RecordLayout};
 use crate::types::record::Header;
 
 /// Compares new lines with the events before `start`, the position of the input's first line. The input's own lines do not
@@ -27,7 +27,7 @@ pub(super) async fn check_versions(
         if entry.record.body.is_empty() || is_named(headers) {
             continue;
         }
-        let terms = Header::terms(headers, Source::Stream).unwrap_or_default();
+        let terms = Header::terms(headers, RecordLayout::Stream).unwrap_or_default();
         if let Some(Ok(event_type)) = terms.event_type.map(str::from_utf8) {
             first_lines.entry(event_type).or_insert(entry.line);
         }

@@ -40,7 +40,8 @@ from stack import (
 from steps import STEPS, finish, reported, step
 
 ROOT = TEMPLATE.parent
-RELEASED = sorted((ROOT / "tests/compatibility/templates").glob("*.yaml"))
+# The folder has one file, the template of the last release.
+[RELEASED] = (ROOT / "tests/compatibility/templates").glob("*.yaml")
 # Large enough for an object of its own.
 LARGE = "x" * 50_000
 # Queues that subscriptions may use.
@@ -504,29 +505,25 @@ def http_api() -> None:
     zurich.assert_has_no_smoke_basin()
 
 
-@step("the stack of a release keeps its address, token, resources and records in an update")
+@step("the stack of the last release keeps its address, token, resources and records in an update")
 def update() -> None:
     # CloudFormation refuses an update that changes nothing.
-    for template in (released for released in RELEASED if load(released) != load()):
-        old = Leat(f"released-{template.stem}")
-        old.deploy(load(template), EVERYTHING)
-        stream, outputs, resources, token = old.append("kept"), old.outputs, old.resources(), old.token()
-        old.deploy(load(), EVERYTHING)
-        assert outputs.items() <= old.outputs.items() and old.token() == token, old.outputs
-        assert resources.items() <= old.resources().items(), resources.items() ^ old.resources().items()
-        assert old.call("GET", f"/streams/{stream}/records?seq_num=0")["records"][0]["body"] == "kept"
+    if load(RELEASED) == load():
+        return
+    old = Leat("released")
+    old.deploy(load(RELEASED), EVERYTHING)
+    stream, outputs, resources, token = old.append("kept"), old.outputs, old.resources(), old.token()
+    old.deploy(load(), EVERYTHING)
+    assert outputs.items() <= old.outputs.items() and old.token() == token, old.outputs
+    assert resources.items() <= old.resources().items(), resources.items() ^ old.resources().items()
+    assert old.call("GET", f"/streams/{stream}/records?seq_num=0")["records"][0]["body"] == "kept"
 
 
-@step("the parameters of a release remain")
+@step("the parameters of the last release keep their defaults")
 def parameters() -> None:
     current = load()["Parameters"]
-    for template in RELEASED:
-        for name, released in load(template)["Parameters"].items():
-            assert current[name]["Default"] == released["Default"], name
-        # An update without the later parameter must not change the function.
-        backup = load(template)["Resources"].get("Backup")
-        if backup and isinstance(memory := backup["Properties"]["MemorySize"], int):
-            assert current["BackupMemorySize"]["Default"] == memory, template
+    for name, released in load(RELEASED)["Parameters"].items():
+        assert current[name]["Default"] == released["Default"], name
 
 
 # A resource of the template, one of its permissions, a step that needs it, and what the failure or the log then says.

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
 use leat::service::durable::{
-    Append, Appended, Creation, DurableRef, Error, Expected, ForkOf, MissingBucket, Outcome,
-    ReadFrom, StreamSnapshot,
+    Append, Appended, Creation, DurableRef, Expected, ForkOf, MissingBucket, Outcome, ReadFrom,
+    StreamSnapshot,
 };
 use leat::store::Operation;
 use leat::types::durable::{Closing, ContentType, Lifetime, Producer, Refusal};
@@ -207,11 +209,15 @@ async fn a_creation_or_fork_repeated_after_a_crash_leaves_one_stream() {
         );
         // References of failed attempts do not retain the source.
         next.service
-            .delete_durable(&at("fork"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("fork"), Precondition::NONE)
             .await
             .expect("deleted");
         next.service
-            .delete_durable(&at("source"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("source"), Precondition::NONE)
             .await
             .expect("deleted");
         assert!(is_gone(&next.text("source").await), "{size} bytes, {skip}");
@@ -244,7 +250,7 @@ async fn a_producer_that_uses_two_processes_appends_once_and_in_order() {
                     ..
                 }) => seq = last + 1,
                 Ok(_) => seq += 1,
-                Err(Error::Other(leat::service::Error::RateLimited(_))) => {}
+                Err(Error::Other(leat::service::ServiceError::RateLimited(_))) => {}
                 Err(error) => panic!("{seq}: {error}"),
             }
         }
@@ -263,6 +269,7 @@ async fn one_of_two_concurrent_appends_with_the_same_expected_state_succeeds() {
     a.create("s", &new("")).await.expect("created");
     let tag = a
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there")
@@ -279,6 +286,7 @@ async fn one_of_two_concurrent_appends_with_the_same_expected_state_succeeds() {
     );
     assert_eq!(
         a.service
+            .durable()
             .durable_properties(&at("s"))
             .await
             .expect("there")
@@ -287,7 +295,12 @@ async fn one_of_two_concurrent_appends_with_the_same_expected_state_succeeds() {
     );
     // An ETag of an earlier incarnation does not match.
     let won = one.or(two).expect("one of them").tag;
-    a.service.delete_durable(&at("s")).await.expect("deleted");
+    a.service
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
+        .await
+        .expect("deleted");
     a.create("s", &new("x")).await.expect("created again");
     let stale = b
         .post(
@@ -308,18 +321,22 @@ async fn an_etag_of_another_incarnation_does_not_match() {
     process.post("s", post(b"b")).await.expect("appended");
     let former = process
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there")
         .tag();
     process
         .service
-        .delete_durable(&at("s"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
         .await
         .expect("deleted");
     process.create("s", &new("a")).await.expect("created again");
     let begun = process
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there")
@@ -336,6 +353,7 @@ async fn an_etag_of_another_incarnation_does_not_match() {
     assert!(matches!(refused, Err(Error::StateMismatch)), "{refused:?}");
     let now = process
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there")
@@ -359,6 +377,7 @@ async fn an_append_returns_the_state_of_the_incarnation_that_it_changed() {
     a.create("s", &new("")).await.expect("created");
     let first = a
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there")
@@ -371,9 +390,15 @@ async fn an_append_returns_the_state_of_the_incarnation_that_it_changed() {
     );
     let (posted, next) = tokio::join!(a.post("s", post(b"x")), async {
         a.faults.seen(1, Operation::Replace, "manifest/").await;
-        b.service.delete_durable(&at("s")).await.expect("deleted");
+        b.service
+            .durable()
+            .deletion()
+            .delete_durable(&at("s"), Precondition::NONE)
+            .await
+            .expect("deleted");
         b.create("s", &new("y")).await.expect("created again");
         a.service
+            .durable()
             .durable_properties(&at("s"))
             .await
             .expect("there")
@@ -398,25 +423,38 @@ async fn a_creation_returns_the_state_of_the_incarnation_that_it_created() {
     );
     let target = at("s");
     let large = new(&"x".repeat(100_000));
-    let (made, (first, next)) = tokio::join!(a.service.create_durable(&target, &large), async {
-        a.faults.seen(1, Operation::Replace, "manifest/").await;
-        let first = b
-            .service
-            .durable_properties(&at("s"))
-            .await
-            .expect("there")
-            .incarnation;
-        b.service.delete_durable(&at("s")).await.expect("deleted");
-        b.create("s", &new("y")).await.expect("created again");
-        (
-            first,
-            a.service
+    let (made, (first, next)) = tokio::join!(
+        a.service
+            .durable()
+            .creator()
+            .create_durable(&target, &large),
+        async {
+            a.faults.seen(1, Operation::Replace, "manifest/").await;
+            let first = b
+                .service
+                .durable()
                 .durable_properties(&at("s"))
                 .await
                 .expect("there")
-                .incarnation,
-        )
-    });
+                .incarnation;
+            b.service
+                .durable()
+                .deletion()
+                .delete_durable(&at("s"), Precondition::NONE)
+                .await
+                .expect("deleted");
+            b.create("s", &new("y")).await.expect("created again");
+            (
+                first,
+                a.service
+                    .durable()
+                    .durable_properties(&at("s"))
+                    .await
+                    .expect("there")
+                    .incarnation,
+            )
+        }
+    );
     let (status, provision) = made.expect("created");
     assert_eq!(
         (status.incarnation, status.tail, provision),
@@ -443,6 +481,7 @@ async fn the_last_use_is_stored_at_most_four_times_per_lifetime() {
             .unwrap_or_else(|error| panic!("{second}: {error}"));
         process
             .service
+            .durable()
             .durable_properties(&at("s"))
             .await
             .expect("a status request is not a use");
@@ -456,13 +495,16 @@ async fn the_last_use_is_stored_at_most_four_times_per_lifetime() {
     cluster.clock.advance_ms(100_000);
     process
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there");
     cluster.clock.advance_ms(5_000);
     assert!(is_gone(&process.text("s").await));
     assert!(is_gone(&process.post("s", post(b"x")).await));
-    assert!(is_gone(&process.service.durable_properties(&at("s")).await));
+    assert!(is_gone(
+        &process.service.durable().durable_properties(&at("s")).await
+    ));
     assert_eq!(
         process.create("s", &new("anew")).await.expect("created"),
         Provision::Created
@@ -495,7 +537,9 @@ async fn the_sweeper_removes_expired_streams_and_all_their_objects() {
         .expect("appended");
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("the source is retained for its fork");
     assert!(matches!(
@@ -554,12 +598,16 @@ async fn a_fork_stays_complete_after_its_source_is_deleted() {
         .expect("appended");
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     process
         .service
-        .delete_durable(&at("half"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("half"), Precondition::NONE)
         .await
         .expect("deleted");
     for _ in 0..3 {
@@ -622,30 +670,54 @@ async fn only_an_empty_bucket_can_be_deleted() {
     let create = |process: &Process, stream: &'static str| {
         let service = process.service.clone();
         let target = strict(stream);
-        async move { service.create_durable(&target, &new("x")).await }
+        async move {
+            service
+                .durable()
+                .creator()
+                .create_durable(&target, &new("x"))
+                .await
+        }
     };
     assert!(matches!(
         create(&a, "s").await,
         Err(Error::BucketNotFound(_))
     ));
-    a.service.create_bucket(&bucket).await.expect("created");
+    a.service
+        .durable()
+        .buckets()
+        .create_bucket(&bucket)
+        .await
+        .expect("created");
     assert!(matches!(
-        a.service.create_bucket(&bucket).await,
+        a.service.durable().buckets().create_bucket(&bucket).await,
         Err(Error::BucketExists(_))
     ));
     create(&a, "s").await.expect("created");
     assert!(matches!(
-        b.service.delete_bucket(&bucket).await,
+        b.service.durable().buckets().delete_bucket(&bucket).await,
         Err(Error::BucketNotEmpty(_))
     ));
-    a.service.delete_durable(&at("s")).await.expect("deleted");
+    a.service
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
+        .await
+        .expect("deleted");
     // A concurrent creation makes the deletion fail, or finds no bucket.
     for _ in 0..20 {
-        let (made, deleted) = tokio::join!(create(&a, "s"), b.service.delete_bucket(&bucket));
+        let (made, deleted) = tokio::join!(
+            create(&a, "s"),
+            b.service.durable().buckets().delete_bucket(&bucket)
+        );
         match (&made, &deleted) {
             (Ok(_), Err(Error::BucketNotEmpty(_))) => {
                 assert_eq!(b.text("s").await.expect("there"), "x");
-                a.service.delete_durable(&at("s")).await.expect("deleted");
+                a.service
+                    .durable()
+                    .deletion()
+                    .delete_durable(&at("s"), Precondition::NONE)
+                    .await
+                    .expect("deleted");
             }
             (Err(_), Ok(())) => {
                 assert!(
@@ -653,6 +725,8 @@ async fn only_an_empty_bucket_can_be_deleted() {
                         || matches!(b.text("s").await, Err(Error::BucketNotFound(_)))
                 );
                 a.service
+                    .durable()
+                    .buckets()
                     .create_bucket(&bucket)
                     .await
                     .expect("created again");
@@ -689,9 +763,11 @@ async fn a_bucket_lists_its_streams_in_order_and_in_pages() {
             start_after: part(after),
             limit,
         };
-        let listed = process
+        let (listed, _damaged) = process
             .service
-            .list_durable(&bucket, request)
+            .durable()
+            .buckets()
+            .list_durable_and_damaged(&bucket, request)
             .await
             .expect("listed");
         let names: Vec<_> = listed
@@ -718,15 +794,19 @@ async fn a_bucket_lists_its_streams_in_order_and_in_pages() {
         start_after: leat::types::name::StreamNamePart::parse("", "after").expect("valid"),
         limit: 1,
     };
-    let listed = process
+    let (listed, _damaged) = process
         .service
-        .list_durable(&bucket, all)
+        .durable()
+        .buckets()
+        .list_durable_and_damaged(&bucket, all)
         .await
         .expect("listed");
     assert!(listed.items[0].properties.is_closed && listed.items[0].properties.tail == 1);
     assert_eq!(
         process
             .service
+            .durable()
+            .buckets()
             .bucket(&bucket)
             .await
             .expect("there")
@@ -758,6 +838,7 @@ async fn a_creation_checks_its_conditions() {
     assert!(matches!(nothing, Err(Error::StateMismatch)), "{nothing:?}");
     let tag = process
         .service
+        .durable()
         .durable_properties(&at("s"))
         .await
         .expect("there")
@@ -845,7 +926,14 @@ async fn a_snapshot_replaces_earlier_messages_and_survives_sweeps() {
         content_type: ContentType::new("a/b").expect("valid"),
         bytes: Bytes::from_static(body),
     };
-    let put = async |snapshot| process.service.put_snapshot(&at("s"), &snapshot).await;
+    let put = async |snapshot| {
+        process
+            .service
+            .durable()
+            .snapshots()
+            .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
+            .await
+    };
     assert!(matches!(
         put(snapshot(7, b"x")).await,
         Err(Error::SnapshotBeyondTail { tail: 6 })
@@ -867,10 +955,16 @@ async fn a_snapshot_replaces_earlier_messages_and_survives_sweeps() {
     // Two messages and one snapshot remain.
     assert_eq!(process.service_list("data/").await.len(), 3);
     let other = cluster.process();
-    let (found, mut reader) = other.service.snapshot(&at("s")).await.expect("readable");
+    let (found, mut reader) = other
+        .service
+        .durable()
+        .snapshots()
+        .snapshot(&at("s"))
+        .await
+        .expect("readable");
     assert_eq!(found, Some(snapshot(4, b"four")));
     let rest: Vec<_> = reader
-        .messages(1024 * 1024)
+        .read_messages(1024 * 1024)
         .await
         .expect("readable")
         .into_iter()
@@ -892,10 +986,17 @@ async fn a_snapshot_replaces_earlier_messages_and_survives_sweeps() {
         .expect("forked");
     let mut fork = process
         .service
-        .read_durable(&at("fork"), ReadFrom::At(4))
+        .durable()
+        .read(&at("fork"), ReadFrom::At(4), Precondition::NONE)
         .await
         .expect("there");
-    assert_eq!(fork.messages(1024 * 1024).await.expect("readable").len(), 3);
+    assert_eq!(
+        fork.read_messages(1024 * 1024)
+            .await
+            .expect("readable")
+            .len(),
+        3
+    );
 }
 
 #[tokio::test]
@@ -921,9 +1022,22 @@ async fn a_snapshot_that_a_sweep_removed_before_its_commit_is_uploaded_again() {
         process.faults.release();
     };
     let target = at("s");
-    let (put, ()) = tokio::join!(process.service.put_snapshot(&target, &snapshot), sweep);
+    let (put, ()) = tokio::join!(
+        process
+            .service
+            .durable()
+            .snapshots()
+            .put_snapshot(&target, &snapshot, Precondition::NONE),
+        sweep
+    );
     put.expect("stored");
-    let (found, _) = other.service.snapshot(&at("s")).await.expect("readable");
+    let (found, _) = other
+        .service
+        .durable()
+        .snapshots()
+        .snapshot(&at("s"))
+        .await
+        .expect("readable");
     assert_eq!(found, Some(snapshot));
 }
 
@@ -934,17 +1048,29 @@ async fn a_repeated_delete_finishes_an_interrupted_one() {
     process
         .faults
         .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
-    let first = process.service.delete_durable(&at("s")).await;
+    let first = process
+        .service
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
+        .await;
     assert!(
         matches!(
             first,
-            Err(Error::Other(leat::service::Error::Indefinite { .. }))
+            Err(Error::Other(leat::service::ServiceError::Indefinite { .. }))
         ),
         "{first:?}"
     );
     assert!(is_gone(&process.text("s").await));
     assert_eq!(process.service_list("catalog/").await.len(), 1);
-    assert!(is_gone(&process.service.delete_durable(&at("s")).await));
+    assert!(is_gone(
+        &process
+            .service
+            .durable()
+            .deletion()
+            .delete_durable(&at("s"), Precondition::NONE)
+            .await
+    ));
     assert_eq!(process.service_list("catalog/").await.len(), 0);
 }
 
@@ -1008,7 +1134,8 @@ async fn a_reader_behind_a_snapshot_gets_an_error() {
     process.create("s", &new("a")).await.expect("created");
     let mut reader = process
         .service
-        .read_durable(&at("s"), ReadFrom::Tail)
+        .durable()
+        .read(&at("s"), ReadFrom::Tail, Precondition::NONE)
         .await
         .expect("there");
     for body in [b"b", b"c", b"d"] {
@@ -1021,16 +1148,18 @@ async fn a_reader_behind_a_snapshot_gets_an_error() {
     };
     process
         .service
-        .put_snapshot(&at("s"), &snapshot)
+        .durable()
+        .snapshots()
+        .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
         .await
         .expect("stored");
     assert!(
         reader
-            .wait(Duration::from_secs(5))
+            .wait_for_messages(Duration::from_secs(5))
             .await
             .expect("a new snapshot")
     );
-    let read = reader.messages(1_000).await;
+    let read = reader.read_messages(1_000).await;
     assert!(matches!(read, Err(Error::Trimmed { start: 3 })), "{read:?}");
 }
 
@@ -1055,7 +1184,9 @@ async fn reading_a_replaced_snapshot_returns_the_newer_one() {
         };
         other
             .service
-            .put_snapshot(&at("s"), &snapshot)
+            .durable()
+            .snapshots()
+            .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
             .await
             .expect("stored");
         snapshot
@@ -1073,10 +1204,13 @@ async fn reading_a_replaced_snapshot_returns_the_newer_one() {
         newer
     };
     let target = at("s");
-    let (found, newer) = tokio::join!(process.service.snapshot(&target), replaced);
+    let (found, newer) = tokio::join!(
+        process.service.durable().snapshots().snapshot(&target),
+        replaced
+    );
     let (snapshot, mut reader) = found.expect("one of them");
     assert_eq!(snapshot, Some(newer));
-    let rest = reader.messages(1_000).await.expect("what follows");
+    let rest = reader.read_messages(1_000).await.expect("what follows");
     assert_eq!(
         rest.iter()
             .map(|message| &*message.body)

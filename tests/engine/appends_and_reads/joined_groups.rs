@@ -91,10 +91,7 @@ async fn a_session_survives_a_conflict_or_a_lost_response_of_a_shared_commit() {
 }
 
 /// Sends 56 large appends of these producers to a Durable Stream, without waiting for their responses.
-async fn produce(
-    process: &Process,
-    producers: u8,
-) -> Vec<Result<(), leat::service::durable::Error>> {
+async fn produce(process: &Process, producers: u8) -> Vec<Result<(), leat::service::DurableError>> {
     process.create("d", &new("")).await.expect("created");
     let append = async |number: u8| {
         sleep(u32::from(number) * Duration::from_millis(1)).await;
@@ -182,6 +179,8 @@ async fn a_full_window_loses_nothing_beside_the_work_of_another_process() {
         if let OtherWork::Feed = work {
             let enabled = process
                 .service
+                .feeds()
+                .setup()
                 .enable_feed(&container(), &FeedConfig::default())
                 .await;
             enabled.expect("enabled");

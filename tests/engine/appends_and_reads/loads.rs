@@ -12,6 +12,7 @@ use leat::types::record::AppendInput;
 use leat::types::time::monotonic;
 use tokio::time::sleep;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, from_seq, record, target};
 use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::journals::streams;
@@ -31,12 +32,16 @@ async fn order(process: Arc<Process>, number: u64, retention: RetentionPolicy) -
         ..target(&format!("order-{number}"))
     };
     let event = |at| AppendInput::new(vec![record(&[b'x'; 300])], Some(at), None).expect("valid");
-    let creation = duration_ms(service.append(&stream, event(0))).await;
+    let creation = duration_ms(service.records().append(&stream, event(0))).await;
     let mut reads = Vec::new();
     for at in 1..5 {
         sleep(Duration::from_millis(500)).await;
-        reads.push(duration_ms(service.read(&stream, from_seq(0))).await);
-        service.append(&stream, event(at)).await.expect("appended");
+        reads.push(duration_ms(service.read_once(&stream, from_seq(0))).await);
+        service
+            .records()
+            .append(&stream, event(at))
+            .await
+            .expect("appended");
     }
     (creation, reads)
 }
@@ -169,14 +174,14 @@ fn cold_reads(readers: u64) -> (Vec<u64>, Vec<u64>) {
             let stream = target(&format!("s{number}"));
             process
                 .service
-                .read(&stream, from_seq(0))
+                .read_once(&stream, from_seq(0))
                 .await
                 .expect("readable");
             let first = process.meter.counts().get;
             sleep(Duration::from_secs(1)).await;
             process
                 .service
-                .read(&stream, from_seq(0))
+                .read_once(&stream, from_seq(0))
                 .await
                 .expect("readable");
             (first, process.meter.counts().get - first)

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::s2::ReadEvent;
 use leat::store::Operation;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, Record};
 use leat::types::time::{Clock, monotonic};
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record, target};
 use crate::helpers::fake_store::{Bucket, Fault};
 
@@ -29,7 +30,7 @@ fn read(start: ReadStart) -> ReadRequest {
 
 /// The sequence numbers of the records, or the tail if the start is beyond it.
 async fn seqs(process: &Process, request: ReadRequest) -> Result<Vec<u64>, u64> {
-    match process.service.read(&target("s"), request).await {
+    match process.service.read_once(&target("s"), request).await {
         Ok(batch) => Ok(batch.records.iter().map(|r| r.seq_num).collect()),
         Err(Error::BeyondTail { tail }) => Err(tail.seq_num),
         Err(error) => panic!("{error:?}"),
@@ -156,11 +157,12 @@ async fn a_batch_has_at_most_1000_records_and_1_mib() {
     };
     let mut session = process
         .service
+        .records()
         .read_session(&target("s"), request)
         .await
         .expect("open");
     let mut next = 0;
-    while let Some(event) = session.next().await {
+    while let Some(event) = session.next_event().await {
         let ReadEvent::Batch(batch) = event.expect("readable") else {
             panic!("no waiting, no heartbeat")
         };
@@ -222,6 +224,7 @@ async fn expired_records_are_not_returned_and_the_tail_stays() {
     let age = RetentionPolicy::Age(3_600);
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), patch(age))
         .await
         .expect("changed");
@@ -259,6 +262,7 @@ async fn expired_records_are_not_returned_and_the_tail_stays() {
     let infinite = RetentionPolicy::Infinite;
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), patch(infinite))
         .await
         .expect("changed");
@@ -419,6 +423,7 @@ async fn a_writer_with_a_slow_clock_does_not_make_records_expire_earlier() {
     };
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), patch)
         .await
         .expect("changed");

@@ -6,6 +6,7 @@ use leat::types::config::StreamConfigLayer;
 use leat::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart};
 use leat::types::time::monotonic;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, basin, batch, from_seq, name, record, target};
 
 /// Maximum size of the records in a manifest, in bytes.
@@ -85,7 +86,7 @@ async fn the_first_append_of_a_process_reads_the_basin_once_more() {
     let before = process.meter.counts();
     process
         .service
-        .read(&target("s"), from_seq(0))
+        .read_once(&target("s"), from_seq(0))
         .await
         .expect("readable");
     assert_eq!(
@@ -163,11 +164,12 @@ async fn a_hundred_followers_make_as_many_requests_as_one() {
     for _ in 0..100 {
         let mut session = reader
             .service
+            .records()
             .read_session(&target("s"), follow)
             .await
             .expect("open");
         assert!(matches!(
-            session.next().await,
+            session.next_event().await,
             Some(Ok(ReadEvent::Heartbeat(_)))
         ));
         sessions.push(session);
@@ -185,7 +187,7 @@ async fn a_hundred_followers_make_as_many_requests_as_one() {
     for n in 0..5 {
         writer.append("s", &["x"]).await.expect("appended");
         for session in &mut sessions {
-            let event = session.next().await;
+            let event = session.next_event().await;
             assert!(
                 matches!(&event, Some(Ok(ReadEvent::Batch(b))) if b.records.len() == 1),
                 "{n}: {event:?}"
@@ -219,11 +221,12 @@ async fn a_complete_read_fetches_every_chunk_once() {
     };
     let mut session = reader
         .service
+        .records()
         .read_session(&target("s"), request)
         .await
         .expect("readable");
     let mut next = 0;
-    while let Some(event) = session.next().await {
+    while let Some(event) = session.next_event().await {
         let ReadEvent::Batch(batch) = event.expect("readable") else {
             continue;
         };
@@ -275,6 +278,7 @@ async fn all_visits_to_a_short_stream_cost_17_or_28_dollars_per_million_streams(
         for stream in &streams {
             let created = process
                 .service
+                .streams()
                 .create_stream(&basin(), &name(stream), config, None)
                 .await;
             created.expect("created");
@@ -297,6 +301,7 @@ async fn all_visits_to_a_short_stream_cost_17_or_28_dollars_per_million_streams(
                 for stream in &streams {
                     process
                         .service
+                        .streams()
                         .delete_stream(&basin(), &name(stream))
                         .await
                         .expect("deleted");

@@ -56,7 +56,11 @@ async fn session(process: &Process, count: Option<u64>) -> ReadSession {
         wait_secs: Some(0),
         ..from_seq(0)
     };
-    let opened = process.service.read_session(&target("s"), request).await;
+    let opened = process
+        .service
+        .records()
+        .read_session(&target("s"), request)
+        .await;
     opened.expect("opened")
 }
 
@@ -65,7 +69,7 @@ async fn replay(session: &mut ReadSession, count: u64) -> u128 {
     let began = monotonic();
     let mut next = 0;
     while next < count {
-        let Some(Ok(ReadEvent::Batch(batch))) = session.next().await else {
+        let Some(Ok(ReadEvent::Batch(batch))) = session.next_event().await else {
             panic!("no batch at {next}");
         };
         for record in batch.records {
@@ -211,7 +215,7 @@ async fn the_reads_of_a_basin_and_of_a_list_are_hedged() {
         limit: 10,
     };
     let basin = basin();
-    let list = process.service.list_streams(&basin, request);
+    let list = process.service.streams().list_streams(&basin, request);
     let listed = tokio::time::timeout(Duration::from_millis(600), list).await;
     assert_eq!(listed.expect("in time").expect("listed").items.len(), 1);
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leat::memory::Budget;
-use leat::service::Error;
+use leat::runtime::memory::Budget;
+use leat::service::ServiceError as Error;
 use leat::store::Operation;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::record::{AppendAck, AppendInput, FencingToken};
@@ -43,6 +43,7 @@ async fn a_session_commits_in_order_and_in_batches() {
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -71,6 +72,7 @@ async fn an_indefinite_commit_fails_all_later_inputs_of_the_session() {
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -108,7 +110,12 @@ async fn inputs_uploaded_in_advance_are_dropped_when_their_session_fails() {
     a.append("s", &["first"]).await.expect("created");
     b.append("s", &["second"]).await.expect("appended");
     assert_eq!(a.tail("s").await.expect("there"), 2);
-    let session = a.service.append_session(&target("s")).await.expect("open");
+    let session = a
+        .service
+        .records()
+        .append_session(&target("s"))
+        .await
+        .expect("open");
     // While the first input is being committed, another process takes its sequence number.
     a.faults.inject(
         Operation::Replace,
@@ -154,11 +161,13 @@ async fn a_failed_upload_ends_only_its_own_session() {
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
     let other = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -223,6 +232,7 @@ async fn one_faulty_session(
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -284,6 +294,7 @@ async fn an_input_refused_by_a_full_queue_fails_the_later_inputs_only() {
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -318,6 +329,7 @@ async fn an_abandoned_session_stores_nothing_but_the_running_commit() {
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -342,6 +354,7 @@ async fn memory_is_released_although_no_client_waits_for_the_result() {
     process.append("s", &["first"]).await.expect("created");
     let session = process
         .service
+        .records()
         .append_session(&target("s"))
         .await
         .expect("open");
@@ -368,7 +381,7 @@ async fn an_input_is_not_refused_by_a_version_from_before_the_commit_of_its_pred
     let process = cluster.process_with_basin().await;
     let first = process.append_input("s", large("a")).await;
     first.expect("created");
-    let opened = process.service.append_session(&target("s")).await;
+    let opened = process.service.records().append_session(&target("s")).await;
     let session = opened.expect("open");
     let delay = Fault::Delay(Duration::from_millis(50));
     let faults = &process.faults;
@@ -396,7 +409,10 @@ async fn an_input_is_not_refused_by_a_version_from_before_the_commit_of_its_pred
         ..StreamConfigPatch::default()
     };
     let other = cluster.process().service;
-    let changed = other.reconfigure_stream(&basin(), &name("s"), patch).await;
+    let changed = other
+        .streams()
+        .reconfigure_stream(&basin(), &name("s"), patch)
+        .await;
     changed.expect("reconfigured");
 
     assert_eq!(fenced.await.expect("fenced").start.seq_num, 1);

@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use leat::api::{ApiOptions, Auth, RootToken, router};
 use leat::backup::Expired;
 use leat::engine;
-use leat::memory::Budget;
+use leat::runtime::memory::Budget;
 use leat::storage::key;
 use leat::store::Operation;
 use serde_json::Value;
@@ -240,7 +240,13 @@ async fn a_stopping_server_cancels_its_search_for_subscriptions() {
     faults.inject(Operation::List, "subscriptions/entries/", 1, Fault::Held);
     faults.inject(Operation::Put, "subscriptions/handed-over", 1, Fault::Hang);
     let (stop, stopped) = watch::channel(false);
-    let deliveries = tokio::spawn(process.service.clone().run_deliveries(stopped));
+    let deliveries = tokio::spawn(
+        process
+            .service
+            .subscriptions()
+            .clone()
+            .run_deliveries(stopped),
+    );
     wait_until_held(&process).await;
     // This starts a scheduler, so the server has something to hand over.
     call(&process, "PUT", &format!("{path}/second"), settings).await;

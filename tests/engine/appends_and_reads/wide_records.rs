@@ -7,6 +7,7 @@ use leat::types::feed::FeedEvent;
 use leat::types::record::{Header, ReadLimits, ReadRequest};
 use leat::{EventRead, FeedConfig, FeedFilter, Query, Record};
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feeds::{events, weekly_feed, with_feed};
@@ -44,21 +45,26 @@ async fn a_wide_batch_does_not_wait_for_the_chunks_of_later_batches() {
         ..from_seq(0)
     };
     let stream = target("s");
-    let mut session = reader.service.read_session(&stream, request).await.unwrap();
-    session.first_batch().await.unwrap();
+    let mut session = reader
+        .service
+        .records()
+        .read_session(&stream, request)
+        .await
+        .unwrap();
+    session.read_first_batch().await.unwrap();
 
     // The second batch needs one more chunk.
     let (faults, get) = (&reader.faults, Operation::GetRange);
     let before = faults.count(get, "data/");
     faults.inject(get, "data/", 1, Fault::Delay(Duration::from_millis(1)));
     faults.hold(get, "data/");
-    let second = tokio::time::timeout(Duration::from_secs(1), session.first_batch()).await;
+    let second = tokio::time::timeout(Duration::from_secs(1), session.read_first_batch()).await;
     assert_eq!(second.unwrap().unwrap().records[0].headers.len(), 140_000);
     assert!(faults.count(get, "data/") > before + 1);
 
     faults.release();
     for seq_num in 2..7 {
-        let next = session.first_batch().await.unwrap();
+        let next = session.read_first_batch().await.unwrap();
         assert_eq!(next.records[0].seq_num, seq_num);
     }
 }
@@ -117,12 +123,12 @@ async fn a_filter_that_has_found_a_wide_record_leaves_later_batches_to_the_next_
 
     let filtered = process.service.with_feed_filter(FeedFilter {
         prefix: "a".to_owned(),
-        kinds: vec![leat::EventKind::Record],
+        kinds: vec![leat::feed::EventKind::Record],
     });
     let mut from = 0;
     for seq_num in [0, 1] {
         let read = filtered
-            .read(&target("$all"), from_seq(from))
+            .read_once(&target("$all"), from_seq(from))
             .await
             .unwrap();
         let events = read.records.iter().filter_map(FeedEvent::parse);
@@ -141,18 +147,22 @@ async fn a_filtered_page_of_events_ends_after_a_wide_one_in_both_directions() {
     }
     let filtered = process.service.with_feed_filter(FeedFilter {
         prefix: "a".to_owned(),
-        kinds: vec![leat::EventKind::Record],
+        kinds: vec![leat::feed::EventKind::Record],
     });
     let all = EventRead::from(Query::all());
     for (read, expected) in [(all.clone(), [1, 4, 5]), (all.backwards(), [5, 4, 1])] {
-        let mut reader = filtered.events().read(&target("$all"), read).await.unwrap();
+        let mut reader = filtered
+            .events()
+            .open_reader(&target("$all"), read)
+            .await
+            .unwrap();
         for position in expected {
-            let page = reader.next_page(10).await.unwrap();
+            let page = reader.read_page(10).await.unwrap();
             let found: Vec<_> = page.events.iter().map(|event| event.position).collect();
             assert_eq!(found, [position]);
             assert!(page.has_more || position == expected[2]);
         }
-        let end = reader.next_page(10).await.unwrap();
+        let end = reader.read_page(10).await.unwrap();
         assert!(end.events.is_empty() && !end.has_more);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use leat::memory::Budget;
+use leat::runtime::memory::Budget;
 use leat::store::Operation;
 use tokio::time::{Instant, sleep};
 
@@ -203,7 +203,7 @@ async fn after_a_sudden_fall_of_the_bandwidth_the_inputs_have_no_gap_and_the_nex
 /// Queues this many large inputs of one session after each of these pauses, in a window that has grown. Checks that the
 /// last one fails, and that no commit is sent after the timeout of the first ones.
 async fn assert_no_late_commit(process: &Process, inputs: usize, pauses: &[Duration]) {
-    let opened = process.service.append_session(&target("s")).await;
+    let opened = process.service.records().append_session(&target("s")).await;
     let session = opened.expect("open");
     let began = Instant::now();
     let mut outcomes = Vec::new();

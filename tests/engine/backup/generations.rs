@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leat::backup::{Copies, Mode};
-use leat::service::durable::{Append, Error, Outcome, StreamSnapshot};
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::{Append, Outcome, StreamSnapshot};
 use leat::service::s2::StreamRef;
 use leat::store::{Operation, list_all};
 use leat::types::durable::Producer;
@@ -13,6 +15,7 @@ use leat::types::name::BasinName;
 use leat::types::record::{AppendInput, FencingToken, Header, Record};
 
 use crate::helpers::backups::{DAY, for_good, keeping, restore_frozen, small};
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, name, record};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
 use crate::helpers::fake_store::Fault;
@@ -42,12 +45,14 @@ async fn save_everything() -> Process {
     process.append_chunks("long/é", 12).await;
     process
         .service
+        .basins()
         .ensure_basin(&secret().basin, for_good(Some(Cipher::Aegis256)))
         .await
         .expect("created");
     for body in [&[b's'; 1_100][..], b"inline"] {
         process
             .service
+            .records()
             .append(&secret(), batch(vec![record(body)]))
             .await
             .expect("appended");
@@ -66,7 +71,9 @@ async fn save_everything() -> Process {
         .expect("forked");
     process
         .service
-        .delete_durable(&at("b-fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("b-fork"), Precondition::NONE)
         .await
         .expect("deleted");
     let snapshot = StreamSnapshot {
@@ -76,7 +83,9 @@ async fn save_everything() -> Process {
     };
     process
         .service
-        .put_snapshot(&at("chat"), &snapshot)
+        .durable()
+        .snapshots()
+        .put_snapshot(&at("chat"), &snapshot, Precondition::NONE)
         .await
         .expect("stored");
     process.append("gone", &["x"]).await.expect("appended");
@@ -99,6 +108,7 @@ async fn save_everything() -> Process {
         .expect("appended");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("gone"))
         .await
         .expect("deleted");
@@ -109,7 +119,11 @@ async fn save_everything() -> Process {
 async fn assert_has_everything(process: &Process) {
     let service = &process.service;
     assert_eq!(
-        service.basin_config(&basin()).await.expect("there"),
+        service
+            .basins()
+            .basin_config(&basin())
+            .await
+            .expect("there"),
         for_good(None)
     );
     assert_eq!(
@@ -138,11 +152,12 @@ async fn assert_has_everything(process: &Process) {
         );
     }
     service
+        .records()
         .append(&secret(), batch(vec![record(b"new")]))
         .await
         .expect("appended");
     let read = service
-        .read(&secret(), from_seq(0))
+        .read_once(&secret(), from_seq(0))
         .await
         .expect("decrypted")
         .records;
@@ -153,6 +168,8 @@ async fn assert_has_everything(process: &Process) {
 
     assert_eq!(
         service
+            .durable()
+            .snapshots()
             .snapshot(&at("chat"))
             .await
             .expect("readable")
@@ -172,13 +189,20 @@ async fn assert_has_everything(process: &Process) {
         ));
     }
     assert_eq!(process.text("a-fork").await.expect("readable"), "ap");
-    service.delete_durable(&at("chat")).await.expect("deleted");
+    service
+        .durable()
+        .deletion()
+        .delete_durable(&at("chat"), Precondition::NONE)
+        .await
+        .expect("deleted");
     assert!(matches!(
         process.text("chat").await,
         Err(Error::DeletedWithForks(_))
     ));
     service
-        .delete_durable(&at("a-fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("a-fork"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(
@@ -210,6 +234,7 @@ async fn a_backup_of_format_1_is_restored() {
     copy.append("gone", &["x"]).await.expect("appended");
     copy.save().await;
     copy.service
+        .streams()
         .delete_stream(&basin(), &name("gone"))
         .await
         .expect("deleted");
@@ -308,6 +333,7 @@ async fn each_generation_keeps_its_state_through_random_changes_and_pruning() {
             if round >= 20 && tails.remove(&n).is_some() {
                 process
                     .service
+                    .streams()
                     .delete_stream(&basin(), &name(&format!("order-{n}")))
                     .await
                     .expect("deleted");
@@ -352,6 +378,7 @@ async fn a_deleted_stream_leaves_new_generations_within_thirty_days() {
     let first = process.service_list("objects/").await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("erased"))
         .await
         .expect("deleted");
@@ -667,6 +694,7 @@ async fn a_slow_run_gets_further_with_each_interruption() {
         let name = BasinName::try_from(&*format!("other-basin-{n}")).expect("valid");
         process
             .service
+            .basins()
             .ensure_basin(&name, for_good(None))
             .await
             .expect("created");

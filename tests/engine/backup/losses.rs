@@ -126,6 +126,7 @@ async fn lost_records_stay_in_the_backup_until_the_loss_is_accepted() {
             cluster
                 .process()
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted");
@@ -193,6 +194,7 @@ async fn a_restore_ends_the_alarm() {
     );
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -246,6 +248,7 @@ async fn a_deletion_that_makes_room_for_a_restore_gives_up_no_reported_loss() {
             true => delete_basin(&operator).await,
             false => operator
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted"),
@@ -335,6 +338,7 @@ async fn an_old_tombstone_is_no_deletion_of_a_later_stream() {
     process.append("s", &["first"]).await.expect("appended");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -369,7 +373,8 @@ async fn a_longer_retention_also_keeps_a_loss_for_longer() {
             };
             process
                 .service
-                .ensure_stream(&basin(), &name("s"), config)
+                .streams()
+                .ensure_config(&basin(), &name("s"), config)
                 .await
                 .expect("changed");
             process.sweep().await.expect("swept");
@@ -489,6 +494,7 @@ async fn what_users_remove_is_no_loss() {
                 cluster
                     .process()
                     .service
+                    .streams()
                     .delete_stream(&basin(), &name("s"))
                     .await
                     .expect("deleted");
@@ -679,6 +685,7 @@ async fn a_generation_that_was_completed_later_is_not_the_state_of_its_start() {
     cluster.clock.advance_ms(DAY);
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use leat::api::{self, ApiOptions};
 use leat::backup::{Expired, Mode, Selection};
-use leat::service::durable::{Creation, Error};
+use leat::service::DurableError as Error;
+use leat::service::durable::Creation;
+use leat::service::durable::Precondition;
 use leat::store::Operation;
 use leat::types::{durable::Lifetime, name::ContainerName, time::rfc3339_ms};
 
@@ -89,6 +91,7 @@ async fn a_commit_that_arrives_after_the_sweeper_has_removed_its_chunks_fails() 
     process.save().await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -121,6 +124,7 @@ async fn live_streams_stay_as_they_are_even_if_they_are_created_during_the_resto
     for stream in ["raced", "replaced"] {
         client
             .service
+            .streams()
             .delete_stream(&basin(), &name(stream))
             .await
             .expect("deleted");
@@ -348,13 +352,17 @@ async fn a_deleted_source_that_was_swept_during_a_restore_returns_to_its_forks()
         .expect("appended");
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     process.save().await;
     process
         .service
-        .delete_durable(&at("fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
 
@@ -383,7 +391,9 @@ async fn a_deleted_source_that_was_swept_during_a_restore_returns_to_its_forks()
     ));
     process
         .service
-        .delete_durable(&at("fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(matches!(
@@ -408,11 +418,12 @@ async fn restored_basins_and_buckets_are_still_protected() {
     source.save().await;
     let copy = source.copy(None).await.0.service;
     assert!(
-        copy.delete_stream(&basin(), &name("s"))
+        copy.streams()
+            .delete_stream(&basin(), &name("s"))
             .await
             .is_err_and(|error| error.is_protected())
     );
     assert!(
-        matches!(copy.delete_durable(&at("s")).await, Err(Error::Other(error)) if error.is_protected())
+        matches!(copy.durable().deletion().delete_durable(&at("s"), Precondition::NONE).await, Err(Error::Other(error)) if error.is_protected())
     );
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use leat::backup::{Expired, Mode, Restored, Selection};
-use leat::repair::Repairer;
 use leat::storage::key;
 use leat::store::Operation;
+use leat::tools::repair::Repairer;
 
 use crate::helpers::backups::{DAY, keeping, restore, small, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, name};
@@ -40,6 +40,7 @@ async fn appends_after_a_restore_reach_the_restored_stream() {
                 operator.append("s", &["new"]).await.expect("created");
                 operator
                     .service
+                    .streams()
                     .delete_stream(&basin(), &name("s"))
                     .await
                     .expect("deleted");
@@ -104,6 +105,7 @@ async fn appends_reach_a_restored_stream_that_had_taken_the_place_of_a_lost_one(
     operator.save().await;
     operator
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -382,6 +384,7 @@ async fn no_old_marker_lets_a_restore_into_a_store_in_use() {
         }
         target
             .service
+            .streams()
             .delete_stream(&basin(), &name("deleted"))
             .await
             .expect("deleted");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leat::backup::{Copies, Expired, Mode, Restored, Selection};
+use leat::runtime::progress::Progress;
 use leat::service::s2::StreamRef;
 use leat::store::Operation::{Get, GetRange};
 use leat::types::feed::FeedConfig;
@@ -38,7 +39,11 @@ async fn move_store(cluster: &Cluster, round_trips: u32) -> (Process, Restored) 
     let save = Box::pin(backup.save(&source.service, None, Copies::Changes));
     let saved = within(40, save).await.expect("saved");
     assert_eq!(saved.generation.damage.count, 0, "{saved}");
-    let verified = within(50, Box::pin(inspector(&source).verify(None, None))).await;
+    let verified = within(
+        50,
+        Box::pin(inspector(&source).verify(None, None, Progress::default())),
+    )
+    .await;
     assert!(verified.expect("read").problems.is_empty());
     let target = distant(&Cluster {
         clock: cluster.clock.clone(),
@@ -58,11 +63,13 @@ async fn create_tenant(process: &Process, number: u64) -> BasinName {
     let tenant = BasinName::try_from(&*format!("tenant-{number:04}")).expect("valid");
     let service = &process.service;
     service
+        .basins()
         .ensure_basin(&tenant, for_good(None))
         .await
         .expect("created");
     let stream = StreamRef::new(tenant.clone(), name("s"));
     service
+        .records()
         .append(&stream, batch(vec![record(b"x")]))
         .await
         .expect("appended");
@@ -81,12 +88,11 @@ async fn tokens_subscriptions_and_erasures_are_not_taken_one_by_one() {
             .await
             .expect("appended");
         cluster.clock.advance_ms(10);
-        Box::pin(
-            writer
-                .service
-                .erasures()
-                .erase(&(&basin()).into(), &name(&stream), &odd()),
-        )
+        Box::pin(writer.service.erasures().erase_records(
+            &(&basin()).into(),
+            &name(&stream),
+            &odd(),
+        ))
         .await
         .expect("erased");
         cluster
@@ -116,6 +122,8 @@ async fn basins_and_their_feeds_are_not_taken_one_by_one() {
         let tenant = create_tenant(&writer, number).await;
         writer
             .service
+            .feeds()
+            .setup()
             .enable_feed(&(&tenant).into(), &FeedConfig::default())
             .await
             .expect("enabled");
@@ -159,6 +167,7 @@ async fn generations_are_not_read_one_by_one_and_pruning_reads_few_of_their_pack
     let delete = async |stream| {
         writer
             .service
+            .streams()
             .delete_stream(&basin(), &name(stream))
             .await
             .expect("deleted");
@@ -209,6 +218,9 @@ async fn a_verification_waits_for_manifests_on_a_slow_line() {
     let process = cluster.process();
     let slow = Fault::Delay(Duration::from_secs(20));
     process.faults.inject(Get, "manifest/", usize::MAX, slow);
-    let verified = inspector(&process).verify(None, None).await.expect("read");
+    let verified = inspector(&process)
+        .verify(None, None, Progress::default())
+        .await
+        .expect("read");
     assert_eq!((verified.records, verified.problems.len()), (1, 0));
 }

@@ -28,10 +28,13 @@ async fn shop(cluster: &Cluster, settings: &str) -> Process {
 async fn append_invoice(process: &Process, basin: &str) {
     let basin = BasinName::try_from(basin).expect("valid");
     let service = &process.service;
-    let created = service.ensure_basin(&basin, for_good(None)).await;
+    let created = service.basins().ensure_basin(&basin, for_good(None)).await;
     created.expect("created");
     let invoices = StreamRef::new(basin, name("invoices"));
-    let appended = service.append(&invoices, batch(vec![record(b"x")])).await;
+    let appended = service
+        .records()
+        .append(&invoices, batch(vec![record(b"x")]))
+        .await;
     appended.expect("appended");
 }
 
@@ -67,7 +70,12 @@ async fn a_backup_has_the_effects_of_the_events_that_its_subscriptions_have_pass
             assert_eq!(call(&copy, "GET", BILLING, "").await["position"], first + 1);
             let target = BasinName::try_from(target).expect("valid");
             let stream = StreamRef::new(target, name("invoices"));
-            let tail = copy.service.check_tail(&stream).await.expect("restored");
+            let tail = copy
+                .service
+                .records()
+                .check_tail(&stream)
+                .await
+                .expect("restored");
             assert_eq!(tail.seq_num, invoices, "{settings}, {stream:?}");
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leat::reactions::Subscription;
+use leat::service::durable::Precondition;
 use leat::service::durable::StreamSnapshot;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::store::{Operation, Store};
@@ -91,7 +92,7 @@ async fn assert_has_its_marker(process: &Process) {
     let key = manifest_key(process, "s").await;
     let stored = process.faults.get(&key).await.expect("read");
     let manifest = Manifest::decode_any(&stored.expect("exists").bytes).expect("whole");
-    assert_eq!(process.service_list(&manifest.due).await.len(), 1);
+    assert_eq!(process.service_list(&manifest.due_marker).await.len(), 1);
 }
 
 /// A body that needs a chunk of its own, also with the default limits.
@@ -174,7 +175,10 @@ async fn a_new_retention_does_not_name_a_marker_that_was_removed_meanwhile() {
             ..StreamConfigLayer::default()
         };
         let service = &process.service;
-        let changed = service.ensure_stream(&basin(), &name("s"), config).await;
+        let changed = service
+            .streams()
+            .ensure_config(&basin(), &name("s"), config)
+            .await;
         changed.expect("changed");
     };
     let others = async {
@@ -199,7 +203,11 @@ async fn a_snapshot_does_not_name_an_object_that_was_removed_meanwhile() {
     };
     let save = async |process: &Process, content| {
         let service = &process.service;
-        let saved = service.put_snapshot(&at("s"), &snapshot(content)).await;
+        let saved = service
+            .durable()
+            .snapshots()
+            .put_snapshot(&at("s"), &snapshot(content), Precondition::NONE)
+            .await;
         saved.expect("saved");
     };
     let others = async {
@@ -212,7 +220,13 @@ async fn a_snapshot_does_not_name_an_object_that_was_removed_meanwhile() {
     NEXT_COMMIT
         .during(&writer, save(&writer, "mine"), others)
         .await;
-    let found = cluster.process().service.snapshot(&at("s")).await;
+    let found = cluster
+        .process()
+        .service
+        .durable()
+        .snapshots()
+        .snapshot(&at("s"))
+        .await;
     assert_eq!(found.expect("readable").0, Some(snapshot("mine")));
 }
 
@@ -226,7 +240,7 @@ async fn the_new_chunks_of_an_erasure_stay_and_the_old_ones_go() {
     let erase = async {
         let erasures = writer.service.erasures();
         erasures
-            .erase(&(&basin()).into(), &name("s"), &Erase::positions([0]))
+            .erase_records(&(&basin()).into(), &name("s"), &Erase::positions([0]))
             .boxed()
             .await
     };
@@ -270,7 +284,13 @@ async fn the_chunks_of_a_deleted_stream_go_although_its_name_is_in_use_again() {
     writer.append("s", &[&large(0)]).await.expect("created");
     sweep_after(&cluster, 2 * DAY).await;
     writer.tail("s").await.expect("cached");
-    let delete = async { writer.service.delete_stream(&basin(), &name("s")).await };
+    let delete = async {
+        writer
+            .service
+            .streams()
+            .delete_stream(&basin(), &name("s"))
+            .await
+    };
     NEXT_COMMIT
         .during(&writer, delete, fill_ring(&cluster))
         .await
@@ -287,7 +307,10 @@ async fn a_new_stream_stays_listed() {
         .during(&writer, writer.append("s", &["first"]), fill_ring(&cluster))
         .await;
     assert_eq!(writer.service_list("catalog/").await.len(), 1);
-    assert!(matches!(created, Err(leat::Error::Indefinite { .. })));
+    assert!(matches!(
+        created,
+        Err(leat::service::ServiceError::Indefinite { .. })
+    ));
     assert_eq!(writer.bodies("s").await.len(), 1 + RING_COMMITS_MAX);
 }
 
@@ -297,14 +320,14 @@ async fn a_new_basin_stays_listed() {
     let [writer, other] = [cluster.process(), cluster.process()];
     let basin = basin();
     let config = BasinConfig::default();
-    let create = writer.service.create_basin(&basin, config, None);
+    let create = writer.service.basins().create_basin(&basin, config, None);
     let others = async {
         for round in 0..RING_COMMITS_MAX {
             let config = BasinConfig {
                 create_stream_on_read: round % 2 == 0,
                 ..BasinConfig::default()
             };
-            let changed = other.service.ensure_basin(&basin, config).await;
+            let changed = other.service.basins().ensure_basin(&basin, config).await;
             changed.expect("changed");
         }
     };
@@ -312,7 +335,10 @@ async fn a_new_basin_stays_listed() {
         .during(&writer, create, others)
         .await;
     assert_eq!(writer.service_list(key::BASIN_ENTRIES).await.len(), 1);
-    assert!(matches!(created, Err(leat::Error::Indefinite { .. })));
+    assert!(matches!(
+        created,
+        Err(leat::service::ServiceError::Indefinite { .. })
+    ));
 }
 
 #[apply(simulated_test!)]

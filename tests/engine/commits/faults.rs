@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::Operation;
 use leat::types::config::{BasinConfig, StreamConfigLayer};
 use leat::types::record::{AppendInput, FencingToken};
@@ -365,6 +365,7 @@ async fn concurrent_first_appends_all_succeed() {
         assert_eq!(processes[0].tail(&stream).await.expect("there"), 32);
         let page = processes[0]
             .service
+            .streams()
             .list_streams(&basin(), crate::helpers::requests::request(&stream, "", 10))
             .await
             .expect("listed");
@@ -388,6 +389,7 @@ async fn a_creation_with_a_lost_response_does_not_conflict_with_itself() {
         let config = leat::types::config::BasinConfig::default();
         process
             .service
+            .basins()
             .create_basin(&basin(), config, None)
             .await
             .expect("created");
@@ -397,11 +399,13 @@ async fn a_creation_with_a_lost_response_does_not_conflict_with_itself() {
         let layer = leat::types::config::StreamConfigLayer::default();
         process
             .service
+            .streams()
             .create_stream(&basin(), &name("s"), layer, None)
             .await
             .expect("created");
         let again = process
             .service
+            .streams()
             .create_stream(&basin(), &name("s"), layer, None)
             .await;
         assert!(
@@ -410,6 +414,7 @@ async fn a_creation_with_a_lost_response_does_not_conflict_with_itself() {
         );
         process
             .service
+            .records()
             .append(&target("s"), batch(vec![record(b"x")]))
             .await
             .expect("appended");
@@ -434,6 +439,7 @@ async fn a_chunk_is_uploaded_again_when_the_data_class_changes_before_its_commit
         };
         let changed = b
             .service
+            .streams()
             .reconfigure_stream(&basin(), &name("s"), patch)
             .await;
         a.faults.release();
@@ -528,6 +534,7 @@ async fn an_indefinite_commit_is_not_repeated_on_a_recreated_stream() {
         let (mine, ()) = tokio::join!(a.append("s", &["mine"]), async {
             a.faults.seen(looks + 1, Operation::Get, "manifest/").await;
             b.service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted");
@@ -686,11 +693,13 @@ async fn an_emptied_store_can_be_used_again() {
     ));
     process
         .service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await
         .expect("created");
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
         .await
         .expect("created");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leat::engine;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::Operation;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
 use leat::types::record::{AppendAck, AppendInput, Record};
@@ -181,6 +181,7 @@ async fn an_upload_of_an_older_collection_epoch_is_repeated() {
                 ..StreamConfigPatch::default()
             };
             b.service
+                .streams()
                 .reconfigure_stream(&basin(), &name("s"), patch)
                 .await
                 .expect("changed");
@@ -268,7 +269,12 @@ async fn a_hanging_request_does_not_block_later_appends() {
             .await
             .expect("created");
         let process = cluster.process();
-        process.service.basin_config(&basin()).await.expect("there");
+        process
+            .service
+            .basins()
+            .basin_config(&basin())
+            .await
+            .expect("there");
         process.faults.inject(operation, prefix, times, Fault::Hang);
         let stuck = process.append_input("s", large(b'x', None, None)).await;
         assert!(stuck.is_err(), "{operation}: {stuck:?}");

@@ -11,6 +11,7 @@ use leat::types::{encryption::EncryptionKey, record::AppendInput, time::rfc3339_
 use leat::{BasinConfig, Cipher, Condition, Erase, Erased, NewEvent, Query};
 
 use crate::helpers::backups::{DAY, keeping, small};
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, name, target};
 use crate::helpers::erasure::{
     clean_up, erase, fill, note, odd, secret, secrets, secrets_in, with_feed,
@@ -149,7 +150,7 @@ async fn a_repeated_request_covers_the_copy_of_a_newer_event_that_another_erasur
         assert!(erase(&process, &odd()).await.expect("erased").is_complete);
         let copies = process
             .service
-            .read(&target("$all"), from_seq(5))
+            .read_once(&target("$all"), from_seq(5))
             .boxed()
             .await
             .expect("read");
@@ -178,6 +179,7 @@ async fn a_repeated_request_covers_the_copy_of_a_newer_event_whose_stream_is_del
             .await;
         process
             .service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .boxed()
             .await
@@ -209,6 +211,7 @@ async fn an_interrupted_erasure_spares_the_copies_of_a_later_stream_that_is_dele
     );
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -219,6 +222,7 @@ async fn an_interrupted_erasure_spares_the_copies_of_a_later_stream_that_is_dele
         .expect("appended");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -263,7 +267,7 @@ async fn the_cleanup_removes_a_refused_repeat_from_a_later_stream_of_the_name() 
     process
         .service
         .erasures()
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
         .expect("erased");
@@ -359,7 +363,7 @@ async fn a_placeholder_is_erased_by_position_only_and_the_damaged_chunk_goes_wit
         process
             .service
             .events()
-            .index(&target("s"))
+            .build_index(&target("s"))
             .await
             .expect("built")
             .is_complete
@@ -370,7 +374,7 @@ async fn a_placeholder_is_erased_by_position_only_and_the_damaged_chunk_goes_wit
         process
             .service
             .events()
-            .append(&target("s"), events, Some(is_free))
+            .append_events(&target("s"), events, Some(is_free))
             .await
             .expect("answered")
             .is_ok()
@@ -405,6 +409,7 @@ async fn encrypted_records_are_erased_by_position_and_a_backup_sees_no_loss() {
     };
     process
         .service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .expect("created");
@@ -414,6 +419,7 @@ async fn encrypted_records_are_erased_by_position_and_a_backup_sees_no_loss() {
     };
     process
         .service
+        .records()
         .append(
             &stream,
             batch((0..4).map(|number| note(number, 0)).collect()),
@@ -441,7 +447,7 @@ async fn encrypted_records_are_erased_by_position_and_a_backup_sees_no_loss() {
     for process in [&process.copy(Some(&before)).await.0, &process] {
         let read = process
             .service
-            .read(&stream, from_seq(0))
+            .read_once(&stream, from_seq(0))
             .await
             .expect("decrypted");
         let bodies: Vec<_> = read.records.iter().map(|record| &*record.body).collect();
@@ -512,7 +518,7 @@ async fn the_kept_row_of_a_damaged_stream_keeps_records_that_are_newer_than_an_e
     process
         .service
         .erasures()
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
         .expect("erased");
@@ -546,6 +552,7 @@ async fn a_restored_store_erases_the_copies_of_a_stream_that_it_never_had() {
     let (_, process) = with_feed().await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -554,7 +561,7 @@ async fn a_restored_store_erases_the_copies_of_a_stream_that_it_never_had() {
     let erased = copy
         .service
         .erasures()
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
         .expect("erased");
@@ -637,6 +644,7 @@ async fn an_erasure_in_a_feed_follows_it_when_a_repair_takes_its_old_chunks() {
     let (cluster, process) = with_feed().await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -658,7 +666,7 @@ async fn an_erasure_in_a_feed_follows_it_when_a_repair_takes_its_old_chunks() {
     let erased = process
         .service
         .erasures()
-        .erase(&(&basin()).into(), &name("$all"), &odd().copies_only())
+        .erase_records(&(&basin()).into(), &name("$all"), &odd().copies_only())
         .boxed()
         .await;
     assert!(erased.expect("erased").is_complete);

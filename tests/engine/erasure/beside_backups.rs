@@ -15,6 +15,8 @@ async fn with_saved_copy() -> (Cluster, Process) {
     let process = keeping(&cluster).await;
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
@@ -51,7 +53,13 @@ async fn no_generation_shares_the_pack_of_a_feed_that_has_ended_before_the_erasu
             keeping(&cluster).await;
         } else {
             let container = (&basin()).into();
-            let removed = process.service.remove_feed(&container).boxed().await;
+            let removed = process
+                .service
+                .feeds()
+                .setup()
+                .remove_feed(&container)
+                .boxed()
+                .await;
             removed.expect("removed");
         }
         // This generation still has the row of the feed in a shared pack.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use leat::repair::Repairer;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::store::Operation;
+use leat::tools::repair::Repairer;
 use leat::types::feed::FeedConfig;
 use leat::types::id::ObjectId;
 use leat::{Erase, Record};
@@ -41,7 +41,7 @@ async fn a_deleted_stream_that_a_repair_brings_back_is_erased_but_its_newer_reco
     process
         .service
         .erasures()
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
         .expect("erased");
@@ -70,6 +70,7 @@ async fn a_repair_erases_an_earlier_stream_of_the_name_that_it_brings_back() {
     let key = manifest_key(&process, "s").await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -78,7 +79,7 @@ async fn a_repair_erases_an_earlier_stream_of_the_name_that_it_brings_back() {
     process
         .service
         .erasures()
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
         .expect("erased");
@@ -156,6 +157,8 @@ async fn erasing_a_placeholder_destroys_nothing_that_is_left_of_its_record() {
     let process = keeping(&cluster).await;
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
@@ -206,12 +209,16 @@ async fn the_copies_of_a_lost_feed_are_erased_even_if_a_new_feed_has_its_name() 
     let process = cluster.process();
     process
         .service
+        .feeds()
+        .setup()
         .remove_feed(&(&basin()).into())
         .boxed()
         .await
         .expect("removed");
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&(&basin()).into(), &weekly_feed())
         .boxed()
         .await
@@ -236,6 +243,8 @@ async fn a_repair_says_that_erasures_do_not_reach_a_lost_feed_that_was_removed()
     cluster
         .process()
         .service
+        .feeds()
+        .setup()
         .remove_feed(&(&basin()).into())
         .boxed()
         .await
@@ -320,6 +329,7 @@ async fn the_cleanup_removes_an_abandoned_submission_from_the_express_store() {
         if is_deleted {
             process
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .boxed()
                 .await
@@ -357,6 +367,7 @@ async fn sweeps_remove_the_index_of_a_deleted_stream_whose_tombstone_was_lost() 
     let key = manifest_key(&process, "s").await;
     let deleted = process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await;
@@ -378,7 +389,7 @@ async fn the_cleanup_removes_a_deleted_stream_whose_due_marker_was_lost() {
     fill(&process, &[1_100, 1_100]).await;
     let erasures = process.service.erasures();
     erasures
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
         .expect("erased");
@@ -399,6 +410,7 @@ async fn an_erasure_does_not_miss_a_lost_feed_that_a_repair_renames_meanwhile() 
     let feed = manifest_key(&process, "$all").await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -454,6 +466,7 @@ async fn sweeps_remove_the_chunks_of_a_deleted_stream_whose_tombstone_was_lost()
     let key = manifest_key(&process, "s").await;
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -524,7 +537,10 @@ async fn an_erasure_in_a_basin_that_a_repair_has_renamed_reaches_the_feed_of_its
 
     let eraser = cluster.process();
     let erasures = eraser.service.erasures();
-    let erased = erasures.erase(&renamed, &name("s"), &odd()).boxed().await;
+    let erased = erasures
+        .erase_records(&renamed, &name("s"), &odd())
+        .boxed()
+        .await;
     assert!(erased.expect("erased").is_complete);
     clean_up(&cluster).await;
     assert_eq!(secrets(&process).await, [0, 2]);

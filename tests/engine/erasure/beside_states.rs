@@ -34,7 +34,11 @@ async fn append(process: &Process, positions: std::ops::Range<usize>) {
     for batch in Vec::from_iter(positions).chunks(500) {
         let events = batch.iter().map(event).collect();
         let stream = target("s");
-        let appended = process.service.events().append(&stream, events, None).await;
+        let appended = process
+            .service
+            .events()
+            .append_events(&stream, events, None)
+            .await;
         appended.expect("answered").expect("stored");
         process.service.wait_until_idle().await;
     }
@@ -86,7 +90,7 @@ async fn erase(process: &Process, position: u64) {
     let erasures = process.service.erasures();
     let (container, stream) = ((&basin()).into(), name("s"));
     let request = Erase::positions([position]);
-    let erased = Box::pin(erasures.erase(&container, &stream, &request)).await;
+    let erased = Box::pin(erasures.erase_records(&container, &stream, &request)).await;
     assert!(erased.expect("erased").is_complete);
 }
 
@@ -205,7 +209,7 @@ async fn a_newer_mark_does_not_undo_a_later_save() {
     let erasures = process.service.erasures();
     let (container, stream) = ((&basin()).into(), name("s"));
     let request = Erase::positions((0..200).step_by(10));
-    let erased = Box::pin(erasures.erase(&container, &stream, &request)).await;
+    let erased = Box::pin(erasures.erase_records(&container, &stream, &request)).await;
     assert!(erased.expect("erased").is_complete);
 
     let reader = cluster.process();

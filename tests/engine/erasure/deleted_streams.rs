@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::{Erase, Erased};
 
 use crate::helpers::cluster::{Cluster, Process, basin, name};
@@ -89,7 +89,13 @@ async fn a_restore_from_before_the_deletion_lacks_the_erased_records() {
 async fn positions_a_removed_feed_and_an_unknown_name_are_not_found() {
     let (_, process) = with_deleted_stream().await;
     let container = (&basin()).into();
-    let removed = process.service.remove_feed(&container).boxed().await;
+    let removed = process
+        .service
+        .feeds()
+        .setup()
+        .remove_feed(&container)
+        .boxed()
+        .await;
     removed.expect("removed");
     for (stream, request) in [
         ("s", Erase::positions([1])),
@@ -98,7 +104,10 @@ async fn positions_a_removed_feed_and_an_unknown_name_are_not_found() {
     ] {
         let erasures = process.service.erasures();
         let stream = name(stream);
-        let erased = erasures.erase(&container, &stream, &request).boxed().await;
+        let erased = erasures
+            .erase_records(&container, &stream, &request)
+            .boxed()
+            .await;
         assert!(
             matches!(erased, Err(Error::StreamNotFound(_))),
             "{erased:?}"

@@ -5,7 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use futures::FutureExt;
 use leat::QueryItem;
 use leat::backup::{Expired, Selection};
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::s2::StreamRef;
 use leat::store::Operation;
 use leat::types::config::RetentionPolicy;
@@ -36,7 +36,12 @@ async fn with_shortened_feed() -> (Cluster, Process) {
         ..FeedConfig::default()
     };
     let container = (&basin()).into();
-    let enabled = process.service.enable_feed(&container, &config).await;
+    let enabled = process
+        .service
+        .feeds()
+        .setup()
+        .enable_feed(&container, &config)
+        .await;
     enabled.expect("enabled");
     process.append_chunks("other", 12).await;
     collect(&process).await;
@@ -76,7 +81,10 @@ async fn erase_in_feed(process: &Process, request: &Erase) -> Result<Erased, Err
     let container = (&basin()).into();
     let feed = name("$all");
     let request = request.clone().copies_only();
-    erasures.erase(&container, &feed, &request).boxed().await
+    erasures
+        .erase_records(&container, &feed, &request)
+        .boxed()
+        .await
 }
 
 #[apply(simulated_test!)]
@@ -144,6 +152,7 @@ async fn the_copies_of_a_later_stream_stay_if_the_feed_was_damaged_at_the_reques
     drop(
         process
             .service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .boxed()
             .await,
@@ -198,7 +207,11 @@ async fn a_backup_notices_the_loss_of_an_encrypted_record_at_a_position_that_was
         stream_cipher: Some(Cipher::Aegis256),
         ..BasinConfig::event_store()
     };
-    let created = process.service.ensure_basin(&basin(), config).await;
+    let created = process
+        .service
+        .basins()
+        .ensure_basin(&basin(), config)
+        .await;
     created.expect("created");
     let stream = StreamRef {
         key: EncryptionKey::new(&BASE64_STANDARD.encode([7; 32])).ok(),
@@ -207,7 +220,12 @@ async fn a_backup_notices_the_loss_of_an_encrypted_record_at_a_position_that_was
     let append = async |number| {
         process.clock.advance_ms(10);
         let input = batch(vec![note(number, 1_100)]);
-        let ack = process.service.append(&stream, input).boxed().await;
+        let ack = process
+            .service
+            .records()
+            .append(&stream, input)
+            .boxed()
+            .await;
         ack.expect("appended").start.seq_num
     };
     append(0).await;
@@ -238,7 +256,12 @@ async fn an_event_lost_matches_every_query_until_it_is_erased_by_its_position() 
     let process = keeping(&cluster).await;
     let container = (&basin()).into();
     let config = FeedConfig::default();
-    let enabled = process.service.enable_feed(&container, &config).await;
+    let enabled = process
+        .service
+        .feeds()
+        .setup()
+        .enable_feed(&container, &config)
+        .await;
     enabled.expect("enabled");
     fill(&process, &[1_100]).await;
     let chunk = process.service_list("data/").await.remove(0).key;
@@ -255,7 +278,7 @@ async fn an_event_lost_matches_every_query_until_it_is_erased_by_its_position() 
         .expect("appended");
     let events = process.service.events();
     let feed = target("$all");
-    let index = events.index(&feed).boxed().await;
+    let index = events.build_index(&feed).boxed().await;
     assert!(index.expect("indexed").is_complete);
     let matching = async || {
         let events = read(&cluster.process(), "$all", Query::tag("unused"), 10).await;

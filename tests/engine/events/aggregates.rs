@@ -103,7 +103,12 @@ async fn a_first_append_obeys_the_current_basin_and_not_the_cached_one() {
         let process = cluster.process();
         assert_eq!(read(&process).await.0, 200);
         if is_recreated {
-            other.service.delete_basin(&basin()).await.expect("deleted");
+            other
+                .service
+                .basin_deletion()
+                .delete_basin(&basin())
+                .await
+                .expect("deleted");
             sleep(Duration::from_secs(10)).await;
         }
         let mut config = BasinConfig {
@@ -111,7 +116,7 @@ async fn a_first_append_obeys_the_current_basin_and_not_the_cached_one() {
             ..BasinConfig::default()
         };
         config.default_stream_config.delete_on_empty_min_age_secs = Some(77);
-        let changed = other.service.ensure_basin(&basin(), config).await;
+        let changed = other.service.basins().ensure_basin(&basin(), config).await;
         changed.expect("changed");
 
         let status = append(&process, "s", 1).await;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use leat::engine;
-use leat::service::Error;
+use leat::service::Denial;
+use leat::service::ServiceError as Error;
 use leat::store::Operation;
 use leat::types::name::ContainerName;
 use leat::types::record::Record;
@@ -39,7 +40,7 @@ async fn fill(process: &Process, numbers: std::ops::Range<u64>) {
         process
             .service
             .events()
-            .append(&target("s"), events, None)
+            .append_events(&target("s"), events, None)
             .await
             .expect("appended")
             .expect("accepted");
@@ -98,7 +99,7 @@ async fn searches_with_the_index_equal_a_scan() {
             process
                 .service
                 .events()
-                .append(&target("s"), events, None)
+                .append_events(&target("s"), events, None)
                 .await
                 .expect("appended")
                 .expect("accepted");
@@ -213,7 +214,7 @@ async fn a_search_needs_few_requests_and_a_stream_without_an_index_none() {
     let appended = writer
         .service
         .events()
-        .append(&target("s"), vec![event("new").with_id("1")], condition)
+        .append_events(&target("s"), vec![event("new").with_id("1")], condition)
         .await;
     assert_eq!(appended.expect("appended").expect("accepted").first, 70_000);
     assert!(
@@ -249,10 +250,10 @@ async fn a_page_for_popular_tags_reads_a_small_part_of_the_stream() {
         let mut reader = process
             .service
             .events()
-            .read(&target("s"), Query::from(item).into())
+            .open_reader(&target("s"), Query::from(item).into())
             .await
             .expect("opened");
-        let page = reader.next_page(100).await.expect("readable");
+        let page = reader.read_page(100).await.expect("readable");
         (
             page.events.len(),
             page.has_more,
@@ -271,7 +272,7 @@ async fn a_page_for_popular_tags_reads_a_small_part_of_the_stream() {
         writer
             .service
             .events()
-            .index(&target("s"))
+            .build_index(&target("s"))
             .await
             .expect("built")
             .is_complete
@@ -349,6 +350,7 @@ async fn the_sweeper_indexes_older_records_and_removes_merged_segments_after_an_
 
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -423,7 +425,7 @@ async fn a_condition_does_not_pass_over_events_that_were_removed_after_its_versi
     let outcome = writer
         .service
         .events()
-        .append(&target("s"), vec![event("n1")], condition)
+        .append_events(&target("s"), vec![event("n1")], condition)
         .await;
     assert_eq!(
         outcome.expect("decided"),
@@ -444,7 +446,7 @@ async fn large_records_are_indexed_in_smaller_steps() {
         process
             .service
             .events()
-            .index(&target("s"))
+            .build_index(&target("s"))
             .await
             .expect("indexed")
             .is_complete
@@ -459,14 +461,15 @@ async fn a_read_in_the_history_of_a_deleted_stream_fails() {
     let mut reader = process
         .service
         .events()
-        .read(&target("s"), EventRead::default())
+        .open_reader(&target("s"), EventRead::default())
         .await
         .expect("opened");
     let resumed =
-        EventRead::default().in_history(reader.next_page(1).await.expect("readable").history);
+        EventRead::default().in_history(reader.read_page(1).await.expect("readable").history);
     assert_eq!(positions(&process, resumed.clone()).await, [0]);
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -488,7 +491,7 @@ async fn of_equal_appends_in_one_commit_one_is_stored_and_the_others_learn_why_n
         let appended = process
             .service
             .events()
-            .append(&target("s"), vec![event("seat").with_id(id)], condition)
+            .append_events(&target("s"), vec![event("seat").with_id(id)], condition)
             .await;
         appended
             .expect("decided")
@@ -526,7 +529,7 @@ async fn many_first_appends_at_once_create_the_stream_and_its_index_together() {
         let appended = process
             .service
             .events()
-            .append(&target("s"), vec![event(tag)], condition)
+            .append_events(&target("s"), vec![event(tag)], condition)
             .await;
         appended.expect("decided").expect("accepted").first
     };
@@ -550,13 +553,15 @@ async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
         };
         process
             .service
+            .feeds()
+            .setup()
             .enable_feed(&ContainerName::Basin(basin()), &config)
             .await
             .expect("enabled");
         let status = process
             .service
             .events()
-            .index(&target("$all"))
+            .build_index(&target("$all"))
             .await
             .expect("indexed");
         assert!(status.is_complete);
@@ -569,7 +574,7 @@ async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
             process
                 .service
                 .events()
-                .append(&stream, vec![event(format!("n{}", n % 5))], None)
+                .append_events(&stream, vec![event(format!("n{}", n % 5))], None)
                 .await
                 .expect("appended")
                 .expect("accepted");
@@ -592,16 +597,16 @@ async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
         let status = process
             .service
             .events()
-            .index(&target("$all"))
+            .build_index(&target("$all"))
             .await
             .expect("indexed");
         assert_eq!(status.last_bare_reference, (!bodies).then_some(1));
         let refused = process
             .service
             .events()
-            .append(&target("$all"), vec![event("x")], None)
+            .append_events(&target("$all"), vec![event("x")], None)
             .await;
-        assert!(refused.is_err_and(|error| error.is_read_only()));
+        assert!(matches!(refused, Err(Error::Denied(Denial::ReadOnly(_)))));
     }
 }
 
@@ -620,7 +625,7 @@ async fn the_frozen_example_of_an_indexed_stream_is_searched_by_its_segments() {
     process
         .service
         .events()
-        .append(&target("s"), events, None)
+        .append_events(&target("s"), events, None)
         .await
         .expect("appended")
         .expect("accepted");
@@ -642,7 +647,7 @@ async fn the_frozen_example_of_an_indexed_stream_is_searched_by_its_segments() {
     let repeated = process
         .service
         .events()
-        .append(&target("s"), vec![ninth], None)
+        .append_events(&target("s"), vec![ninth], None)
         .await;
     assert_eq!(
         repeated
@@ -664,7 +669,7 @@ async fn a_read_of_an_old_version_notices_that_its_segments_lack_trimmed_events(
     let mut reader = frozen
         .service
         .events()
-        .read(&target("s"), continued)
+        .open_reader(&target("s"), continued)
         .await
         .expect("opened");
 
@@ -686,10 +691,10 @@ async fn a_read_of_an_old_version_notices_that_its_segments_lack_trimmed_events(
     builder
         .service
         .events()
-        .index(&target("s"))
+        .build_index(&target("s"))
         .await
         .expect("built");
 
-    let error = reader.next_page(10).await.expect_err("event 10 is gone");
+    let error = reader.read_page(10).await.expect_err("event 10 is gone");
     assert!(error.to_string().contains("before position 120"), "{error}");
 }

@@ -36,7 +36,7 @@ async fn store(process: &Process, numbers: impl IntoIterator<Item = u64>) -> App
     let append = process
         .service
         .events()
-        .append_skipping_stored(&stream, events);
+        .append_new_among(&stream, events, None);
     Box::pin(append).await.expect("answered").expect("stored")
 }
 
@@ -55,7 +55,10 @@ async fn set_retention(process: &Process, retention: RetentionPolicy) {
         ..StreamConfigPatch::default()
     };
     let (basin, name) = (basin(), name("s"));
-    let changed = process.service.reconfigure_stream(&basin, &name, patch);
+    let changed = process
+        .service
+        .streams()
+        .reconfigure_stream(&basin, &name, patch);
     changed.await.expect("changed");
 }
 
@@ -125,7 +128,11 @@ async fn no_event_is_skipped_for_one_that_another_process_has_trimmed() {
         let [stale, other] = [keeping(&cluster).await, cluster.process()];
         store(&stale, [0]).await;
         let trim = Record::new(1u64.to_be_bytes().to_vec()).with_header("", "trim");
-        let trimmed = other.service.append(&target("s"), batch(vec![trim])).await;
+        let trimmed = other
+            .service
+            .records()
+            .append(&target("s"), batch(vec![trim]))
+            .await;
         trimmed.expect("appended");
         cluster.clock.advance_ms(2 * TRIM_DELAY_MS);
         assert!(store(&stale, numbers.clone()).await.skipped.is_empty());
@@ -140,6 +147,7 @@ async fn no_event_is_skipped_for_one_of_a_deleted_stream() {
     store(&stale, [0]).await;
     other
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -200,7 +208,11 @@ async fn scattered_readings() -> Cluster {
         let mut events = vec![NewEvent::new("other", vec![b'x'; 10_000]); 15];
         events.push(reading(number));
         let stream = target("s");
-        let appended = writer.service.events().append(&stream, events, None).await;
+        let appended = writer
+            .service
+            .events()
+            .append_events(&stream, events, None)
+            .await;
         appended.expect("answered").expect("stored");
         writer.service.wait_until_idle().await;
     }
@@ -237,7 +249,7 @@ async fn a_batch_whose_search_outlasts_the_timeout_is_advised_to_be_smaller() {
     let append = process
         .service
         .events()
-        .append_skipping_stored(&stream, events);
+        .append_new_among(&stream, events, None);
     let error = Box::pin(append).await.unwrap_err().to_string();
     assert!(error.contains("smaller batches"), "{error}");
     assert_eq!(store(&process, [95, 96]).await.skipped, [0]);
@@ -255,7 +267,7 @@ async fn a_new_process_loads_the_shards_for_many_ids_concurrently() {
     while !writer
         .service
         .events()
-        .index(&stream)
+        .build_index(&stream)
         .await
         .unwrap()
         .is_complete
@@ -305,7 +317,7 @@ async fn of_two_due_times_with_one_id_that_meet_in_the_inbox_one_is_refused() {
         let append = process
             .service
             .events()
-            .append_skipping_stored(&stream, events);
+            .append_new_among(&stream, events, None);
         Box::pin(append).await.expect("answered")
     };
     let release = async {

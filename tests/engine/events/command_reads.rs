@@ -39,7 +39,7 @@ async fn long_stream() -> Cluster {
         let appended = writer
             .service
             .events()
-            .append(&target("s"), events, None)
+            .append_events(&target("s"), events, None)
             .await;
         appended.expect("answered").expect("stored");
     }

@@ -16,7 +16,7 @@ async fn buy_during(records: Vec<Record>, tolerated: u32) -> Result<Appended, De
     let stream = target("s");
     let events = process.service.events();
     let event = |id: &str| vec![NewEvent::new("noted", "").with_id(id)];
-    let first = events.append(&stream, event("first"), None).await;
+    let first = events.append_events(&stream, event("first"), None).await;
     first.expect("answered").expect("stored");
 
     process.faults.hold(Operation::Replace, "manifest/");
@@ -24,7 +24,7 @@ async fn buy_during(records: Vec<Record>, tolerated: u32) -> Result<Appended, De
         sleep(Duration::from_millis(100)).await;
         let query = Query::from(QueryItem::tag("x").tolerating(tolerated));
         let condition = Some(Condition::no_match(query));
-        events.append(&stream, event("buy"), condition).await
+        events.append_events(&stream, event("buy"), condition).await
     };
     let append_later = async {
         sleep(Duration::from_millis(200)).await;
@@ -35,7 +35,7 @@ async fn buy_during(records: Vec<Record>, tolerated: u32) -> Result<Appended, De
         process.faults.release();
     };
     let (held, bought, later, ()) = tokio::join!(
-        Box::pin(process.service.append(&stream, batch(records))),
+        Box::pin(process.service.records().append(&stream, batch(records))),
         Box::pin(buy),
         Box::pin(append_later),
         release

@@ -40,7 +40,7 @@ async fn append(process: &Process, events: Vec<NewEvent>) {
     let appended = process
         .service
         .events()
-        .append(&target("s"), events, None)
+        .append_events(&target("s"), events, None)
         .await;
     assert!(!appended.expect("answered").expect("accepted").is_repeat);
     process.service.wait_until_idle().await;
@@ -67,7 +67,7 @@ async fn assert_finds(process: &Process, number: u64) {
     let outcome = process
         .service
         .events()
-        .append(&target("s"), events, condition)
+        .append_events(&target("s"), events, condition)
         .await;
     assert_eq!(
         outcome.expect("decided"),
@@ -80,7 +80,7 @@ async fn complete(process: &Process) {
         process
             .service
             .events()
-            .index(&target("s"))
+            .build_index(&target("s"))
             .await
             .expect("built")
             .is_complete
@@ -337,7 +337,7 @@ async fn large_segments_of_an_earlier_release_are_divided_without_reading_record
         .process()
         .service
         .events()
-        .append(&target("s"), vec![event(0, 0, 0)], condition)
+        .append_events(&target("s"), vec![event(0, 0, 0)], condition)
         .await;
     assert_eq!(
         outcome.expect("decided"),
@@ -360,10 +360,10 @@ async fn the_frozen_example_with_blocks_and_a_fine_segment_is_searched_by_them()
     let mut reader = process
         .service
         .events()
-        .read(&target("s"), tag_of(9).into())
+        .open_reader(&target("s"), tag_of(9).into())
         .await
         .expect("opened");
-    let page = reader.next_page(1).await.expect("readable");
+    let page = reader.read_page(1).await.expect("readable");
     assert!(page.events.is_empty() && !page.has_more);
     assert_eq!(process.faults.count(Operation::GetRange, "data/"), 0);
     for number in 0..9 {

@@ -22,7 +22,7 @@ async fn append(process: &Process, data: &str) {
     let appended = process
         .service
         .events()
-        .append(&target("s"), events, None)
+        .append_events(&target("s"), events, None)
         .await;
     appended.expect("answered").expect("stored");
     process.service.wait_until_idle().await;
@@ -59,7 +59,8 @@ async fn the_cleanup_of_an_erasure_removes_the_states_with_its_content() {
     save(&process, "before", &secret(1)).await;
     let erasures = process.service.erasures();
     let erased =
-        Box::pin(erasures.erase(&(&basin()).into(), &name("s"), &Erase::positions([0]))).await;
+        Box::pin(erasures.erase_records(&(&basin()).into(), &name("s"), &Erase::positions([0])))
+            .await;
     assert!(erased.expect("erased").is_complete);
     save(&process, "after", "without it").await;
     assert_eq!(secrets_in(&*cluster.store).await.len(), 1);
@@ -108,9 +109,14 @@ async fn a_state_goes_with_its_expired_events_and_with_its_stream() {
         append(&process, "first").await;
         save(&process, "all", &secret(1)).await;
         if is_deleted {
-            Box::pin(process.service.delete_stream(&basin(), &name("s")))
-                .await
-                .expect("deleted");
+            Box::pin(
+                process
+                    .service
+                    .streams()
+                    .delete_stream(&basin(), &name("s")),
+            )
+            .await
+            .expect("deleted");
         } else {
             let router = router(process.service.clone(), ApiOptions::default());
             let request =
@@ -187,8 +193,12 @@ async fn a_page_of_a_feed_that_began_before_an_erasure_has_the_edition_before_it
         faults.seen(listings + 1, Operation::List, markers).await;
         let other = cluster.process();
         let erasures = other.service.erasures();
-        let erased =
-            Box::pin(erasures.erase(&(&basin()).into(), &name("s"), &Erase::positions([0]))).await;
+        let erased = Box::pin(erasures.erase_records(
+            &(&basin()).into(),
+            &name("s"),
+            &Erase::positions([0]),
+        ))
+        .await;
         assert!(erased.expect("erased").is_complete);
         let release = async {
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,8 +1,8 @@
 //! Verification, repair, backup and restore of streams with an event index.
 
-use leat::repair::Repairer;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::{Store, list_all};
+use leat::tools::repair::Repairer;
 use leat::types::config::RetentionPolicy;
 use leat::{Condition, Declined, NewEvent, Query};
 
@@ -26,7 +26,7 @@ async fn append(
     let appended = process
         .service
         .events()
-        .append(&target("s"), events, condition)
+        .append_events(&target("s"), events, condition)
         .await;
     appended.expect("answered").map(|appended| appended.first)
 }
@@ -37,7 +37,7 @@ async fn build_index(process: &Process) {
         process
             .service
             .events()
-            .index(&target("s"))
+            .build_index(&target("s"))
             .await
             .expect("built")
             .is_complete
@@ -60,12 +60,12 @@ async fn find(process: &Process, tag: &str) -> Vec<u64> {
     let mut reader = process
         .service
         .events()
-        .read(&target("s"), Query::tag(tag).into())
+        .open_reader(&target("s"), Query::tag(tag).into())
         .await
         .expect("open");
     let mut positions = Vec::new();
     loop {
-        let page = reader.next_page(100).await.expect("read");
+        let page = reader.read_page(100).await.expect("read");
         positions.extend(page.events.iter().map(|event| event.position));
         if !page.has_more {
             return positions;
@@ -143,10 +143,10 @@ async fn a_repair_finds_the_segments_of_events_that_an_earlier_copy_has_replaced
     let mut reader = process
         .service
         .events()
-        .read(&target("s"), Query::all().into())
+        .open_reader(&target("s"), Query::all().into())
         .await
         .expect("open");
-    let history = reader.next_page(1).await.expect("read").history;
+    let history = reader.read_page(1).await.expect("read").history;
     copy_keys(&earlier, &cluster, keys(&earlier, "").await).await;
 
     let shown = repair(&cluster).await;
@@ -174,7 +174,7 @@ async fn a_short_stream_that_has_lost_its_manifest_fails_until_its_repair() {
         process
             .service
             .events()
-            .append(&target("s"), vec![NewEvent::new("noted", "")], None)
+            .append_events(&target("s"), vec![NewEvent::new("noted", "")], None)
             .await
     };
     append(&saver).await.expect("answered").expect("stored");
@@ -187,7 +187,7 @@ async fn a_short_stream_that_has_lost_its_manifest_fails_until_its_repair() {
         let read = process
             .service
             .events()
-            .read(&target("s"), Query::all().into())
+            .open_reader(&target("s"), Query::all().into())
             .await;
         for failure in [read.map(drop), append(process).await.map(drop)] {
             assert!(matches!(failure, Err(Error::Storage { .. })), "{failure:?}");
@@ -213,6 +213,7 @@ async fn a_restored_stream_still_knows_that_nobody_has_chosen_its_retention() {
     assert_eq!(append(&copy, "first", None).await, Ok(1));
     let config = copy
         .service
+        .streams()
         .stream_config(&basin(), &name("s"))
         .await
         .expect("found");
@@ -229,7 +230,7 @@ async fn a_search_without_segments_skips_no_part_of_a_long_scan() {
         let appended = process
             .service
             .events()
-            .append(&target("s"), events.collect(), None)
+            .append_events(&target("s"), events.collect(), None)
             .await;
         appended.expect("answered").expect("stored");
     }

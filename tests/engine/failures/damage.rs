@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use leat::engine;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
+use leat::service::durable::Precondition;
 use leat::service::durable::ReadFrom;
 use leat::service::s2::ReadEvent;
 use leat::storage::format::index::{Ref, Target};
@@ -14,6 +15,7 @@ use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::stream::ListRequest;
 use leat::types::time::Clock;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{
     Cluster, Process, SMALL, basin, batch, from_seq, name, record, target,
 };
@@ -87,7 +89,11 @@ async fn damaged_ranges(process: &Process, end: u64) -> Vec<(u64, u64)> {
     let mut next = 0;
     let mut damaged = Vec::new();
     while next < end {
-        match process.service.read(&target("s"), from_seq(next)).await {
+        match process
+            .service
+            .read_once(&target("s"), from_seq(next))
+            .await
+        {
             Ok(batch) => {
                 for record in batch.records {
                     assert_eq!(record.seq_num, next, "no record is left out silently");
@@ -272,13 +278,14 @@ async fn a_read_session_returns_the_intact_records_before_the_error() {
     let process = cluster.process();
     let mut session = process
         .service
+        .records()
         .read_session(&target("s"), request)
         .await
         .expect("open");
     let mut next = 0;
     let error = loop {
         match session
-            .next()
+            .next_event()
             .await
             .expect("it does not end without an error")
         {
@@ -323,12 +330,13 @@ async fn a_durable_stream_returns_the_intact_messages_before_the_error() {
         let cold = cluster.process();
         let mut reader = cold
             .service
-            .read_durable(&at("s"), ReadFrom::Start)
+            .durable()
+            .read(&at("s"), ReadFrom::Start, Precondition::NONE)
             .await
             .expect("open");
         let mut read = 0;
         let error = loop {
-            match reader.messages(1_000_000).await {
+            match reader.read_messages(1_000_000).await {
                 Ok(messages) => read += messages.len() as u64,
                 Err(error) => break error.to_string(),
             }
@@ -365,6 +373,7 @@ async fn a_basin_with_a_damaged_record_is_still_listed() {
         let name = BasinName::try_from(other).expect("valid");
         process
             .service
+            .basins()
             .ensure_basin(&name, BasinConfig::default())
             .await
             .expect("created");
@@ -373,6 +382,7 @@ async fn a_basin_with_a_damaged_record_is_still_listed() {
     let request = all(|text| BasinNamePart::parse(text, "part").expect("valid"));
     let listed = process
         .service
+        .basins()
         .list_basins(request)
         .await
         .expect("listed")
@@ -396,10 +406,12 @@ async fn a_bucket_with_a_damaged_manifest_lists_its_other_streams() {
     let damaged = process.service_list("manifest/").await.remove(0).key;
     flip_byte(&cluster, &damaged, 40).await;
     let request = all(|text| StreamNamePart::parse(text, "part").expect("valid"));
-    let listed = cluster
+    let (listed, _damaged) = cluster
         .process()
         .service
-        .list_durable(&at("a").bucket, request)
+        .durable()
+        .buckets()
+        .list_durable_and_damaged(&at("a").bucket, request)
         .await
         .expect("listed");
     assert_eq!(listed.items.len(), 2);
@@ -419,6 +431,7 @@ async fn a_verification_finds_streams_that_are_not_listed() {
     }
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("deleted"))
         .await
         .expect("deleted");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leat::service::durable::Precondition;
 use leat::service::durable::StreamSnapshot;
 use leat::store::{Operation, Retrying, Store};
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigPatch};
@@ -61,7 +62,7 @@ async fn no_commit_names_a_due_marker_that_was_removed_during_a_freeze() {
         &cluster,
         &process,
         3,
-        service.reconfigure_stream(&basin, &name, patch),
+        service.streams().reconfigure_stream(&basin, &name, patch),
     );
     changed.await.expect("changed");
     sweep_for_days(&cluster, 40).await;
@@ -71,12 +72,19 @@ async fn no_commit_names_a_due_marker_that_was_removed_during_a_freeze() {
         "copied before a lifecycle rule deleted it"
     );
 
-    let deleted = frozen_after_marker(&cluster, &process, 3, service.delete_stream(&basin, &name));
+    let deleted = frozen_after_marker(
+        &cluster,
+        &process,
+        3,
+        service.streams().delete_stream(&basin, &name),
+    );
     deleted.await.expect("deleted");
     sweep_for_days(&cluster, 4).await;
     assert_tidy(&cluster).await;
 
-    let create = service.create_stream(&basin, &name, Default::default(), None);
+    let create = service
+        .streams()
+        .create_stream(&basin, &name, Default::default(), None);
     let created = frozen_after_marker(&cluster, &process, 14, create);
     created.await.expect("created");
     assert_tidy(&cluster).await;
@@ -95,6 +103,7 @@ async fn an_idle_writer_uploads_nothing_for_a_stream_that_was_deleted_and_swept(
     cluster
         .process()
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -119,7 +128,12 @@ async fn an_idle_writer_moves_no_stream_that_was_deleted_and_swept_to_the_expres
     sweep_for_days(&cluster, 12).await;
     assert_eq!(idle.tail("s").await.expect("in the main store"), 1);
     let other = cluster.process();
-    other.service.delete_basin(&basin()).await.expect("deleted");
+    other
+        .service
+        .basin_deletion()
+        .delete_basin(&basin())
+        .await
+        .expect("deleted");
     other.service.finish().await;
     sweep_for_days(&cluster, 4).await;
     idle.append("s", &["small"])
@@ -175,6 +189,7 @@ async fn no_catalog_entry_or_deletion_of_a_basin_follows_a_marker_that_was_remov
     let name = name("s");
     let create = process
         .service
+        .streams()
         .create_stream(&basin, &name, Default::default(), None);
     frozen_after_marker(&cluster, &process, 14, create)
         .await
@@ -184,9 +199,14 @@ async fn no_catalog_entry_or_deletion_of_a_basin_follows_a_marker_that_was_remov
         1,
         "only that of the second attempt"
     );
-    frozen_after_marker(&cluster, &process, 3, process.service.delete_basin(&basin))
-        .await
-        .expect_err("too late");
+    frozen_after_marker(
+        &cluster,
+        &process,
+        3,
+        process.service.basin_deletion().delete_basin(&basin),
+    )
+    .await
+    .expect_err("too late");
     process
         .append("s", &["a"])
         .await
@@ -211,15 +231,24 @@ async fn no_snapshot_is_uploaded_for_a_stream_that_was_deleted_and_swept_during_
         content_type: ContentType::octet_stream(),
         bytes: "state".into(),
     };
-    let (stored, ()) = tokio::join!(frozen.service.put_snapshot(&target, &snapshot), async {
-        frozen.faults.seen(2, Operation::Get, "manifest/").await;
-        other
+    let (stored, ()) = tokio::join!(
+        frozen
             .service
-            .delete_durable(&target)
-            .await
-            .expect("deleted");
-        sweep_for_days(&cluster, 4).await;
-    });
+            .durable()
+            .snapshots()
+            .put_snapshot(&target, &snapshot, Precondition::NONE),
+        async {
+            frozen.faults.seen(2, Operation::Get, "manifest/").await;
+            other
+                .service
+                .durable()
+                .deletion()
+                .delete_durable(&target, Precondition::NONE)
+                .await
+                .expect("deleted");
+            sweep_for_days(&cluster, 4).await;
+        }
+    );
     stored.expect_err("there is no stream");
     assert_eq!(frozen.faults.count(Operation::Put, "data/"), 0);
 }

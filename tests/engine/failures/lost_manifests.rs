@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leat::service::durable;
 use leat::storage::key;
 use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
@@ -34,6 +33,7 @@ async fn with_chunk() -> Cluster {
     };
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
@@ -75,6 +75,7 @@ async fn chunks_are_kept_and_reported_until_the_manifest_is_restored() {
             cluster
                 .process()
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted");
@@ -113,6 +114,7 @@ async fn the_deletion_of_the_basin_removes_the_chunks() {
     let process = cluster.process();
     process
         .service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("accepted");
@@ -134,10 +136,12 @@ async fn a_bucket_with_a_lost_stream_is_not_empty() {
     let refused = cluster
         .process()
         .service
+        .durable()
+        .buckets()
         .delete_bucket(&at("s").bucket)
         .await;
     assert!(
-        matches!(refused, Err(durable::Error::BucketNotEmpty(_))),
+        matches!(refused, Err(leat::service::DurableError::BucketNotEmpty(_))),
         "{refused:?}"
     );
 }
@@ -151,6 +155,7 @@ async fn an_interrupted_deletion_is_not_taken_for_a_loss() {
         .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect_err("it is still listed");
@@ -212,6 +217,8 @@ async fn a_marker_that_names_no_stream_stays_while_the_record_of_its_basin_is_lo
     let process = with_feed(&cluster, &weekly_feed()).await;
     process
         .service
+        .feeds()
+        .setup()
         .remove_feed(&container())
         .await
         .expect("removed");
@@ -239,6 +246,7 @@ async fn a_catalog_entry_that_arrives_after_the_deletion_is_not_taken_for_a_loss
     process.append("s", &[&large()]).await.expect("created");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");

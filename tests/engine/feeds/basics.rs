@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use leat::service::Error;
-use leat::service::durable::{self, Append, Creation, ReadFrom};
+use leat::service::ServiceError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::{Append, Creation, ReadFrom};
 use leat::store::{Operation, Store};
 use leat::types::config::{BasinConfig, RetentionPolicy};
 use leat::types::durable::{Closing, ContentType, Lifetime};
 use leat::types::feed::{FeedConfig, FeedFilter, FeedState};
 use leat::types::name::{BasinName, ContainerName};
+use prost::Message;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, basin, batch, impatient, name};
 use crate::helpers::durable_streams::{at, fork_of, new, post};
@@ -46,6 +48,7 @@ async fn changes_of_several_processes_appear_once_in_the_order_of_their_calls() 
         .await
         .unwrap();
     one.service
+        .streams()
         .delete_stream(&basin(), &name("a"))
         .await
         .unwrap();
@@ -76,11 +79,15 @@ async fn a_bucket_has_json_events_with_forks_closes_and_deletions() {
     let bucket = ContainerName::Bucket(at("a").bucket);
     process
         .service
+        .durable()
+        .buckets()
         .create_bucket(&at("a").bucket)
         .await
         .unwrap();
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&bucket, &FeedConfig::default())
         .await
         .unwrap();
@@ -104,14 +111,27 @@ async fn a_bucket_has_json_events_with_forks_closes_and_deletions() {
         )
         .await
         .unwrap();
-    process.service.delete_durable(&at("a")).await.unwrap();
-    process.service.delete_durable(&at("fork")).await.unwrap();
-    let mut reader = process
+    process
         .service
-        .read_durable(&at("$all"), ReadFrom::Start)
+        .durable()
+        .deletion()
+        .delete_durable(&at("a"), Precondition::NONE)
         .await
         .unwrap();
-    let messages = reader.messages(1 << 20).await.unwrap();
+    process
+        .service
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
+        .await
+        .unwrap();
+    let mut reader = process
+        .service
+        .durable()
+        .read(&at("$all"), ReadFrom::Start, Precondition::NONE)
+        .await
+        .unwrap();
+    let messages = reader.read_messages(1 << 20).await.unwrap();
     let expected = [
         "created json 0",
         "record json 0",
@@ -224,6 +244,8 @@ async fn history_leaves_out_a_stream_that_has_expired() {
     let process = cluster.process();
     process
         .service
+        .durable()
+        .buckets()
         .create_bucket(&at("a").bucket)
         .await
         .unwrap();
@@ -246,6 +268,8 @@ async fn history_leaves_out_a_stream_that_has_expired() {
     };
     let feed = process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&ContainerName::Bucket(at("a").bucket), &config)
         .await
         .unwrap();
@@ -255,10 +279,11 @@ async fn history_leaves_out_a_stream_that_has_expired() {
     );
     let mut reader = process
         .service
-        .read_durable(&at("$all"), ReadFrom::Start)
+        .durable()
+        .read(&at("$all"), ReadFrom::Start, Precondition::NONE)
         .await
         .unwrap();
-    let messages = reader.messages(1 << 20).await.unwrap();
+    let messages = reader.read_messages(1 << 20).await.unwrap();
     assert_eq!(
         messages.iter().map(line).collect::<Vec<_>>(),
         ["created live 0", "record live 0"]
@@ -272,6 +297,8 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
         let process = cluster.process();
         process
             .service
+            .durable()
+            .buckets()
             .create_bucket(&at("a").bucket)
             .await
             .unwrap();
@@ -281,6 +308,8 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
         };
         process
             .service
+            .feeds()
+            .setup()
             .enable_feed(&ContainerName::Bucket(at("a").bucket), &config)
             .await
             .unwrap();
@@ -289,6 +318,7 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
             process.create(stream, &new("x")).await.unwrap();
             process
                 .service
+                .durable()
                 .durable_properties(&at("$all"))
                 .await
                 .unwrap();
@@ -299,22 +329,24 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
             process.service
         };
         let mut from_start = service
-            .read_durable(&at("$all"), ReadFrom::Start)
+            .durable()
+            .read(&at("$all"), ReadFrom::Start, Precondition::NONE)
             .await
             .unwrap();
         let mut at_zero = service
-            .read_durable(&at("$all"), ReadFrom::At(0))
+            .durable()
+            .read(&at("$all"), ReadFrom::At(0), Precondition::NONE)
             .await
             .unwrap();
         cluster.clock.advance_ms(60_000);
-        let messages = from_start.messages(1 << 20).await.unwrap();
+        let messages = from_start.read_messages(1 << 20).await.unwrap();
         assert_eq!(
             messages.iter().map(line).collect::<Vec<_>>(),
             ["created new 0", "record new 0"]
         );
         assert!(matches!(
-            at_zero.messages(1 << 20).await,
-            Err(durable::Error::Trimmed { start: 2 })
+            at_zero.read_messages(1 << 20).await,
+            Err(leat::service::DurableError::Trimmed { start: 2 })
         ));
     }
 }
@@ -378,11 +410,14 @@ async fn a_feed_keeps_its_events_for_years_if_its_basin_keeps_records_that_long(
     config.default_stream_config.retention_policy = Some(RetentionPolicy::Infinite);
     process
         .service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .unwrap();
     let feed = process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), &FeedConfig::default())
         .await
         .unwrap();
@@ -393,6 +428,7 @@ async fn a_feed_keeps_its_events_for_years_if_its_basin_keeps_records_that_long(
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("a"))
         .await
         .unwrap();
@@ -419,9 +455,16 @@ async fn the_sweeper_finishes_enabling_and_removing_after_a_crash_at_any_request
         let both = async {
             dying
                 .service
+                .feeds()
+                .setup()
                 .enable_feed(&container(), &with_history())
                 .await?;
-            dying.service.remove_feed(&container()).await
+            dying
+                .service
+                .feeds()
+                .setup()
+                .remove_feed(&container())
+                .await
         };
         let has_survived = matches!(
             tokio::time::timeout(Duration::from_secs(60), both).await,
@@ -429,18 +472,32 @@ async fn the_sweeper_finishes_enabling_and_removing_after_a_crash_at_any_request
         );
         writer
             .service
+            .streams()
             .delete_stream(&basin(), &name("a"))
             .await
             .unwrap();
         sweep_after(&cluster, 1).await;
-        if let Some(feed) = writer.service.feed(&container()).await.unwrap() {
+        if let Some(feed) = writer
+            .service
+            .feeds()
+            .setup()
+            .feed(&container())
+            .await
+            .unwrap()
+        {
             assert_eq!(feed.state, FeedState::Active, "{requests}");
             let events = events(&writer).await;
             assert!(
                 events.is_empty() || events == ["created a 0", "record a 0", "deleted a 1"],
                 "{requests}: {events:?}"
             );
-            writer.service.remove_feed(&container()).await.unwrap();
+            writer
+                .service
+                .feeds()
+                .setup()
+                .remove_feed(&container())
+                .await
+                .unwrap();
         }
         sweep_after(&cluster, 2).await;
         assert_nothing_of_a_feed(&writer).await;
@@ -469,23 +526,31 @@ async fn a_sweep_continues_if_it_cannot_list_the_feeds() {
     assert_eq!(sweeper.faults.count(Operation::List, "subscriptions/"), 1);
 }
 
-/// Also checks the formats, because released versions must be able to use the basin again.
+const FRAME_HEADER_BYTES: usize = 12;
+
+/// Whether the stored manifest or basin record with this key names a feed.
+async fn has_feed_role(store: &dyn Store, key: &str) -> bool {
+    #[derive(Clone, PartialEq, Message)]
+    struct Document {
+        #[prost(message, required, tag = "1")]
+        header: Header,
+    }
+    #[derive(Clone, PartialEq, Message)]
+    struct Header {
+        #[prost(bytes = "vec", optional, tag = "7")]
+        feed_role: Option<Vec<u8>>,
+    }
+    let bytes = store.get(key).await.expect("stored").expect("stored").bytes;
+    let document = Document::decode(&bytes[FRAME_HEADER_BYTES..]).expect("stored");
+    document.header.feed_role.is_some()
+}
+
 async fn assert_nothing_of_a_feed(process: &Process) {
     for listed in process.service_list("").await {
-        assert!(!listed.key.starts_with("feed"), "{}", listed.key);
-        if listed.key.starts_with("manifest/") || listed.key.starts_with("basins/") {
-            assert_eq!(
-                process
-                    .faults
-                    .get(&listed.key)
-                    .await
-                    .expect("readable")
-                    .expect("readable")
-                    .bytes[5],
-                1,
-                "{}",
-                listed.key
-            );
+        let key = listed.key;
+        assert!(!key.starts_with("feed"), "{key}");
+        if key.starts_with("manifest/") || key.starts_with("basins/") {
+            assert!(!has_feed_role(&process.faults, &key).await, "{key}");
         }
     }
 }
@@ -496,7 +561,12 @@ async fn a_feed_ends_with_its_basin() {
     let process = with_feed(&cluster, &weekly_feed()).await;
     process.append("a", &[&"x".repeat(100_000)]).await.unwrap();
     sweep_after(&cluster, 1).await;
-    process.service.delete_basin(&basin()).await.unwrap();
+    process
+        .service
+        .basin_deletion()
+        .delete_basin(&basin())
+        .await
+        .unwrap();
     process.service.finish().await;
     sweep_after(&cluster, 2).await;
     assert_nothing_of_a_feed(&process).await;
@@ -530,7 +600,7 @@ async fn only_the_first_of_several_appends_writes_a_marker_and_an_idle_read_list
 }
 
 #[apply(simulated_test!)]
-async fn a_basin_without_a_feed_keeps_its_requests_and_formats_beside_one_with_a_feed() {
+async fn a_basin_without_a_feed_keeps_its_requests_and_documents_beside_one_with_a_feed() {
     let mut counts = Vec::new();
     for other_has_feed in [false, true] {
         let cluster = Cluster::timed();
@@ -538,12 +608,15 @@ async fn a_basin_without_a_feed_keeps_its_requests_and_formats_beside_one_with_a
         let first = cluster.process_with_basin().await;
         first
             .service
+            .basins()
             .ensure_basin(&other, BasinConfig::default())
             .await
             .unwrap();
         if other_has_feed {
             first
                 .service
+                .feeds()
+                .setup()
                 .enable_feed(&ContainerName::Basin(other), &weekly_feed())
                 .await
                 .unwrap();
@@ -555,6 +628,7 @@ async fn a_basin_without_a_feed_keeps_its_requests_and_formats_beside_one_with_a
         assert_eq!(process.bodies("kept").await, ["x", "x"]);
         process
             .service
+            .streams()
             .delete_stream(&basin(), &name("deleted"))
             .await
             .unwrap();
@@ -563,11 +637,7 @@ async fn a_basin_without_a_feed_keeps_its_requests_and_formats_beside_one_with_a
         for (_, key) in process.faults.log() {
             assert!(!key.starts_with("feed"), "{key}");
             if key.starts_with("manifest/") || key.starts_with("basins/") {
-                assert_eq!(
-                    cluster.store.get(&key).await.unwrap().unwrap().bytes[5],
-                    1,
-                    "{key}"
-                );
+                assert!(!has_feed_role(&*cluster.store, &key).await, "{key}");
             }
         }
     }
@@ -605,7 +675,13 @@ async fn a_stream_that_joins_after_the_removal_leaves_again() {
     slow.faults.hold(Operation::Replace, "manifest/");
     let remove = async {
         slow.faults.seen(1, Operation::Replace, "manifest/").await;
-        process.service.remove_feed(&container()).await.unwrap();
+        process
+            .service
+            .feeds()
+            .setup()
+            .remove_feed(&container())
+            .await
+            .unwrap();
         // They push `a` off the first page of the catalog.
         for number in 0..1_000 {
             process.append(&number.to_string(), &["x"]).await.unwrap();
@@ -614,11 +690,20 @@ async fn a_stream_that_joins_after_the_removal_leaves_again() {
     };
     let container = container();
     let config = weekly_feed();
-    let enabled = tokio::join!(slow.service.enable_feed(&container, &config), remove).0;
+    let enabled = tokio::join!(
+        slow.service
+            .feeds()
+            .setup()
+            .enable_feed(&container, &config),
+        remove
+    )
+    .0;
     assert!(
         matches!(
             enabled,
-            Err(durable::Error::Other(Error::TransactionConflict(_)))
+            Err(leat::service::DurableError::Other(
+                Error::TransactionConflict(_)
+            ))
         ),
         "{enabled:?}"
     );
@@ -636,6 +721,7 @@ async fn a_store_with_a_feed_in_format_6_continues() {
     process.append("a", &["1"]).await.unwrap();
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("a"))
         .await
         .unwrap();
@@ -671,6 +757,8 @@ async fn a_store_with_a_feed_in_format_6_continues() {
     assert_eq!(
         process
             .service
+            .feeds()
+            .setup()
             .feed(&container())
             .await
             .unwrap()

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::durable::Creation;
 use leat::storage::key;
 use leat::storage::startup::{self, OpenMode};
@@ -106,6 +106,8 @@ async fn enable(process: &Process) {
     };
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), &config)
         .await
         .expect("enabled");

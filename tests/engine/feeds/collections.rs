@@ -1,5 +1,6 @@
 //! Collections that overlap with other collections, cleanups and writers.
 
+use leat::service::durable::Precondition;
 use leat::service::durable::ReadFrom;
 use leat::store::Operation;
 use leat::types::feed::FeedEvent;
@@ -240,9 +241,17 @@ async fn a_stream_with_large_first_content_arrives_when_its_creation_completes()
     let bucket = at("a").bucket;
     let process = cluster.process();
     let slow = cluster.process();
-    process.service.create_bucket(&bucket).await.unwrap();
     process
         .service
+        .durable()
+        .buckets()
+        .create_bucket(&bucket)
+        .await
+        .unwrap();
+    process
+        .service
+        .feeds()
+        .setup()
         .enable_feed(&ContainerName::Bucket(bucket), &leat::FeedConfig::default())
         .await
         .unwrap();
@@ -257,10 +266,11 @@ async fn a_stream_with_large_first_content_arrives_when_its_creation_completes()
     .unwrap();
     let mut reader = process
         .service
-        .read_durable(&at("$all"), ReadFrom::Start)
+        .durable()
+        .read(&at("$all"), ReadFrom::Start, Precondition::NONE)
         .await
         .unwrap();
-    let messages = reader.messages(1 << 20).await.unwrap();
+    let messages = reader.read_messages(1 << 20).await.unwrap();
     let streams = messages
         .iter()
         .map(|message| FeedEvent::parse(message).unwrap().stream.to_string());

@@ -11,6 +11,7 @@ use leat::types::feed::{FeedConfig, FeedEvent};
 use leat::types::record::{ReadLimits, ReadRequest};
 use leat::types::time::monotonic;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, batch, from_seq, record, target};
 use crate::helpers::fake_store::latencies::STANDARD;
 use crate::helpers::feeds::{container, weekly_feed, with_feed};
@@ -25,12 +26,17 @@ async fn follow(process: Arc<Process>, from: u64, count: usize) -> Vec<u64> {
     };
     let mut session = process
         .service
+        .records()
         .read_session(&target("$all"), request)
         .await
         .expect("readable");
     let mut delays = Vec::new();
     while delays.len() < count {
-        if let ReadEvent::Batch(batch) = session.next().await.expect("readable").expect("readable")
+        if let ReadEvent::Batch(batch) = session
+            .next_event()
+            .await
+            .expect("readable")
+            .expect("readable")
         {
             delays.extend(batch.records.iter().map(|of| {
                 process.clock.now_ms() - FeedEvent::parse(of).expect("readable").timestamp
@@ -55,6 +61,8 @@ fn a_follower_of_a_busy_server_is_fast_and_cheap() {
             .process_with_basin()
             .await
             .service
+            .feeds()
+            .setup()
             .enable_feed(&container(), &weekly_feed())
             .await
             .unwrap();
@@ -96,6 +104,8 @@ fn the_first_read_of_a_long_backlog_collects_only_a_part() {
         let writer = &cluster.process_with_basin().await;
         writer
             .service
+            .feeds()
+            .setup()
             .enable_feed(&container(), &weekly_feed())
             .await
             .unwrap();
@@ -108,7 +118,7 @@ fn the_first_read_of_a_long_backlog_collects_only_a_part() {
         let reader = cluster.process();
         let batch = reader
             .service
-            .read(&target("$all"), from_seq(0))
+            .read_once(&target("$all"), from_seq(0))
             .await
             .unwrap();
         assert_eq!((batch.records.len(), batch.tail), (1_000, None));
@@ -187,7 +197,11 @@ fn journal_backlog(count: usize) -> (Duration, u64) {
         assert!(markers <= 1 + count / 100, "{markers} markers");
         let reader = cluster.process();
         let start = monotonic();
-        while let Err(error) = reader.service.read(&target("$all"), from_seq(from)).await {
+        while let Err(error) = reader
+            .service
+            .read_once(&target("$all"), from_seq(from))
+            .await
+        {
             assert!(error.is_outage(), "{error}");
         }
         let first = monotonic() - start;
@@ -293,6 +307,8 @@ fn the_history_of_interleaved_streams_is_not_read_again_in_each_step() {
         };
         writer
             .service
+            .feeds()
+            .setup()
             .enable_feed(&container(), &config)
             .await
             .expect("enabled");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::Operation;
 use leat::types::config::{StorageClass, StreamConfigLayer};
 use leat::types::record::{ReadLimits, ReadRequest, ReadStart};
@@ -10,6 +10,7 @@ use leat::types::time::monotonic;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::sleep;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Process, basin, from_seq, name, target};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_races::{
@@ -27,7 +28,7 @@ const LONG: Duration = Duration::from_secs(90);
 async fn read(process: &Process, request: ReadRequest) -> (usize, bool) {
     let batch = process
         .service
-        .read(&target("$all"), request)
+        .read_once(&target("$all"), request)
         .await
         .expect("stored events are readable");
     (batch.records.len(), batch.tail.is_some())
@@ -61,6 +62,7 @@ async fn stored_events_are_read_while_the_express_store_is_down() {
         };
         process
             .service
+            .streams()
             .create_stream(&basin(), &name("order"), standard, None)
             .await
             .unwrap();
@@ -93,9 +95,11 @@ async fn stored_events_are_read_while_the_express_store_is_down() {
         assert_eq!(
             process
                 .service
-                .stream_details(&basin(), &name("$all"))
+                .details()
+                .describe_stream(&basin(), &name("$all"))
                 .await
                 .unwrap()
+                .details
                 .tail
                 .seq_num,
             3

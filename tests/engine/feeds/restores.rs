@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use leat::api::{self, ApiOptions};
 use leat::backup::{Expired, Selection};
-use leat::service::durable::{Error, ReadFrom};
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::ReadFrom;
 use leat::types::name::ContainerName;
 use leat::{FeedConfig, FeedInfo, RetentionPolicy};
 use serde_json::Value;
@@ -34,6 +36,7 @@ async fn saved(cluster: &Cluster) -> (Process, FeedInfo) {
     }
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("gone"))
         .await
         .expect("deleted");
@@ -61,6 +64,8 @@ async fn a_restored_feed_has_the_records_in_their_order_and_no_position_of_the_f
     };
     source
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), &config)
         .await
         .expect("changed");
@@ -129,6 +134,7 @@ async fn a_feed_that_exists_shows_a_restored_stream_after_its_uncollected_deleti
     process.append("a", &["not saved"]).await.expect("appended");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("a"))
         .await
         .expect("deleted");
@@ -141,7 +147,13 @@ async fn a_feed_that_exists_shows_a_restored_stream_after_its_uncollected_deleti
     );
     assert_eq!(
         events(&process, position).await,
-        ["a:record:1", "a:deleted:2", "a:created:0", "a:record:0"]
+        [
+            "a:record:1",
+            "a:deleted:2",
+            "a:created:0",
+            "a:record:0",
+            "a:record:1"
+        ]
     );
     assert_agrees(&process, &["a", "b"]).await;
 }
@@ -160,6 +172,8 @@ async fn a_removed_feed_returns_if_it_is_asked_for_and_its_place_is_free() {
     };
     process
         .service
+        .feeds()
+        .setup()
         .remove_feed(&container())
         .await
         .expect("removed");
@@ -170,6 +184,8 @@ async fn a_removed_feed_returns_if_it_is_asked_for_and_its_place_is_free() {
     assert_eq!(events(&process, 0).await, [""; 0]);
     process
         .service
+        .feeds()
+        .setup()
         .remove_feed(&container())
         .await
         .expect("removed");
@@ -180,6 +196,7 @@ async fn a_removed_feed_returns_if_it_is_asked_for_and_its_place_is_free() {
     assert!(restore("$all").await.problems.first[0].contains("stream `$all` already exists"));
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("$all"))
         .await
         .expect("deleted");
@@ -195,6 +212,8 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_shows_a_delete
     let bucket = ContainerName::Bucket(at("source").bucket);
     source
         .service
+        .feeds()
+        .setup()
         .enable_feed(&bucket, &FeedConfig::default())
         .await
         .expect("enabled");
@@ -204,7 +223,9 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_shows_a_delete
         .expect("forked");
     source
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     source.text("$all").await.expect("collected");
@@ -256,7 +277,7 @@ async fn a_recovered_stream_appears_again_with_the_records_that_are_left() {
             dry_run: false,
             yes: true,
         };
-        leat::recover::run(cluster.store.clone(), config, &mut Vec::new())
+        leat::tools::recover::run(cluster.store.clone(), config, &mut Vec::new())
             .await
             .expect("recovered");
         let process = crate::helpers::journals::function(&cluster);
@@ -283,12 +304,19 @@ async fn a_restored_feed_has_its_index_and_has_lost_nothing_until_its_events_exp
 
     let mut feed = copy
         .service
+        .feeds()
+        .setup()
         .feed(&container())
         .await
         .expect("loaded")
         .expect("restored");
     feed.config.retention_policy = Some(RetentionPolicy::Age(60));
-    let changed = copy.service.enable_feed(&container(), &feed.config).await;
+    let changed = copy
+        .service
+        .feeds()
+        .setup()
+        .enable_feed(&container(), &feed.config)
+        .await;
     changed.expect("changed");
     copy.clock.advance_ms(DAY);
     let (_, page) = call_path(&copy, "GET", "$all/events", &Value::Null).await;
@@ -423,6 +451,7 @@ async fn a_subscription_of_one_stream_returns_at_its_position_with_its_parked_ev
     call(&copy, "PATCH", mailer, r#"{"paused":false,"resend":"all"}"#).await;
     let deadline = leat::types::time::Deadline::after(std::time::Duration::from_secs(10));
     copy.service
+        .subscriptions()
         .deliver(&"test-basin".try_into().expect("valid"), deadline)
         .await
         .expect("tried");
@@ -450,7 +479,7 @@ async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
         dry_run: false,
         yes: true,
     };
-    leat::recover::run(cluster.store.clone(), config, &mut Vec::new())
+    leat::tools::recover::run(cluster.store.clone(), config, &mut Vec::new())
         .await
         .expect("recovered");
     let process = crate::helpers::journals::function(&cluster);

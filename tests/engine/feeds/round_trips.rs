@@ -72,7 +72,10 @@ async fn subscribed(cluster: &Cluster, stream: Option<&str>) -> (Process, Proces
         Some(_) => cluster.process_with_basin().await,
         None => with_feed(cluster, &weekly_feed()).await,
     };
-    writer.service.set_webhooks(Arc::new(NoCalls));
+    writer
+        .service
+        .subscriptions()
+        .set_webhooks(Arc::new(NoCalls));
     pay(&writer, "a").await;
     let mut settings = json!({"url": "receiver", "query": [{"types": ["paid"]}]});
     if let Some(stream) = stream {
@@ -82,7 +85,10 @@ async fn subscribed(cluster: &Cluster, stream: Option<&str>) -> (Process, Proces
     call(&writer, "PUT", path, &settings.to_string()).await;
     let receiver = Arc::new(Receiver::default());
     let sender = distant(cluster);
-    sender.service.set_webhooks(receiver.clone());
+    sender
+        .service
+        .subscriptions()
+        .set_webhooks(receiver.clone());
     (writer, sender, receiver)
 }
 
@@ -123,7 +129,13 @@ async fn an_idle_server_delivers_in_five_round_trips_from_a_feed_and_in_three_fr
     for (stream, expected) in [(None, 5), (Some("a"), 3)] {
         let (_, server, receiver) = subscribed(&ticking(), stream).await;
         let (_stop, stopped) = tokio::sync::watch::channel(false);
-        tokio::spawn(server.service.clone().run_deliveries(stopped));
+        tokio::spawn(
+            server
+                .service
+                .subscriptions()
+                .clone()
+                .run_deliveries(stopped),
+        );
         sleep(REST).await;
         let deliver = async || {
             pay(&server, "a").await;
@@ -147,7 +159,10 @@ async fn a_warm_function_delivers_in_eight_round_trips_from_a_feed_and_in_five_f
             pay(&writer, "a").await;
             sleep(SECOND).await;
             let began = monotonic();
-            let delivery = function.service.deliver(&basin, Deadline::after(REST));
+            let delivery = function
+                .service
+                .subscriptions()
+                .deliver(&basin, Deadline::after(REST));
             delivery.await.expect("delivered");
             receiver.trips_since(began)
         };
@@ -194,7 +209,13 @@ async fn a_saga_waits_for_the_store_as_long_as_the_manual_says() {
             }
         }
         let (_stop, stopped) = tokio::sync::watch::channel(false);
-        tokio::spawn(server.service.clone().run_deliveries(stopped));
+        tokio::spawn(
+            server
+                .service
+                .subscriptions()
+                .clone()
+                .run_deliveries(stopped),
+        );
         for aggregate in aggregates {
             pay(&server, aggregate).await;
             sleep(REST).await;

@@ -1,8 +1,8 @@
 //! Races and faults that each need one rule of feeds, and that few seeds of the simulation reach.
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::s2::StreamRef;
-use leat::store::{Operation, Store};
+use leat::store::Operation;
 use leat::types::config::RetentionPolicy;
 use leat::types::feed::FeedConfig;
 use leat::types::name::{BasinName, ContainerName};
@@ -49,6 +49,8 @@ async fn nothing_is_committed_without_its_marker() {
         let process = with_journal(&cluster, &["a".to_owned()]).await;
         process
             .service
+            .feeds()
+            .setup()
             .enable_feed(&container(), &weekly_feed())
             .await
             .unwrap();
@@ -183,10 +185,22 @@ async fn two_feeds_share_a_journal_and_no_event() {
     let cluster = ticking();
     let process = owner(&cluster).await;
     let other = BasinName::try_from("other-basin").unwrap();
-    let config = process.service.basin_config(&basin()).await.unwrap();
-    process.service.ensure_basin(&other, config).await.unwrap();
+    let config = process
+        .service
+        .basins()
+        .basin_config(&basin())
+        .await
+        .unwrap();
     process
         .service
+        .basins()
+        .ensure_basin(&other, config)
+        .await
+        .unwrap();
+    process
+        .service
+        .feeds()
+        .setup()
         .enable_feed(&ContainerName::Basin(other.clone()), &weekly_feed())
         .await
         .unwrap();
@@ -195,6 +209,7 @@ async fn two_feeds_share_a_journal_and_no_event() {
     for events in 2..6 {
         process
             .service
+            .records()
             .append(&in_other("b"), batch(vec![record(b"x")]))
             .await
             .unwrap();
@@ -203,6 +218,7 @@ async fn two_feeds_share_a_journal_and_no_event() {
         assert_eq!(
             reader
                 .service
+                .records()
                 .check_tail(&in_other("$all"))
                 .await
                 .unwrap()
@@ -544,7 +560,10 @@ async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected
     };
     during(
         &slow,
-        slow.service.enable_feed(&container(), &config),
+        slow.service
+            .feeds()
+            .setup()
+            .enable_feed(&container(), &config),
         meanwhile,
     )
     .await
@@ -564,12 +583,23 @@ async fn a_slow_enabling_does_not_take_a_stream_from_a_later_feed() {
     append(&process, "a").await;
     slow.faults.hold(Operation::Replace, "manifest/");
     let meanwhile = async {
-        assert!(process.service.remove_feed(&container()).await.unwrap());
+        assert!(
+            process
+                .service
+                .feeds()
+                .setup()
+                .remove_feed(&container())
+                .await
+                .unwrap()
+        );
         with_feed(&cluster, &config).await;
     };
     during(
         &slow,
-        slow.service.enable_feed(&container(), &config),
+        slow.service
+            .feeds()
+            .setup()
+            .enable_feed(&container(), &config),
         meanwhile,
     )
     .await
@@ -589,40 +619,16 @@ async fn a_feed_that_is_being_removed_ends_before_it_misses_a_change() {
         append(&cluster.process(), "b").await;
         let found = process
             .service
-            .stream_details(&basin(), &name("$all"))
+            .details()
+            .describe_stream(&basin(), &name("$all"))
             .await;
         assert!(matches!(found, Err(Error::StreamNotFound(_))), "{found:?}");
     };
-    during(&slow, slow.service.remove_feed(&container()), meanwhile)
-        .await
-        .unwrap();
-}
-
-#[apply(simulated_test!)]
-async fn the_documents_of_a_feed_have_a_format_that_releases_without_feeds_refuse() {
-    let process = writer(&ticking()).await;
-    let bucket = crate::helpers::durable_streams::at("a").bucket;
-    process.service.create_bucket(&bucket).await.unwrap();
-    process
-        .service
-        .enable_feed(
-            &ContainerName::Bucket(bucket.clone()),
-            &FeedConfig::default(),
-        )
-        .await
-        .unwrap();
-    let streams = [
-        manifest_key(&process, "a").await,
-        manifest_key(&process, "$all").await,
-    ];
-    for key in streams
-        .into_iter()
-        .chain([format!("basins/{}", basin()), format!("buckets/{bucket}")])
-    {
-        assert_eq!(
-            process.faults.get(&key).await.unwrap().unwrap().bytes[5],
-            6,
-            "{key}"
-        );
-    }
+    during(
+        &slow,
+        slow.service.feeds().setup().remove_feed(&container()),
+        meanwhile,
+    )
+    .await
+    .unwrap();
 }

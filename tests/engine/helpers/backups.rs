@@ -85,6 +85,7 @@ pub(crate) async fn keeping(cluster: &Cluster) -> Process {
     let process = cluster.process();
     process
         .service
+        .basins()
         .ensure_basin(&basin(), for_good(None))
         .await
         .expect("created");
@@ -166,6 +167,7 @@ pub(crate) async fn restore(
 pub(crate) async fn delete_basin(process: &Process) {
     process
         .service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("deleted");

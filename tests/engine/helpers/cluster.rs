@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use leat::engine;
-use leat::memory::Held;
+use leat::runtime::memory::Held;
 use leat::service::s2::{AppendSession, StreamRef};
-use leat::service::{Error, Options, Service};
+use leat::service::{Options, Service, ServiceError as Error};
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::storage::key;
 use leat::store::Operation::{Create, Delete, Get, GetRange, List, Put, Replace};
@@ -18,7 +18,8 @@ use leat::sweeper::{self, Report, Sweeper};
 use leat::types::config::{BasinConfig, StorageClass};
 use leat::types::name::{BasinName, StreamName};
 use leat::types::record::{
-    AppendAck, AppendInput, BeyondTail, ReadLimits, ReadRequest, ReadStart, Record, SequencedRecord,
+    AppendAck, AppendInput, BeyondTail, ReadBatch, ReadLimits, ReadRequest, ReadStart, Record,
+    SequencedRecord,
 };
 use leat::types::time::Clock;
 
@@ -115,6 +116,7 @@ impl Cluster {
         };
         process
             .service
+            .basins()
             .ensure_basin(&basin(), config)
             .await
             .expect("created");
@@ -154,11 +156,12 @@ impl Process {
         stream: &str,
         input: AppendInput,
     ) -> Result<AppendAck, Error> {
-        self.service.append(&target(stream), input).await
+        self.service.records().append(&target(stream), input).await
     }
 
     pub(crate) async fn tail(&self, stream: &str) -> Result<u64, Error> {
         self.service
+            .records()
             .check_tail(&target(stream))
             .await
             .map(|tail| tail.seq_num)
@@ -173,7 +176,11 @@ impl Process {
         let mut all = Vec::new();
         let mut next = from;
         loop {
-            match self.service.read(&target(stream), from_seq(next)).await {
+            match self
+                .service
+                .read_once(&target(stream), from_seq(next))
+                .await
+            {
                 Ok(batch) if batch.records.is_empty() => return Ok(all),
                 Ok(batch) => {
                     next = batch.records.last().map_or(next, |r| r.seq_num + 1);
@@ -197,15 +204,40 @@ impl Process {
     }
 }
 
+/// Lets a test read one batch of a stream, as a GET of its records does.
+pub(crate) trait ReadOnce {
+    fn read_once(
+        &self,
+        target: &StreamRef,
+        request: ReadRequest,
+    ) -> impl Future<Output = Result<ReadBatch, Error>> + Send;
+}
+
+impl ReadOnce for Service {
+    async fn read_once(
+        &self,
+        target: &StreamRef,
+        request: ReadRequest,
+    ) -> Result<ReadBatch, Error> {
+        let mut session = self.records().read_session(target, request).await?;
+        session.read_first_batch().await
+    }
+}
+
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 /// A process whose requests each take one round trip.
 pub(crate) fn distant(cluster: &Cluster) -> Process {
+    at_distance(cluster, ROUND_TRIP)
+}
+
+/// A process whose requests each take this much longer.
+pub(crate) fn at_distance(cluster: &Cluster, distance: Duration) -> Process {
     let process = cluster.process();
     for operation in [Get, GetRange, List, Put, Create, Replace, Delete] {
         process
             .faults
-            .inject(operation, "", usize::MAX, Fault::Delay(ROUND_TRIP));
+            .inject(operation, "", usize::MAX, Fault::Delay(distance));
     }
     process
 }
@@ -256,7 +288,7 @@ pub(crate) fn submit(
         .prepare(input)
         .now_or_never()
         .expect("the stream is not encrypted");
-    session.append(batch, memory)
+    session.submit(batch, memory)
 }
 
 /// Engine options with short timeouts.

@@ -1,8 +1,10 @@
 //! Short forms for the requests of Durable Streams.
 
 use bytes::Bytes;
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
 use leat::service::durable::{
-    Append, Appended, Creation, DurableRef, Error, ForkOf, MissingBucket, ReadFrom,
+    Append, Appended, Creation, DurableRef, ForkOf, MissingBucket, ReadFrom,
 };
 use leat::types::durable::ContentType;
 use leat::types::name::BucketName;
@@ -56,11 +58,17 @@ impl Process {
         stream: &str,
         creation: &Creation,
     ) -> Result<Provision, Error> {
-        Ok(self.service.create_durable(&at(stream), creation).await?.1)
+        Ok(self
+            .service
+            .durable()
+            .creator()
+            .create_durable(&at(stream), creation)
+            .await?
+            .1)
     }
 
     pub(crate) async fn post(&self, stream: &str, post: Append) -> Result<Appended, Error> {
-        self.service.append_durable(&at(stream), post).await
+        self.service.durable().append(&at(stream), post).await
     }
 
     pub(crate) async fn text(&self, stream: &str) -> Result<String, Error> {
@@ -68,10 +76,14 @@ impl Process {
     }
 
     pub(crate) async fn text_from(&self, stream: &str, from: ReadFrom) -> Result<String, Error> {
-        let mut reader = self.service.read_durable(&at(stream), from).await?;
+        let mut reader = self
+            .service
+            .durable()
+            .read(&at(stream), from, Precondition::NONE)
+            .await?;
         let mut all = Vec::new();
         while !reader.is_at_tail() {
-            for message in reader.messages(1024 * 1024).await? {
+            for message in reader.read_messages(1024 * 1024).await? {
                 all.extend_from_slice(&message.body);
             }
         }

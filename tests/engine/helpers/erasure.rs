@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::{Operation, Store, list_all};
 use leat::types::feed::FeedConfig;
 use leat::{Erase, Erased, Query, Record};
@@ -70,6 +70,8 @@ pub(crate) async fn with_feed() -> (Cluster, Process) {
     let process = keeping(&cluster).await;
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");
@@ -87,7 +89,7 @@ pub(crate) async fn erase(process: &Process, request: &Erase) -> Result<Erased, 
     process
         .service
         .erasures()
-        .erase(&(&basin()).into(), &name("s"), request)
+        .erase_records(&(&basin()).into(), &name("s"), request)
         .boxed()
         .await
 }
@@ -95,6 +97,7 @@ pub(crate) async fn erase(process: &Process, request: &Erase) -> Result<Erased, 
 pub(crate) async fn delete(process: &Process) {
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .boxed()
         .await
@@ -106,7 +109,7 @@ pub(crate) async fn delete_and_erase(process: &Process) -> Result<Erased, Error>
     process
         .service
         .erasures()
-        .delete_and_erase(&basin(), &name("s"))
+        .erase_stream(&basin(), &name("s"))
         .boxed()
         .await
 }

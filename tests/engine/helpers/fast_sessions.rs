@@ -116,7 +116,11 @@ pub(crate) async fn session(process: &Process, name: &str, inputs: u8) -> f64 {
 
 /// The memory that the inputs of a stream hold.
 pub(crate) async fn held_bytes(process: &Process, name: &str) -> usize {
-    let opened = process.service.append_session(&target(name)).await;
+    let opened = process
+        .service
+        .records()
+        .append_session(&target(name))
+        .await;
     opened.expect("open").memory().held()
 }
 

@@ -47,6 +47,7 @@ pub(crate) async fn append(process: &Process, stream: &str) {
 pub(crate) async fn delete(process: &Process, stream: &str) {
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name(stream))
         .await
         .expect("deleted");

@@ -25,6 +25,8 @@ pub(crate) async fn with_feed(cluster: &Cluster, config: &FeedConfig) -> Process
     let process = cluster.process_with_basin().await;
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), config)
         .await
         .expect("enabled");

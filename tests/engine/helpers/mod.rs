@@ -13,6 +13,7 @@ pub(crate) mod feed_folds;
 pub(crate) mod feed_races;
 pub(crate) mod feeds;
 pub(crate) mod fixtures;
+pub(crate) mod fleet;
 pub(crate) mod journals;
 pub(crate) mod objects;
 pub(crate) mod producers;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use leat::inspect::Inspector;
+use leat::runtime::progress::Progress;
 use leat::storage::cas::document::load;
 use leat::storage::cas::header::State;
 use leat::storage::format::basin::BasinRecord;
@@ -16,6 +16,7 @@ use leat::storage::format::store_record::StoreRecord;
 use leat::storage::key::{self, StreamKind};
 use leat::storage::placement::Placement;
 use leat::store::{ListQuery, Store};
+use leat::tools::inspect::Inspector;
 use leat::types::id::Incarnation;
 use leat::types::name::{BasinName, BucketName};
 
@@ -53,7 +54,7 @@ pub(crate) async fn assert_tidy(cluster: &Cluster) {
     there.retain(|key| {
         key != "due/any-feed"
             && (!key.starts_with("due/catalog/")
-                || key::due_at_ms(key) <= Some(cluster.clock.now_ms()))
+                || key::visit_time_ms(key) <= Some(cluster.clock.now_ms()))
     });
     // The notes for repairs stay for as long as their stream.
     for manifest in manifests(cluster).await {
@@ -85,7 +86,7 @@ pub(crate) async fn named(cluster: &Cluster) -> BTreeSet<String> {
     let mut named = BTreeSet::new();
     for manifest in manifests(cluster).await {
         assert!(
-            !manifest.has_marker() || named.insert(manifest.due.clone()),
+            !manifest.has_marker() || named.insert(manifest.due_marker.clone()),
             "two streams have the same due marker"
         );
         for refs in &manifest.levels {
@@ -227,7 +228,7 @@ pub(crate) async fn lose(cluster: &Cluster, prefix: &str) {
 pub(crate) async fn problems(cluster: &Cluster) -> Vec<String> {
     let record = StoreRecord::new(Incarnation::fresh(), 0, None);
     let verification = Inspector::new(cluster.store.clone(), record)
-        .verify(None, None)
+        .verify(None, None, Progress::default())
         .await;
     verification
         .expect("readable")

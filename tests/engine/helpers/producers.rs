@@ -1,6 +1,7 @@
 //! Appends of numbered producers.
 
-use leat::service::durable::{Append, Appended, Error};
+use leat::service::DurableError as Error;
+use leat::service::durable::{Append, Appended};
 use leat::types::durable::Producer;
 
 use crate::helpers::cluster::Process;
@@ -15,7 +16,7 @@ fn by(n: u64, seq: u64) -> Append {
 }
 
 pub(crate) async fn produce(process: &Process, n: u64, seq: u64) -> Result<Appended, Error> {
-    process.service.append_durable(&at("s"), by(n, seq)).await
+    process.service.durable().append(&at("s"), by(n, seq)).await
 }
 
 /// Lets this many producers make their first append, one after the other.

@@ -4,9 +4,9 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use leat::backup::Backup;
 use leat::engine::Options;
-use leat::repair::Repairer;
 use leat::storage::format::manifest::Manifest;
 use leat::store::{Operation, Store, list_all};
+use leat::tools::repair::Repairer;
 use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, name};

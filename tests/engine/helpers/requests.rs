@@ -7,7 +7,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::request;
 use leat::api::{self, ApiOptions, router};
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::subscriptions::Webhooks;
 use leat::types::name::{NamePart as _, StreamNamePart};
 use leat::types::secret::SigningKey;
@@ -39,11 +39,11 @@ pub(crate) async fn read(
     let mut reader = process
         .service
         .events()
-        .read(&target(stream), read.into())
+        .open_reader(&target(stream), read.into())
         .await?;
     let mut all = Vec::new();
     loop {
-        let page = reader.next_page(limit).await?;
+        let page = reader.read_page(limit).await?;
         all.extend(page.events);
         if !page.has_more {
             return Ok(all);
@@ -103,7 +103,10 @@ impl Webhooks for NoCalls {
 
 /// Sends a request that must succeed.
 pub(crate) async fn call(process: &Process, method: &str, path: &str, json: &str) -> Value {
-    process.service.set_webhooks(Arc::new(NoCalls));
+    process
+        .service
+        .subscriptions()
+        .set_webhooks(Arc::new(NoCalls));
     let router = api::router(process.service.clone(), ApiOptions::default());
     let request = http::Request::builder()
         .method(method)

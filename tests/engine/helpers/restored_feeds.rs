@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use leat::feed::EventKind;
 use leat::types::feed::FeedConfig;
-use leat::{EventKind, FeedEvent, FeedInfo};
+use leat::{FeedEvent, FeedInfo};
 use serde_json::Value;
 
 use crate::helpers::cluster::{Process, name};
@@ -13,6 +14,8 @@ use crate::helpers::requests::call_path;
 pub(crate) async fn enable(process: &Process) -> FeedInfo {
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), &FeedConfig::default())
         .await
         .expect("enabled")

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::helpers::cluster::{Cluster, Process};
 use crate::helpers::fake_store::Faulty;
-use crate::helpers::fake_store::latencies::{Class, EXPRESS};
+use crate::helpers::fake_store::latencies::Class;
 use crate::helpers::journals::append_to_all;
 
 /// Runs a test in simulated time, on a store with latencies.
@@ -25,7 +25,7 @@ pub(crate) fn simulate_with_seed<T>(
 ) -> T {
     crate::simulated_time::run_with_seed(seed, async {
         let cluster = Cluster::timed();
-        let cluster = if class == EXPRESS {
+        let cluster = if class.has_express_store() {
             cluster.with_express()
         } else {
             cluster
@@ -74,7 +74,9 @@ pub(crate) async fn server(cluster: &Cluster) -> Arc<Process> {
     Arc::new(cluster.process_with_basin().await)
 }
 
-pub(crate) async fn duration_ms<T>(call: impl Future<Output = leat::service::Result<T>>) -> u64 {
+pub(crate) async fn duration_ms<T>(
+    call: impl Future<Output = leat::service::ServiceResult<T>>,
+) -> u64 {
     let sent = monotonic();
     call.await.expect("answered");
     (monotonic() - sent).as_millis() as u64

@@ -64,6 +64,7 @@ pub(crate) async fn keep_for(process: &Process, stream: &str, days: u64) {
     };
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name(stream), patch)
         .await
         .expect("changed");
@@ -152,6 +153,7 @@ pub(crate) async fn command(process: &Process, stream: &str, command: &'static s
 pub(crate) async fn create(process: &Process, stream: &str, config: StreamConfigLayer) {
     process
         .service
+        .streams()
         .create_stream(&basin(), &name(stream), config, None)
         .await
         .expect("created");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leat::engine::{self, JournalOptions};
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::s2::ReadEvent;
 use leat::storage::cas::document::load;
 use leat::storage::format::journal::{Content, Entry, EntryId};
@@ -49,6 +49,7 @@ async fn the_first_append_attaches_an_empty_stream_only_to_a_journal_without_an_
         let process = with_journal(&cluster, &streams(2)).await;
         process
             .service
+            .streams()
             .create_stream(&basin(), &name("empty"), StreamConfigLayer::default(), None)
             .await
             .expect("created");
@@ -657,10 +658,11 @@ async fn followers_in_other_processes_see_every_change_at_once() {
     };
     let mut session = follower
         .service
+        .records()
         .read_session(&target("s0"), request)
         .await
         .expect("open");
-    session.next().await.expect("open").expect("readable");
+    session.next_event().await.expect("open").expect("readable");
     for body in [
         "small".to_owned(),
         "x".repeat(5_000),
@@ -670,7 +672,7 @@ async fn followers_in_other_processes_see_every_change_at_once() {
         owner.append("s0", &[&body]).await.expect("appended");
         let seen = tokio::time::timeout(Duration::from_secs(3), async {
             loop {
-                let event = session.next().await.expect("open").expect("readable");
+                let event = session.next_event().await.expect("open").expect("readable");
                 if let ReadEvent::Batch(batch) = event {
                     return batch.records.last().map(|record| record.body.clone());
                 }
@@ -742,6 +744,7 @@ async fn a_server_reads_its_streams_after_another_one_has_swept_them() {
     };
     owner
         .service
+        .streams()
         .create_stream(&basin(), &name("s0"), config, None)
         .await
         .expect("created");

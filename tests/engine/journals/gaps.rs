@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leat::engine::{Engine, Options};
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::store::Operation;
 use leat::types::error::describe;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leat::engine::{self, Engine, Updated};
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::storage::format::manifest::Manifest;
 use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
@@ -38,6 +38,7 @@ async fn an_append_during_a_load_keeps_its_sequence_number() {
         let owner = cluster.process_with_basin().await;
         owner
             .service
+            .streams()
             .create_stream(&basin(), &name("s"), RETENTION, None)
             .await
             .expect("created");
@@ -100,6 +101,7 @@ async fn a_manifest_is_not_joined_with_later_records_of_a_journal_that_has_ended
             if recreates {
                 owner
                     .service
+                    .streams()
                     .delete_stream(&basin(), &name("s0"))
                     .await
                     .expect("deleted");

@@ -72,10 +72,14 @@ async fn delays_ms(owner: &Process, reader: &Process, stream: &str) -> Vec<u64> 
         wait_secs: Some(600),
         ..from_seq(0)
     };
-    let session = reader.service.read_session(&target(stream), request).await;
+    let session = reader
+        .service
+        .records()
+        .read_session(&target(stream), request)
+        .await;
     let mut session = session.expect("open");
     let mut next_batch = async || loop {
-        if let ReadEvent::Batch(_) = session.next().await.expect("open").expect("readable") {
+        if let ReadEvent::Batch(_) = session.next_event().await.expect("open").expect("readable") {
             break;
         }
     };

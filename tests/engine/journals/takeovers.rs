@@ -227,7 +227,7 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     assert!(
         first
             .service
-            .other_servers()
+            .discover_servers()
             .await
             .expect("listed")
             .is_empty()
@@ -235,7 +235,7 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     let second = at("http://b").process();
     append_to_all(&second, &streams, "b").await;
     assert_eq!(
-        second.service.other_servers().await.expect("listed"),
+        second.service.discover_servers().await.expect("listed"),
         ["http://a"]
     );
     let counts = second.meter.counts();
@@ -248,7 +248,7 @@ async fn a_server_finds_the_others_that_write_a_journal() {
     assert!(
         third
             .service
-            .other_servers()
+            .discover_servers()
             .await
             .expect("listed")
             .is_empty()

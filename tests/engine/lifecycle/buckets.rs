@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leat::service::durable::{Creation, DurableRef, Error, ForkOf, MissingBucket, ReadFrom};
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::{Creation, DurableRef, ForkOf, MissingBucket, ReadFrom};
 use leat::storage::cas::document::load;
 use leat::storage::cas::header::State;
 use leat::storage::format::bucket::BucketRecord;
@@ -35,6 +37,8 @@ async fn create(process: &Process) -> Result<(), Error> {
     };
     process
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &creation)
         .await
         .map(|_| ())
@@ -45,11 +49,15 @@ async fn is_there(cluster: &Cluster) -> bool {
     match cluster
         .process()
         .service
-        .read_durable(&at("s"), ReadFrom::Start)
+        .durable()
+        .read(&at("s"), ReadFrom::Start, Precondition::NONE)
         .await
     {
         Ok(mut reader) => {
-            assert_eq!(reader.messages(1_000).await.expect("readable").len(), 1);
+            assert_eq!(
+                reader.read_messages(1_000).await.expect("readable").len(),
+                1
+            );
             true
         }
         Err(Error::StreamNotFound(_) | Error::BucketNotFound(_)) => false,
@@ -93,12 +101,14 @@ async fn an_interrupted_bucket_deletion_blocks_no_other_request() {
                 let other = cluster.process();
                 other
                     .service
+                    .durable()
+                    .buckets()
                     .create_bucket(&bucket())
                     .await
                     .expect("created");
                 dying.faults.die_after(skip, fault);
                 let bucket = bucket();
-                let deletion = dying.service.delete_bucket(&bucket);
+                let deletion = dying.service.durable().buckets().delete_bucket(&bucket);
                 let deletion = tokio::time::timeout(Duration::from_millis(20), deletion);
                 let (deleted, created) = match closing {
                     Closing::RacingCreation => {
@@ -111,13 +121,24 @@ async fn an_interrupted_bucket_deletion_blocks_no_other_request() {
                 let case = format!("{fault:?} after {skip}, {closing:?}: {deleted:?}, {created:?}");
                 other.sweep().await.expect("swept");
                 if closing == Closing::Deletion {
-                    let again = other.service.delete_bucket(&bucket).await;
+                    let again = other
+                        .service
+                        .durable()
+                        .buckets()
+                        .delete_bucket(&bucket)
+                        .await;
                     assert!(
                         matches!(again, Ok(()) | Err(Error::BucketNotFound(_))),
                         "{case}: {again:?}"
                     );
                     assert_eq!(state(&cluster).await, State::Tombstone, "{case}");
-                    other.service.create_bucket(&bucket).await.expect(&case);
+                    other
+                        .service
+                        .durable()
+                        .buckets()
+                        .create_bucket(&bucket)
+                        .await
+                        .expect(&case);
                     continue;
                 }
                 let created = match created {
@@ -151,6 +172,8 @@ async fn a_bucket_deletion_spares_a_bucket_that_was_recreated_meanwhile() {
     let creating = cluster.process();
     creating
         .service
+        .durable()
+        .buckets()
         .create_bucket(&bucket())
         .await
         .expect("created");
@@ -171,7 +194,10 @@ async fn a_bucket_deletion_spares_a_bucket_that_was_recreated_meanwhile() {
         deleting.faults.release();
     };
     let name = bucket();
-    let (deleted, ()) = tokio::join!(deleting.service.delete_bucket(&name), creation);
+    let (deleted, ()) = tokio::join!(
+        deleting.service.durable().buckets().delete_bucket(&name),
+        creation
+    );
     assert!(
         matches!(deleted, Err(Error::BucketNotEmpty(_))),
         "{deleted:?}"
@@ -187,6 +213,8 @@ async fn a_bucket_recreated_for_a_failed_stream_creation_can_be_deleted() {
     let creating = cluster.process();
     creating
         .service
+        .durable()
+        .buckets()
         .create_bucket(&bucket())
         .await
         .expect("created");
@@ -207,7 +235,10 @@ async fn a_bucket_recreated_for_a_failed_stream_creation_can_be_deleted() {
         deleting.faults.release();
     };
     let name = bucket();
-    let (deleted, ()) = tokio::join!(deleting.service.delete_bucket(&name), creation);
+    let (deleted, ()) = tokio::join!(
+        deleting.service.durable().buckets().delete_bucket(&name),
+        creation
+    );
     match deleted {
         Ok(()) => {}
         // The last attempt leaves a catalog entry, which the sweeper removes.
@@ -216,6 +247,8 @@ async fn a_bucket_recreated_for_a_failed_stream_creation_can_be_deleted() {
             deleting.sweep().await.expect("swept");
             deleting
                 .service
+                .durable()
+                .buckets()
                 .delete_bucket(&name)
                 .await
                 .expect("empty by now");
@@ -231,9 +264,16 @@ async fn deleted_and_expired_streams_do_not_block_the_deletion_of_their_bucket()
     let cluster = Cluster::timed();
     let process = cluster.process();
     let service = &process.service;
-    service.create_bucket(&bucket()).await.expect("created");
+    service
+        .durable()
+        .buckets()
+        .create_bucket(&bucket())
+        .await
+        .expect("created");
     let create = async |stream: &str, creation: Creation| {
         service
+            .durable()
+            .creator()
             .create_durable(&at(stream), &creation)
             .await
             .expect("created");
@@ -253,7 +293,9 @@ async fn deleted_and_expired_streams_do_not_block_the_deletion_of_their_bucket()
         .faults
         .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
     service
-        .delete_durable(&at("half-deleted"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("half-deleted"), Precondition::NONE)
         .await
         .expect_err("cut off");
     // A source that is retained for an expired fork.
@@ -273,26 +315,36 @@ async fn deleted_and_expired_streams_do_not_block_the_deletion_of_their_bucket()
     )
     .await;
     service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     cluster.clock.advance_ms(2_000);
 
-    let refused = service.delete_bucket(&bucket()).await;
+    let refused = service.durable().buckets().delete_bucket(&bucket()).await;
     assert!(
         matches!(refused, Err(Error::BucketNotEmpty(_))),
         "{refused:?}"
     );
     assert_eq!(
         service
+            .durable()
             .durable_properties(&at("stays"))
             .await
             .expect("untouched")
             .tail,
         0
     );
-    service.delete_durable(&at("stays")).await.expect("deleted");
     service
+        .durable()
+        .deletion()
+        .delete_durable(&at("stays"), Precondition::NONE)
+        .await
+        .expect("deleted");
+    service
+        .durable()
+        .buckets()
         .delete_bucket(&bucket())
         .await
         .expect("nothing is in it");
@@ -306,6 +358,8 @@ async fn an_interrupted_stream_creation_does_not_block_the_deletion_of_its_bucke
     let process = cluster.process();
     process
         .service
+        .durable()
+        .buckets()
         .create_bucket(&bucket())
         .await
         .expect("created");
@@ -313,7 +367,12 @@ async fn an_interrupted_stream_creation_does_not_block_the_deletion_of_its_bucke
     let deleted = async {
         frozen.faults.seen(1, Operation::Create, "manifest/").await;
         // The request may still be running.
-        let refused = process.service.delete_bucket(&bucket()).await;
+        let refused = process
+            .service
+            .durable()
+            .buckets()
+            .delete_bucket(&bucket())
+            .await;
         assert!(
             matches!(refused, Err(Error::BucketNotEmpty(_))),
             "{refused:?}"
@@ -321,6 +380,8 @@ async fn an_interrupted_stream_creation_does_not_block_the_deletion_of_its_bucke
         cluster.clock.advance_ms(10_000);
         process
             .service
+            .durable()
+            .buckets()
             .delete_bucket(&bucket())
             .await
             .expect("nothing is in it");

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leat::inspect::Inspector;
-use leat::service::Error;
+use leat::runtime::progress::Progress;
+use leat::service::ServiceError as Error;
 use leat::storage::format::{due_marker::DueMarker, store_record::StoreRecord};
 use leat::storage::key::{self, CatalogEntry};
 use leat::store::{Counts, Operation};
+use leat::tools::inspect::Inspector;
 use leat::types::config::{
     BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch,
 };
@@ -36,6 +37,7 @@ async fn process(cluster: &Cluster) -> Process {
     };
     process
         .service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .expect("created");
@@ -177,7 +179,12 @@ async fn an_append_at_position_0_finds_what_became_of_its_basin() {
     for stale in [&early, &late] {
         stale.append("first", &["a"]).await.expect("appended");
     }
-    other.service.delete_basin(&basin()).await.expect("deleted");
+    other
+        .service
+        .basin_deletion()
+        .delete_basin(&basin())
+        .await
+        .expect("deleted");
     sweep_after(&cluster, &[1]).await;
     let refused = early.append_input("s", at(0, "b")).await;
     assert!(
@@ -193,6 +200,7 @@ async fn an_append_at_position_0_finds_what_became_of_its_basin() {
         .expect("created");
     other
         .service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await
         .expect("changed");
@@ -289,6 +297,7 @@ async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
     };
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("expiring"), patch)
         .await
         .expect("changed");
@@ -319,7 +328,10 @@ async fn a_stream_gets_a_marker_when_the_sweeper_gets_work() {
         cluster.store.clone(),
         StoreRecord::new(Incarnation::fresh(), 0, None),
     );
-    let verification = inspector.verify(None, None).await.expect("verified");
+    let verification = inspector
+        .verify(None, None, Progress::default())
+        .await
+        .expect("verified");
     assert!(verification.problems.is_empty(), "{verification:?}");
     assert_tidy(&cluster).await;
 }
@@ -370,7 +382,7 @@ async fn a_large_catalog_is_checked_in_steps_behind_many_markers_that_are_not_du
             .expect("stored");
     }
     let first = manifests(&cluster).await.remove(0);
-    assert_eq!(first.due, "due/0844674335/");
+    assert_eq!(first.due_marker, "due/0844674335/");
     let basin = first.identity.as_ref().expect("live").container;
     let interrupted = CatalogEntry {
         incarnation: Incarnation::fresh(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::s2::ReadEvent;
 use leat::storage::cas::document::load;
 use leat::storage::format::basin::BasinRecord;
@@ -31,11 +31,13 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
     let a = cluster.process_with_basin().await;
     let b = cluster.process();
     a.service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await
         .expect("changed");
     let config = StreamConfigLayer::default();
     a.service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
@@ -54,14 +56,16 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
     };
     let mut follower = b
         .service
+        .records()
         .read_session(&target("s"), follow)
         .await
         .expect("open");
     assert!(matches!(
-        follower.next().await,
+        follower.next_event().await,
         Some(Ok(ReadEvent::Heartbeat(_)))
     ));
     a.service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -70,9 +74,14 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
         b.append("s", &["x"]).await,
         Err(Error::StreamNotFound(_))
     ));
-    let again = a.service.delete_stream(&basin(), &name("s")).await;
+    let again = a
+        .service
+        .streams()
+        .delete_stream(&basin(), &name("s"))
+        .await;
     assert!(matches!(again, Err(Error::StreamNotFound(_))), "{again:?}");
     a.service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("the name is free");
@@ -82,12 +91,12 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
     );
     assert_eq!(a.bodies("s").await, ["x"]);
     assert_eq!(b.bodies("s").await, ["x"]);
-    let event = follower.next().await;
+    let event = follower.next_event().await;
     assert!(
         matches!(event, Some(Err(Error::StreamNotFound(_)))),
         "{event:?}"
     );
-    assert!(follower.next().await.is_none());
+    assert!(follower.next_event().await.is_none());
 }
 
 /// ABA: a conditional PUT of the old incarnation must not match the manifest of the new one.
@@ -100,6 +109,7 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
     let a = cluster.process_with_basin().await;
     let b = cluster.process();
     b.service
+        .streams()
         .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
         .await
         .expect("created");
@@ -115,10 +125,12 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
     let (outcome, ()) = tokio::join!(a.append("s", &["old"]), async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         b.service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .await
             .expect("deleted");
         b.service
+            .streams()
             .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
             .await
             .expect("created");
@@ -141,19 +153,24 @@ async fn deleting_a_basin_deletes_its_streams_and_frees_its_name() {
         a.append(&format!("s{n}"), &["old"]).await.expect("created");
     }
     b.tail("s7").await.expect("there");
-    a.service.delete_basin(&basin()).await.expect("accepted");
+    a.service
+        .basin_deletion()
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
     a.service.finish().await;
     for process in [&a, &b] {
         assert!(matches!(
             process.tail("s7").await,
             Err(Error::BasinNotFound(_))
         ));
-        let config = process.service.basin_config(&basin()).await;
+        let config = process.service.basins().basin_config(&basin()).await;
         assert!(matches!(config, Err(Error::BasinNotFound(_))), "{config:?}");
     }
-    let again = b.service.delete_basin(&basin()).await;
+    let again = b.service.basin_deletion().delete_basin(&basin()).await;
     assert!(matches!(again, Err(Error::BasinNotFound(_))), "{again:?}");
     b.service
+        .basins()
         .create_basin(&basin(), auto(), None)
         .await
         .expect("the name is free");
@@ -182,16 +199,22 @@ async fn a_basin_in_deletion_refuses_changes_until_a_repeated_delete_finishes_it
     // The process that accepted the deletion dies before it deletes a stream.
     a.faults
         .inject(Operation::List, "catalog/", 1_000, Fault::Hang);
-    a.service.delete_basin(&basin()).await.expect("accepted");
+    a.service
+        .basin_deletion()
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
     let pending = |outcome: &Error| matches!(outcome, Error::BasinDeletionPending(_));
     let create = b
         .service
+        .basins()
         .create_basin(&basin(), auto(), None)
         .await
         .expect_err("pending");
     assert!(pending(&create), "{create:?}");
     let ensure = b
         .service
+        .basins()
         .ensure_basin(&basin(), auto())
         .await
         .expect_err("pending");
@@ -199,24 +222,33 @@ async fn a_basin_in_deletion_refuses_changes_until_a_repeated_delete_finishes_it
     let patch = leat::types::config::BasinConfigPatch::default();
     let patch = b
         .service
+        .basins()
         .reconfigure_basin(&basin(), patch)
         .await
         .expect_err("pending");
     assert!(pending(&patch), "{patch:?}");
-    let config = b.service.basin_config(&basin()).await.expect_err("404");
+    let config = b
+        .service
+        .basins()
+        .basin_config(&basin())
+        .await
+        .expect_err("404");
     assert!(matches!(config, Error::BasinNotFound(_)), "{config:?}");
     let page = b
         .service
+        .streams()
         .list_streams(&basin(), crate::helpers::requests::request("", "", 10))
         .await
         .expect("listed");
     assert_eq!(page.items.len(), 5);
     b.service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("the deletion continues");
     b.service.finish().await;
     b.service
+        .basins()
         .create_basin(&basin(), auto(), None)
         .await
         .expect("the name is free");
@@ -233,6 +265,7 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
             if was_there_before {
                 b.append("s", &["former"]).await.expect("created");
                 b.service
+                    .streams()
                     .delete_stream(&basin(), &name("s"))
                     .await
                     .expect("deleted");
@@ -248,12 +281,17 @@ async fn a_concurrent_stream_creation_leaves_no_stream_in_a_deleted_basin() {
                 .doc;
             let create = async {
                 a.service
+                    .streams()
                     .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
                     .await
             };
             let (created, ()) = tokio::join!(create, async {
                 tokio::time::sleep(Duration::from_millis(80)).await;
-                b.service.delete_basin(&basin()).await.expect("accepted");
+                b.service
+                    .basin_deletion()
+                    .delete_basin(&basin())
+                    .await
+                    .expect("accepted");
                 b.service.finish().await;
             });
             let case = format!("paused at {pause_at}, before: {was_there_before}: {created:?}");
@@ -278,10 +316,12 @@ async fn appends_during_a_deletion_succeed_or_are_refused() {
     let a = Arc::new(cluster.process_with_basin().await);
     let b = cluster.process();
     a.service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await
         .expect("changed");
     a.service
+        .streams()
         .create_stream(&basin(), &name("s"), StreamConfigLayer::default(), None)
         .await
         .expect("created");
@@ -297,6 +337,7 @@ async fn appends_during_a_deletion_succeed_or_are_refused() {
         tasks.spawn(async move { a.append("s", &["x"]).await });
     }
     b.service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -317,14 +358,20 @@ async fn a_process_that_cached_a_deleted_basin_finds_the_streams_of_the_new_one(
     let b = cluster.process();
     a.append("s", &["old"]).await.expect("created");
     assert_eq!(b.tail("s").await.expect("there"), 1);
-    a.service.delete_basin(&basin()).await.expect("accepted");
+    a.service
+        .basin_deletion()
+        .delete_basin(&basin())
+        .await
+        .expect("accepted");
     a.service.finish().await;
     a.service
+        .basins()
         .create_basin(&basin(), BasinConfig::default(), None)
         .await
         .expect("the name is free");
     let config = StreamConfigLayer::default();
     a.service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
@@ -345,19 +392,27 @@ async fn a_delayed_deletion_does_not_delete_the_recreated_stream() {
     let b = cluster.process();
     let config = StreamConfigLayer::default();
     a.service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
     let markers = a.faults.count(Operation::Put, "due/");
     a.faults.hold(Operation::Put, "due/");
-    let delete = async { a.service.delete_stream(&basin(), &name("s")).await };
+    let delete = async {
+        a.service
+            .streams()
+            .delete_stream(&basin(), &name("s"))
+            .await
+    };
     let (late, ()) = tokio::join!(delete, async {
         a.faults.seen(markers + 1, Operation::Put, "due/").await;
         b.service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .await
             .expect("deleted");
         b.service
+            .streams()
             .create_stream(&basin(), &name("s"), config, None)
             .await
             .expect("created");
@@ -374,19 +429,25 @@ async fn a_deletion_that_fails_to_update_the_catalog_is_indefinite_and_can_be_re
     let process = Cluster::new().process_with_basin().await;
     process
         .service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await
         .expect("changed");
     let config = StreamConfigLayer::default();
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
     process
         .faults
         .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
-    let outcome = process.service.delete_stream(&basin(), &name("s")).await;
+    let outcome = process
+        .service
+        .streams()
+        .delete_stream(&basin(), &name("s"))
+        .await;
     assert!(
         matches!(outcome, Err(Error::Indefinite { .. })),
         "{outcome:?}"
@@ -395,10 +456,15 @@ async fn a_deletion_that_fails_to_update_the_catalog_is_indefinite_and_can_be_re
         process.tail("s").await,
         Err(Error::StreamNotFound(_))
     ));
-    let again = process.service.delete_stream(&basin(), &name("s")).await;
+    let again = process
+        .service
+        .streams()
+        .delete_stream(&basin(), &name("s"))
+        .await;
     assert!(matches!(again, Err(Error::StreamNotFound(_))), "{again:?}");
     let page = process
         .service
+        .streams()
         .list_streams(&basin(), crate::helpers::requests::request("", "", 10))
         .await;
     assert!(page.expect("listed").items.is_empty());
@@ -414,6 +480,7 @@ async fn a_failed_creation_is_not_listed() {
         let config = StreamConfigLayer::default();
         let outcome = process
             .service
+            .streams()
             .create_stream(&basin(), &name("s"), config, None)
             .await;
         assert!(
@@ -422,6 +489,7 @@ async fn a_failed_creation_is_not_listed() {
         );
         let page = process
             .service
+            .streams()
             .list_streams(&basin(), crate::helpers::requests::request("", "", 10))
             .await;
         assert!(page.expect("listed").items.is_empty(), "{fault:?}");
@@ -438,6 +506,7 @@ async fn a_reconfigured_stream_has_a_due_marker_of_its_own_incarnation() {
     let b = cluster.process();
     let config = StreamConfigLayer::default();
     a.service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
@@ -450,16 +519,19 @@ async fn a_reconfigured_stream_has_a_due_marker_of_its_own_incarnation() {
     };
     let reconfigure = async {
         a.service
+            .streams()
             .reconfigure_stream(&basin(), &name("s"), patch)
             .await
     };
     let (changed, ()) = tokio::join!(reconfigure, async {
         a.faults.seen(markers + 1, Operation::Put, "due/").await;
         b.service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .await
             .expect("deleted");
         b.service
+            .streams()
             .create_stream(&basin(), &name("s"), config, None)
             .await
             .expect("created");
@@ -488,7 +560,7 @@ async fn a_reconfigured_stream_has_a_due_marker_of_its_own_incarnation() {
     };
     let marker = cluster
         .store
-        .get(&manifest.doc.due)
+        .get(&manifest.doc.due_marker)
         .await
         .expect("read")
         .expect("named, so there")
@@ -529,6 +601,7 @@ async fn a_basin_deletion_ends_although_a_catalog_entry_cannot_be_removed() {
         .expect("written");
     process
         .service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("accepted");
@@ -536,10 +609,11 @@ async fn a_basin_deletion_ends_although_a_catalog_entry_cannot_be_removed() {
         .await
         .expect("the deletion ends");
     assert!(process.faults.count(Operation::List, "catalog/") < 10);
-    let config = process.service.basin_config(&basin()).await;
+    let config = process.service.basins().basin_config(&basin()).await;
     assert!(matches!(config, Err(Error::BasinNotFound(_))), "{config:?}");
     let again = process
         .service
+        .basins()
         .create_basin(&basin(), BasinConfig::default(), None)
         .await;
     assert!(

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
 use leat::service::durable::{
-    Append, Appended, Creation, DurableRef, Error, ForkOf, MissingBucket, ReadFrom,
+    Append, Appended, Creation, DurableRef, ForkOf, MissingBucket, ReadFrom,
 };
 use leat::store::Operation;
 use leat::types::durable::{ContentType, Lifetime};
@@ -43,7 +45,8 @@ async fn append(process: &Process) -> Result<Appended, Error> {
     let body = Bytes::from_static(b"y");
     process
         .service
-        .append_durable(
+        .durable()
+        .append(
             &at("s"),
             Append {
                 content_type: text(),
@@ -58,9 +61,10 @@ async fn append(process: &Process) -> Result<Appended, Error> {
 async fn length(process: &Process, stream: &str) -> Result<usize, Error> {
     let mut reader = process
         .service
-        .read_durable(&at(stream), ReadFrom::Start)
+        .durable()
+        .read(&at(stream), ReadFrom::Start, Precondition::NONE)
         .await?;
-    let read = reader.messages(4 * 1024 * 1024).await?;
+    let read = reader.read_messages(4 * 1024 * 1024).await?;
     Ok(read.iter().map(|message| message.body.len()).sum())
 }
 
@@ -96,6 +100,8 @@ async fn an_append_during_the_expiry_check_keeps_the_stream() {
     let other = cluster.process();
     writer
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &lasting(100, 1))
         .await
         .expect("created");
@@ -105,6 +111,8 @@ async fn an_append_during_the_expiry_check_keeps_the_stream() {
         cluster.clock.advance_ms(SECOND);
         other
             .service
+            .durable()
+            .creator()
             .create_durable(&at("s"), &lasting(100, 1))
             .await
     };
@@ -126,6 +134,8 @@ async fn a_deletion_deletes_a_stream_that_was_used_during_its_expiry_check() {
     let other = cluster.process();
     writer
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &lasting(100, 1))
         .await
         .expect("created");
@@ -134,7 +144,12 @@ async fn a_deletion_deletes_a_stream_that_was_used_during_its_expiry_check() {
     let target = at("s");
     let deletion = async {
         cluster.clock.advance_ms(SECOND);
-        other.service.delete_durable(&target).await
+        other
+            .service
+            .durable()
+            .deletion()
+            .delete_durable(&target, Precondition::NONE)
+            .await
     };
     let (appended, deleted) = Box::pin(lands_in_between(
         (&writer, &other),
@@ -161,9 +176,18 @@ async fn a_creation_that_completes_while_it_is_judged_abandoned_succeeds() {
     let same = at("s");
     let creation = async {
         cluster.clock.advance_ms(30 * SECOND);
-        other.service.create_durable(&same, &second).await
+        other
+            .service
+            .durable()
+            .creator()
+            .create_durable(&same, &second)
+            .await
     };
-    let making = maker.service.create_durable(&target, &first);
+    let making = maker
+        .service
+        .durable()
+        .creator()
+        .create_durable(&target, &first);
     let (made, found) = Box::pin(lands_in_between((&maker, &other), making, creation)).await;
     assert_eq!(made.expect("created").1, Provision::Created);
     assert_eq!(found.expect("the stream exists").1, Provision::Noop);
@@ -177,6 +201,8 @@ async fn a_pending_fork_cannot_complete_after_its_source_is_deleted() {
     let forking = cluster.process();
     deleting
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &lasting(1_000, 1))
         .await
         .expect("created");
@@ -216,12 +242,23 @@ async fn a_pending_fork_cannot_complete_after_its_source_is_deleted() {
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            let deleted = deleting.service.delete_durable(&at("s")).await;
+            let deleted = deleting
+                .service
+                .durable()
+                .deletion()
+                .delete_durable(&at("s"), Precondition::NONE)
+                .await;
             forking.faults.release();
             deleted
         };
-        let (forked, deleted) =
-            tokio::join!(forking.service.create_durable(&target, &made), deletion);
+        let (forked, deleted) = tokio::join!(
+            forking
+                .service
+                .durable()
+                .creator()
+                .create_durable(&target, &made),
+            deletion
+        );
         deleted.expect("deleted");
         assert!(forked.is_err(), "{forked:?}");
         for stream in ["s", "fork"] {
@@ -234,19 +271,25 @@ async fn a_pending_fork_cannot_complete_after_its_source_is_deleted() {
         // The names are free, and the bucket is empty after a sweep.
         deleting
             .service
+            .durable()
+            .creator()
             .create_durable(&at("s"), &lasting(1_000, 1))
             .await
             .expect("created again");
     }
     deleting
         .service
-        .delete_durable(&at("s"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
         .await
         .expect("deleted");
     cluster.clock.advance_ms(26 * 60 * 60 * SECOND);
     deleting.sweep().await.expect("swept");
     deleting
         .service
+        .durable()
+        .buckets()
         .delete_bucket(&at("s").bucket)
         .await
         .expect("empty");
@@ -259,6 +302,8 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
     let forking = cluster.process();
     forking
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &lasting(1_000, 1))
         .await
         .expect("created");
@@ -272,6 +317,8 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
         });
         let made = forking
             .service
+            .durable()
+            .creator()
             .create_durable(
                 &at("fork"),
                 &Creation {
@@ -284,7 +331,14 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
         made.expect("forked");
     };
     let target = at("s");
-    let (deleted, ()) = tokio::join!(deleting.service.delete_durable(&target), fork);
+    let (deleted, ()) = tokio::join!(
+        deleting
+            .service
+            .durable()
+            .deletion()
+            .delete_durable(&target, Precondition::NONE),
+        fork
+    );
     deleted.expect("deleted");
     assert!(matches!(
         length(&forking, "s").await,
@@ -293,7 +347,9 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
     assert_eq!(length(&forking, "fork").await.expect("there"), 1);
     forking
         .service
-        .delete_durable(&at("fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(matches!(
@@ -309,6 +365,8 @@ async fn a_reader_does_not_continue_in_a_recreated_stream() {
     let other = cluster.process();
     other
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &lasting(60, 1))
         .await
         .expect("created");
@@ -321,11 +379,15 @@ async fn a_reader_does_not_continue_in_a_recreated_stream() {
         reading.faults.seen(2, Operation::Get, "manifest/").await;
         other
             .service
-            .delete_durable(&at("s"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("s"), Precondition::NONE)
             .await
             .expect("deleted");
         other
             .service
+            .durable()
+            .creator()
             .create_durable(&at("s"), &lasting(60, 1))
             .await
             .expect("created");
@@ -334,12 +396,22 @@ async fn a_reader_does_not_continue_in_a_recreated_stream() {
     };
     let target = at("s");
     let (opened, ()) = tokio::join!(
-        reading.service.read_durable(&target, ReadFrom::At(1)),
+        reading
+            .service
+            .durable()
+            .read(&target, ReadFrom::At(1), Precondition::NONE),
         remade
     );
     let mut reader = opened.expect("the stream existed");
-    assert_eq!(reader.messages(1_000).await.expect("nothing new").len(), 0);
-    let waited = reader.wait(Duration::from_secs(5)).await;
+    assert_eq!(
+        reader
+            .read_messages(1_000)
+            .await
+            .expect("nothing new")
+            .len(),
+        0
+    );
+    let waited = reader.wait_for_messages(Duration::from_secs(5)).await;
     assert!(
         matches!(waited, Err(Error::StreamNotFound(_))),
         "{waited:?}"
@@ -362,8 +434,14 @@ fn fork(lifetime: Option<Lifetime>) -> Creation {
 async fn a_source_is_not_retained_for_expired_forks() {
     let cluster = Cluster::timed();
     let process = cluster.process();
-    let create =
-        async |stream: &str, creation| process.service.create_durable(&at(stream), &creation).await;
+    let create = async |stream: &str, creation| {
+        process
+            .service
+            .durable()
+            .creator()
+            .create_durable(&at(stream), &creation)
+            .await
+    };
     let endless = || Creation {
         lifetime: None,
         ..lasting(1, 1)
@@ -375,7 +453,9 @@ async fn a_source_is_not_retained_for_expired_forks() {
     cluster.clock.advance_ms(2 * SECOND);
     process
         .service
-        .delete_durable(&at("s"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(matches!(
@@ -400,20 +480,31 @@ async fn the_name_of_a_deleted_source_is_free_after_its_last_fork_ends() {
     };
     process
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &endless())
         .await
         .expect("created");
     process
         .service
+        .durable()
+        .creator()
         .create_durable(&at("f"), &fork(None))
         .await
         .expect("forked");
     process
         .service
-        .delete_durable(&at("s"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
         .await
         .expect("deleted");
-    let taken = process.service.create_durable(&at("s"), &endless()).await;
+    let taken = process
+        .service
+        .durable()
+        .creator()
+        .create_durable(&at("s"), &endless())
+        .await;
     assert!(matches!(taken, Err(Error::Taken { .. })), "{taken:?}");
     // The tombstone of the fork is written, but its source is not updated yet.
     dying.faults.inject_after(
@@ -424,11 +515,13 @@ async fn the_name_of_a_deleted_source_is_free_after_its_last_fork_ends() {
     );
     let target = at("f");
     tokio::select! {
-        ended = dying.service.delete_durable(&target) => panic!("{ended:?}"),
+        ended = dying.service.durable().deletion().delete_durable(&target, Precondition::NONE) => panic!("{ended:?}"),
         () = dying.faults.seen(2, Operation::Replace, "manifest/") => {}
     }
     let made = process
         .service
+        .durable()
+        .creator()
         .create_durable(&at("s"), &endless())
         .await
         .expect("its name is free");

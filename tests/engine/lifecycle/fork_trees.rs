@@ -3,7 +3,9 @@
 //! `PROPTEST_CASES` sets the number of trees.
 
 use leat::engine;
-use leat::service::durable::{Append, Creation, Error, ForkOf, ReadFrom, StreamSnapshot};
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::{Append, Creation, ForkOf, ReadFrom, StreamSnapshot};
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::types::durable::ContentType;
 use proptest::prelude::*;
@@ -101,12 +103,17 @@ fn json() -> Option<ContentType> {
 async fn check(process: &Process, name: &str, model: &Model) {
     let mut reader = process
         .service
-        .read_durable(&at(name), ReadFrom::At(model.start as u64))
+        .durable()
+        .read(
+            &at(name),
+            ReadFrom::At(model.start as u64),
+            Precondition::NONE,
+        )
         .await
         .unwrap_or_else(|error| panic!("{name}: {error}"));
     let mut read = Vec::new();
     while !reader.is_at_tail() {
-        for message in reader.messages(20_000).await.expect("readable") {
+        for message in reader.read_messages(20_000).await.expect("readable") {
             assert_eq!(message.seq_num, (model.start + read.len()) as u64, "{name}");
             read.push(String::from_utf8(message.body.to_vec()).expect("text"));
         }
@@ -159,7 +166,8 @@ async fn grow(copied_bytes_min: u64, ops: Vec<Op>) {
                 };
                 process
                     .service
-                    .append_durable(&at(&format!("s-{stream}")), post)
+                    .durable()
+                    .append(&at(&format!("s-{stream}")), post)
                     .await
                     .expect("appended");
             }
@@ -209,7 +217,9 @@ async fn grow(copied_bytes_min: u64, ops: Vec<Op>) {
                 };
                 let stored = process
                     .service
-                    .put_snapshot(&at(&format!("s-{stream}")), &snapshot)
+                    .durable()
+                    .snapshots()
+                    .put_snapshot(&at(&format!("s-{stream}")), &snapshot, Precondition::NONE)
                     .await;
                 stored.expect("stored");
             }

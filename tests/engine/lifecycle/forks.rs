@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use leat::engine;
-use leat::service::durable::{Creation, Error, ReadFrom, StreamSnapshot};
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::{Creation, ReadFrom, StreamSnapshot};
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::store::{Counts, Operation};
 use leat::types::durable::{Closing, ContentType};
@@ -25,7 +27,8 @@ async fn long(process: &Process, stream: &str, messages: u8) -> String {
         let body = vec![letter; LARGE];
         process
             .service
-            .append_durable(&at(stream), post(&body))
+            .durable()
+            .append(&at(stream), post(&body))
             .await
             .expect("appended");
         all.push_str(std::str::from_utf8(&body).expect("text"));
@@ -50,7 +53,8 @@ async fn the_store_copies_the_chunks_of_a_long_source() {
     let all = long(&process, "source", 8).await;
     process
         .service
-        .append_durable(&at("source"), post(b"tail"))
+        .durable()
+        .append(&at("source"), post(b"tail"))
         .await
         .expect("appended");
     let other = cluster.process();
@@ -116,7 +120,8 @@ async fn a_fork_of_a_fork_survives_the_deletion_of_both_sources() {
         .expect("forked");
     process
         .service
-        .append_durable(&at("b"), post(b"own"))
+        .durable()
+        .append(&at("b"), post(b"own"))
         .await
         .expect("appended");
     process
@@ -126,7 +131,9 @@ async fn a_fork_of_a_fork_survives_the_deletion_of_both_sources() {
     for stream in ["source", "a"] {
         process
             .service
-            .delete_durable(&at(stream))
+            .durable()
+            .deletion()
+            .delete_durable(&at(stream), Precondition::NONE)
             .await
             .expect("deleted");
     }
@@ -141,7 +148,9 @@ async fn a_fork_of_a_fork_survives_the_deletion_of_both_sources() {
     }
     process
         .service
-        .delete_durable(&at("b"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("b"), Precondition::NONE)
         .await
         .expect("deleted");
     sweep(&cluster, &process).await;
@@ -155,7 +164,8 @@ async fn a_fork_of_a_fork_survives_the_deletion_of_both_sources() {
         let body = vec![b'0' + n % 10; 20_000];
         process
             .service
-            .append_durable(&at("c"), post(&body))
+            .durable()
+            .append(&at("c"), post(&body))
             .await
             .expect("appended");
     }
@@ -164,7 +174,9 @@ async fn a_fork_of_a_fork_survives_the_deletion_of_both_sources() {
     assert_eq!(cluster.process().text("c").await.expect("there"), grown);
     process
         .service
-        .delete_durable(&at("c"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("c"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(is_gone(&process.text("source").await) && is_gone(&process.text("b").await));
@@ -181,7 +193,8 @@ async fn a_fork_can_end_within_a_chunk() {
     for n in 0..150 {
         process
             .service
-            .append_durable(&at("source"), post(&body(n)))
+            .durable()
+            .append(&at("source"), post(&body(n)))
             .await
             .expect("appended");
     }
@@ -254,6 +267,7 @@ async fn a_fork_that_ends_within_the_first_index_page_has_every_message_once() {
             .expect("forked");
         let status = process
             .service
+            .durable()
             .durable_properties(&at(&fork))
             .await
             .expect("there");
@@ -288,6 +302,7 @@ async fn the_initial_content_of_a_fork_can_have_the_maximum_size() {
     assert_eq!(
         process
             .service
+            .durable()
             .durable_properties(&at("fork"))
             .await
             .expect("there")
@@ -307,7 +322,8 @@ async fn a_source_that_is_trimmed_during_a_fork_is_copied_from_its_new_start() {
         for n in 0..20 {
             other
                 .service
-                .append_durable(&at("source"), post(&vec![b'a' + n; bytes]))
+                .durable()
+                .append(&at("source"), post(&vec![b'a' + n; bytes]))
                 .await
                 .expect("appended");
         }
@@ -321,12 +337,15 @@ async fn a_source_that_is_trimmed_during_a_fork_is_copied_from_its_new_start() {
             };
             other
                 .service
-                .put_snapshot(&at("source"), &snapshot)
+                .durable()
+                .snapshots()
+                .put_snapshot(&at("source"), &snapshot, Precondition::NONE)
                 .await
                 .expect("stored");
             other
                 .service
-                .append_durable(&at("source"), post(b"late"))
+                .durable()
+                .append(&at("source"), post(b"late"))
                 .await
                 .expect("appended");
             sweep(&cluster, &other).await;
@@ -357,7 +376,8 @@ async fn a_fork_starts_after_the_snapshot_of_its_source() {
         let body = vec![b'0' + n % 10; 20_000];
         process
             .service
-            .append_durable(&at("source"), post(&body))
+            .durable()
+            .append(&at("source"), post(&body))
             .await
             .expect("appended");
         all.push_str(std::str::from_utf8(&body).expect("text"));
@@ -371,7 +391,9 @@ async fn a_fork_starts_after_the_snapshot_of_its_source() {
     };
     process
         .service
-        .put_snapshot(&at("source"), &snapshot)
+        .durable()
+        .snapshots()
+        .put_snapshot(&at("source"), &snapshot, Precondition::NONE)
         .await
         .expect("stored");
     process
@@ -381,7 +403,9 @@ async fn a_fork_starts_after_the_snapshot_of_its_source() {
     assert!(process.faults.count(Operation::Copy, "data/") > 0);
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     sweep(&cluster, &process).await;
@@ -395,6 +419,8 @@ async fn a_fork_starts_after_the_snapshot_of_its_source() {
     ));
     let (snapshot, reader) = process
         .service
+        .durable()
+        .snapshots()
         .snapshot(&at("fork"))
         .await
         .expect("readable");
@@ -433,12 +459,16 @@ async fn references_of_failed_forks_are_removed_from_their_source() {
     // References of existing forks stay.
     process
         .service
-        .delete_durable(&at("fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(matches!(
@@ -447,7 +477,9 @@ async fn references_of_failed_forks_are_removed_from_their_source() {
     ));
     process
         .service
-        .delete_durable(&at("existing"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("existing"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(is_gone(&process.text("source").await));
@@ -464,7 +496,8 @@ async fn compaction_of_the_source_does_not_disturb_a_fork() {
         let body = vec![b'0' + n % 10; if n % 8 == 7 { LARGE } else { 20_000 }];
         process
             .service
-            .append_durable(&at("source"), post(&body))
+            .durable()
+            .append(&at("source"), post(&body))
             .await
             .expect("appended");
         all.push_str(std::str::from_utf8(&body).expect("text"));
@@ -527,7 +560,9 @@ async fn a_source_that_is_deleted_during_a_fork_leaves_no_fork() {
         process.faults.seen(2, Operation::Create, "catalog/").await;
         other
             .service
-            .delete_durable(&at("source"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("source"), Precondition::NONE)
             .await
             .expect("deleted");
         sweep(&cluster, &other).await;
@@ -546,7 +581,9 @@ async fn a_source_that_is_deleted_during_a_fork_leaves_no_fork() {
     );
     process
         .service
-        .delete_durable(&at("fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
     sweep(&cluster, &process).await;
@@ -582,7 +619,9 @@ async fn a_failed_copy_fails_the_fork_and_nothing_else() {
         assert_eq!(process.text("fork").await.expect("there"), all);
         process
             .service
-            .delete_durable(&at("fork"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("fork"), Precondition::NONE)
             .await
             .expect("deleted");
     }
@@ -602,13 +641,17 @@ async fn the_deletion_of_a_fork_succeeds_although_its_source_cannot_be_loaded() 
         .inject(Operation::Get, &source, usize::MAX, Fault::Unavailable);
     process
         .service
-        .delete_durable(&at("fork"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("the fork is deleted");
     process.faults.heal();
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     assert!(matches!(
@@ -631,7 +674,9 @@ async fn an_interrupted_fork_leaves_no_catalog_entry_after_the_deletion_of_its_s
     cluster.clock.advance_ms(1_000);
     process
         .service
-        .delete_durable(&at("source"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
     sweep(&cluster, &process).await;
@@ -655,14 +700,22 @@ async fn a_snapshot_of_a_source_that_is_deleted_meanwhile_is_refused_like_later_
         content_type: text(),
         bytes: "a".into(),
     };
-    let (put, ()) = tokio::join!(slow.service.put_snapshot(&source, &snapshot), async {
-        slow.faults.seen(1, Operation::Put, "data/").await;
-        process
-            .service
-            .delete_durable(&source)
-            .await
-            .expect("deleted");
-        slow.faults.release();
-    });
+    let (put, ()) = tokio::join!(
+        slow.service
+            .durable()
+            .snapshots()
+            .put_snapshot(&source, &snapshot, Precondition::NONE),
+        async {
+            slow.faults.seen(1, Operation::Put, "data/").await;
+            process
+                .service
+                .durable()
+                .deletion()
+                .delete_durable(&source, Precondition::NONE)
+                .await
+                .expect("deleted");
+            slow.faults.release();
+        }
+    );
     assert!(matches!(put, Err(Error::DeletedWithForks(_))), "{put:?}");
 }

@@ -15,6 +15,7 @@ use crate::helpers::requests::request;
 async fn page(process: &Process, prefix: &str, after: &str, limit: usize) -> (Vec<String>, bool) {
     let page = process
         .service
+        .streams()
         .list_streams(&basin(), request(prefix, after, limit))
         .await
         .expect("listed");
@@ -48,6 +49,7 @@ async fn pages_are_in_byte_order_and_report_their_end() {
         let config = StreamConfigLayer::default();
         process
             .service
+            .streams()
             .create_stream(&basin(), &name(n), config, None)
             .await
             .expect("created");
@@ -111,6 +113,7 @@ async fn deleted_streams_and_basins_are_not_listed() {
     }
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("b"))
         .await
         .expect("deleted");
@@ -120,6 +123,7 @@ async fn deleted_streams_and_basins_are_not_listed() {
     );
     process
         .service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("accepted");
@@ -129,7 +133,12 @@ async fn deleted_streams_and_basins_are_not_listed() {
         start_after: BasinNamePart::parse("", "start_after").expect("valid"),
         limit: 10,
     };
-    let basins = process.service.list_basins(request).await.expect("listed");
+    let basins = process
+        .service
+        .basins()
+        .list_basins(request)
+        .await
+        .expect("listed");
     assert!(basins.items.is_empty() && !basins.has_more);
 }
 
@@ -142,11 +151,13 @@ async fn listing_basins_does_not_read_deleted_ones() {
         let short_lived = BasinName::try_from(format!("short-lived-{n}").as_str()).expect("valid");
         process
             .service
+            .basins()
             .ensure_basin(&short_lived, BasinConfig::default())
             .await
             .expect("created");
         process
             .service
+            .basin_deletion()
             .delete_basin(&short_lived)
             .await
             .expect("accepted");
@@ -160,6 +171,7 @@ async fn listing_basins_does_not_read_deleted_ones() {
         };
         process
             .service
+            .basins()
             .list_basins(all)
             .await
             .expect("listed")
@@ -190,6 +202,7 @@ async fn listing_basins_does_not_read_deleted_ones() {
         let name = BasinName::try_from(name).expect("valid");
         process
             .service
+            .basins()
             .ensure_basin(&name, BasinConfig::default())
             .await
             .expect("created");
@@ -204,10 +217,11 @@ async fn listing_basins_does_not_read_deleted_ones() {
     );
 }
 
-async fn basins(process: &Process) -> Result<Vec<String>, leat::service::Error> {
+async fn basins(process: &Process) -> Result<Vec<String>, leat::service::ServiceError> {
     let all = || BasinNamePart::parse("", "prefix").expect("valid");
     let page = process
         .service
+        .basins()
         .list_basins(ListRequest {
             prefix: all(),
             start_after: all(),
@@ -227,6 +241,7 @@ async fn create_without_entry(cluster: &Cluster, name: &str) {
     let name = BasinName::try_from(name).expect("valid");
     process
         .service
+        .basins()
         .ensure_basin(&name, BasinConfig::default())
         .await
         .expect("created");
@@ -301,6 +316,7 @@ async fn a_basin_that_is_deleted_while_it_gets_its_entry_leaves_none() {
             .await;
         other
             .service
+            .basin_deletion()
             .delete_basin(&basin())
             .await
             .expect("accepted");

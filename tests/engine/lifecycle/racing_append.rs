@@ -18,7 +18,12 @@ async fn the_log_calls_the_outcome_unknown_and_does_not_blame_the_store() {
     writer.append("s", &["first"]).await.expect("appended");
     let deleter = cluster.process();
     let (basin, stream) = (basin(), name("s"));
-    let deleted = deleter.service.delete_stream(&basin, &stream).boxed().await;
+    let deleted = deleter
+        .service
+        .streams()
+        .delete_stream(&basin, &stream)
+        .boxed()
+        .await;
     deleted.expect("deleted");
 
     let faults = &writer.faults;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::service::durable::Creation;
 use leat::store::Operation;
 use leat::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
@@ -10,6 +10,7 @@ use leat::types::durable::Lifetime;
 use leat::types::record::AppendInput;
 use leat::types::time::monotonic;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, basin, from_seq, name, record, target};
 use crate::helpers::durable_streams::{at, is_gone, new, post};
 use crate::helpers::fake_store::Fault;
@@ -34,6 +35,7 @@ async fn process(cluster: &Cluster, retention: RetentionPolicy) -> Process {
     let process = cluster.process();
     process
         .service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .expect("configured");
@@ -63,6 +65,7 @@ async fn create(process: &Process, kind: Kind, stream: &str) {
         let config = StreamConfigLayer::default();
         process
             .service
+            .streams()
             .create_stream(&basin(), &name(stream), config, None)
             .await
             .expect("created");
@@ -105,7 +108,11 @@ async fn a_creating_append_follows_the_current_configuration_of_its_basin() {
     create(&stale, Kind::ByAppend, "first").await;
     let other = process(&cluster, RetentionPolicy::Infinite).await;
     create(&stale, Kind::ByAppend, "s").await;
-    let config = other.service.stream_config(&basin(), &name("s")).await;
+    let config = other
+        .service
+        .streams()
+        .stream_config(&basin(), &name("s"))
+        .await;
     assert_eq!(
         config.expect("found").retention_policy,
         RetentionPolicy::Infinite
@@ -113,6 +120,7 @@ async fn a_creating_append_follows_the_current_configuration_of_its_basin() {
 
     other
         .service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await
         .expect("configured");
@@ -162,7 +170,14 @@ async fn an_unused_durable_stream_lives_at_most_a_quarter_longer_than_its_ttl() 
         };
         process.create("s", &creation).await.expect("created");
         process.clock.advance_ms(lives_ms - 1);
-        assert!(process.service.durable_properties(&at("s")).await.is_ok());
+        assert!(
+            process
+                .service
+                .durable()
+                .durable_properties(&at("s"))
+                .await
+                .is_ok()
+        );
         process.clock.advance_ms(1);
         assert!(is_gone(&process.text("s").await));
     }
@@ -190,7 +205,7 @@ async fn dollars(kind: Kind, streams: usize, appends: usize) -> f64 {
                 _ if step == appends => {
                     process
                         .service
-                        .read(&target(stream), from_seq(0))
+                        .read_once(&target(stream), from_seq(0))
                         .await
                         .expect("read");
                 }

@@ -1,11 +1,12 @@
 //! Many processes that write one stream: throughput, latency and cost on a simulated S3.
 //!
-//! `cargo test --test engine measure_contention -- --ignored --nocapture` prints a table.
+//! `cargo test --test engine measure_contention -- --ignored --nocapture` prints a table, with the medians of five seeds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leat::engine;
+use leat::service::durable::Precondition;
 use leat::service::durable::StreamSnapshot;
 use leat::store::Counts;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
@@ -17,7 +18,7 @@ use crate::helpers::cluster::{Cluster, Process, basin, from_seq, name, target};
 use crate::helpers::durable_streams::{at, new, post, text};
 use crate::helpers::fake_store::Faulty;
 use crate::helpers::fake_store::latencies::{Class, EXPRESS, STANDARD};
-use crate::helpers::simulated_loads::simulate;
+use crate::helpers::simulated_loads::{FiveSeeds, simulate, simulate_with_seed};
 
 /// Clients of a busy process.
 const BUSY_CLIENTS: usize = 8;
@@ -88,6 +89,10 @@ async fn client(
 }
 
 fn measure(load: Load) -> Measured {
+    measure_with_seed(load, 1)
+}
+
+fn measure_with_seed(load: Load, seed: u64) -> Measured {
     let Load {
         class,
         writers,
@@ -95,7 +100,7 @@ fn measure(load: Load) -> Measured {
         secs,
         ..
     } = load;
-    simulate(class, async |cluster| {
+    simulate_with_seed(seed, class, async |cluster| {
         let mut processes = vec![Arc::new(cluster.process_with_basin().await)];
         processes[0].append("s", &["first"]).await.expect("created");
         processes.extend((1..writers + busy).map(|_| Arc::new(cluster.process())));
@@ -388,6 +393,7 @@ fn changes_of_a_busy_stream_take_less_than_a_second() {
                     let sent = monotonic();
                     let changed = process
                         .service
+                        .streams()
                         .reconfigure_stream(&basin(), &name("s"), patch)
                         .await;
                     assert_eq!(changed.expect("changed").retention_policy, age);
@@ -403,6 +409,7 @@ fn changes_of_a_busy_stream_take_less_than_a_second() {
             let sent = monotonic();
             processes[1]
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted");
@@ -410,6 +417,7 @@ fn changes_of_a_busy_stream_take_less_than_a_second() {
             let config = StreamConfigLayer::default();
             let _ = processes[1]
                 .service
+                .streams()
                 .create_stream(&basin(), &name("s"), config, None)
                 .await;
             clients.iter().for_each(tokio::task::JoinHandle::abort);
@@ -438,7 +446,9 @@ fn snapshots_of_a_busy_stream_take_less_than_a_second() {
                 let sent = monotonic();
                 process
                     .service
-                    .put_snapshot(&at("s"), &snapshot)
+                    .durable()
+                    .snapshots()
+                    .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
                     .await
                     .expect("stored");
                 let took = monotonic() - sent;
@@ -467,6 +477,7 @@ fn followers_ask_less_often_if_the_store_is_slow() {
             };
             let mut session = reader
                 .service
+                .records()
                 .read_session(&target("s"), request)
                 .await
                 .expect("open");
@@ -474,7 +485,7 @@ fn followers_ask_less_often_if_the_store_is_slow() {
             let end = monotonic() + Duration::from_secs(20);
             while monotonic() < end {
                 writer.append("s", &["x"]).await.expect("appended");
-                session.next().await.expect("open").expect("readable");
+                session.next_event().await.expect("open").expect("readable");
             }
             reader.meter.counts().get - before
         })
@@ -516,20 +527,20 @@ fn measure_contention() {
             "writers  appends/s  busy/s  failed  p50 / p99 / max ms   PUT   GET  LIST  $/million"
         );
         for load in loads {
-            let m = measure(*load);
+            let runs = FiveSeeds::measure(|seed| measure_with_seed(*load, seed));
             println!(
                 "{:7} {:10.1} {:7.0} {:7}  {:4} / {:4} / {:4}   {:.2}  {:.2}  {:.2} {:10.2}",
                 load.writers,
-                m.appends_per_sec,
-                m.busy_per_sec,
-                m.failures.len(),
-                m.p50_ms,
-                m.p99_ms,
-                m.slowest_ms,
-                m.puts,
-                m.gets,
-                m.lists,
-                m.dollars_per_million,
+                runs.median(|m| m.appends_per_sec),
+                runs.median(|m| m.busy_per_sec),
+                runs.0.iter().map(|m| m.failures.len()).sum::<usize>(),
+                runs.median(|m| m.p50_ms),
+                runs.median(|m| m.p99_ms),
+                runs.median(|m| m.slowest_ms),
+                runs.median(|m| m.puts),
+                runs.median(|m| m.gets),
+                runs.median(|m| m.lists),
+                runs.median(|m| m.dollars_per_million),
             );
         }
     }

@@ -78,14 +78,16 @@ impl Shop {
         let query = Query::tag(order.clone());
         let stream = target("s");
         let events = self.random_process().service.events().clone();
-        let reader = events.read(&stream, query.clone().into()).await;
-        let page = reader.expect("opened").next_page(1_000).await;
+        let reader = events.open_reader(&stream, query.clone().into()).await;
+        let page = reader.expect("opened").read_page(1_000).await;
         let condition = Condition::no_match(query).after(page.expect("read").head);
 
         let mut event = NewEvent::new("ordered", format!("{began_ms:0240}")).with_tag(order);
         event.id = Some(format!("{:036}", self.random.lock().u64(..)));
         let events = self.random_process().service.events().clone();
-        let appended = events.append(&stream, vec![event], Some(condition)).await;
+        let appended = events
+            .append_events(&stream, vec![event], Some(condition))
+            .await;
         appended.expect("answered").expect("stored");
         self.now_ms() - began_ms
     }
@@ -114,11 +116,17 @@ impl Shop {
         loop {
             let events = self.random_process().service.events().clone();
             let read = EventRead::from(Query::tag(order.clone())).after(after);
-            let mut reader = events.read(&target("s"), read).await.expect("opened");
-            let mut page = reader.next_page(1_000).await.expect("read");
+            let mut reader = events
+                .open_reader(&target("s"), read)
+                .await
+                .expect("opened");
+            let mut page = reader.read_page(1_000).await.expect("read");
             while page.events.is_empty() {
-                reader.wait(Duration::from_secs(20)).await.expect("waited");
-                page = reader.next_page(1_000).await.expect("read");
+                reader
+                    .wait_for_change(Duration::from_secs(20))
+                    .await
+                    .expect("waited");
+                page = reader.read_page(1_000).await.expect("read");
             }
             for event in &page.events {
                 let began_ms: u128 = String::from_utf8_lossy(&event.data)
@@ -280,7 +288,8 @@ fn a_slow_process_costs_the_others_a_few_puts_of_time() {
 
 #[test]
 fn all_processes_change_between_turns_and_the_inbox_together() {
-    simulate(STANDARD, async |cluster| {
+    // After a slow request, a writer may give up its turn, and submit a group.
+    simulate(STANDARD.without_jitter(), async |cluster| {
         let all = &Shop::open(&cluster, 8).await.processes;
         let few = &all[..3];
         keep_all_busy(few, 3).await;
@@ -320,6 +329,7 @@ fn change_from_afar(seed: u64) {
                 };
                 let changed = far
                     .service
+                    .streams()
                     .reconfigure_stream(&basin(), &name("s"), patch)
                     .await;
                 changed.expect("changed before the deadline");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use leat::engine::Engine;
 use leat::store::Operation;
 use tokio::time::sleep;
 
@@ -10,7 +11,7 @@ use crate::helpers::backups::for_good;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, record, submit, target};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::fake_store::latencies::STANDARD;
-use crate::helpers::objects::assert_tidy;
+use crate::helpers::objects::{assert_tidy, manifest};
 use crate::helpers::simulated_loads::simulate;
 use crate::helpers::sweeps::command;
 
@@ -45,7 +46,11 @@ async fn trim(process: &Process) {
 /// The creator of a stream, and a process that does not know it yet.
 async fn rival_and_loser(cluster: &Cluster) -> (Process, Process) {
     let rival = cluster.process();
-    let created = rival.service.ensure_basin(&basin(), for_good(None)).await;
+    let created = rival
+        .service
+        .basins()
+        .ensure_basin(&basin(), for_good(None))
+        .await;
     created.expect("created");
     append(&rival, "first").await;
     (rival, cluster.process())
@@ -57,6 +62,27 @@ async fn the_next_attempt_names_the_same_due_marker() {
     let cluster = Cluster::timed();
     let (rival, loser) = rival_and_loser(&cluster).await;
     overtaken(&loser, trim(&loser), append(&rival, "x")).await;
+    assert_eq!(loser.faults.count(Operation::Put, "due/"), 1);
+    assert_tidy(&cluster).await;
+}
+
+#[apply(simulated_test!)]
+async fn the_next_attempt_of_an_update_names_the_same_due_marker() {
+    let cluster = Cluster::timed();
+    let (rival, loser) = rival_and_loser(&cluster).await;
+    let store = loser.faults.clone().into_store();
+    let engine = Engine::new(store, cluster.clock.clone(), cluster.options.clone());
+    let stream = engine.stream(&manifest(&cluster).await.identity.expect("live"));
+    let trim = async {
+        let updated = stream.update(|now| {
+            let mut next = now.next();
+            next.log.trim_point = 1;
+            Some(next)
+        });
+        updated.await.expect("updated");
+        engine.wait_until_idle().await;
+    };
+    overtaken(&loser, trim, append(&rival, "x")).await;
     assert_eq!(loser.faults.count(Operation::Put, "due/"), 1);
     assert_tidy(&cluster).await;
 }
@@ -142,7 +168,7 @@ fn a_writer_with_several_callers_ignores_a_mark_of_congestion() {
         simulate(STANDARD.without_jitter(), async |cluster| {
             let others = rival_and_loser(&cluster).await;
             let server = cluster.process();
-            let session = server.service.append_session(&target("s")).await;
+            let session = server.service.records().append_session(&target("s")).await;
             let session = session.expect("open");
             let queued = (0..callers).map(|_| submit(&session, None, batch(vec![record(b"x")])));
             try_join_all(queued).await.expect("appended");
@@ -151,4 +177,21 @@ fn a_writer_with_several_callers_ignores_a_mark_of_congestion() {
             assert_eq!(server.faults.count(Operation::Put, "inbox/"), submissions);
         });
     }
+}
+
+/// A function that has had two callers once would otherwise ignore all marks, and wait like a server.
+#[test]
+fn a_writer_forgets_its_several_callers_during_a_long_pause() {
+    simulate(STANDARD.without_jitter(), async |cluster| {
+        let others = rival_and_loser(&cluster).await;
+        let server = cluster.process();
+        let session = server.service.records().append_session(&target("s")).await;
+        let session = session.expect("open");
+        let queued = (0..2).map(|_| submit(&session, None, batch(vec![record(b"x")])));
+        try_join_all(queued).await.expect("appended");
+        sleep(Duration::from_secs(2)).await;
+        overtake_by(others, 2).await;
+        append(&server, "next").await;
+        assert_eq!(server.faults.count(Operation::Put, "inbox/"), 1);
+    });
 }

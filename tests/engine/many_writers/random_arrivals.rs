@@ -60,9 +60,9 @@ async fn read(process: &Process, number: usize) -> Option<u64> {
     let reader = process
         .service
         .events()
-        .read(&target("s"), query.into())
+        .open_reader(&target("s"), query.into())
         .await;
-    let page = reader.expect("opened").next_page(10).await;
+    let page = reader.expect("opened").read_page(10).await;
     page.expect("read").head
 }
 
@@ -71,7 +71,7 @@ async fn append(process: &Process, number: usize, head: Option<u64>) {
     let condition = Condition::no_match(Query::tag(number.to_string())).after(head);
     let events = process.service.events();
     let appended = events
-        .append(&target("s"), vec![event], Some(condition))
+        .append_events(&target("s"), vec![event], Some(condition))
         .await;
     appended.expect("answered").expect("stored");
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use leat::service::s2::StreamRef;
-use leat::storage::cas::header::{Document, DocumentHeader, State};
+use leat::storage::cas::header::{Document, State};
 use leat::storage::format::basin::BasinRecord;
 use leat::storage::format::bucket::BucketRecord;
 use leat::storage::format::chunk::{ChunkWriter, Footer, decode_block, open_block};
@@ -26,9 +26,10 @@ use leat::storage::format::usage::{
     ContainerUsage, Contents, Intervals, Usage, UsageRecord, UsageStream,
 };
 use leat::storage::frame::{self, Kind, Place};
+use leat::storage::header::DocumentHeader;
 use leat::storage::key::{DataClass, StreamKind};
 use leat::storage::placement::Pointer;
-use leat::types::access::{AccessToken, Group, Groups, IssuedToken, Mode, Names, Operation, Scope};
+use leat::types::access::{AccessToken, Group, Groups, Mode, Names, Operation, Scope, StoredToken};
 use leat::types::config::{
     BasinConfig, RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, Timestamping,
     TimestampingMode,
@@ -41,6 +42,7 @@ use leat::types::record::{AppendInput, FencingToken, Header, Record};
 use leat::types::secret::PublicKey;
 use leat::types::usage::Counter;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, basin, from_seq, name};
 use crate::helpers::fixtures::frozen;
 
@@ -49,6 +51,7 @@ const INCARNATION: [u8; 16] = *b"life-of-a-stream";
 const HEADER: usize = 12;
 /// Position of the format in it.
 const FORMAT_AT: usize = 5;
+const MIN_WRITER_AT: usize = 6;
 const BASIN_INCARNATION: [u8; 16] = *b"life-of-a-basin!";
 /// Hashes in the keys of the manifests of the usage streams.
 const USAGE_STREAMS: [&str; 2] = [
@@ -151,7 +154,7 @@ fn manifest() -> Manifest {
         },
         collection_epoch: 4,
         classes_used: 9,
-        due: "due/0000500000/aa/x".to_owned(),
+        due_marker: "due/0000500000/aa/x".to_owned(),
         maintenance: Maintenance::default(),
         journal: None,
         place: Place::Main,
@@ -466,11 +469,13 @@ async fn encrypted_stream(
         .expect("written");
     let service = cluster.process().service;
     service
+        .streams()
         .create_stream(&basin(), &target.name, Default::default(), None)
         .await
         .expect("created");
     for batch in batches {
         service
+            .records()
             .append(target, batch.clone())
             .await
             .expect("appended");
@@ -527,11 +532,7 @@ async fn streams_with_encrypted_records_are_read() {
         );
         let current = encrypted_stream(&basin_record, &target, &batches).await;
         let manifest = frozen(&format!("manifest-5-{name}.bin"), &current);
-        assert_eq!(
-            (basin_record[FORMAT_AT], manifest[FORMAT_AT]),
-            (2, 2),
-            "older versions refuse both"
-        );
+        assert_eq!((basin_record[FORMAT_AT], manifest[FORMAT_AT]), (2, 2));
         let cluster = Cluster::new();
         cluster
             .store
@@ -546,7 +547,7 @@ async fn streams_with_encrypted_records_are_read() {
         let read = cluster
             .process()
             .service
-            .read(&target, from_seq(0))
+            .read_once(&target, from_seq(0))
             .await
             .expect("readable");
         assert_eq!(read.records.len(), 4, "{name}");
@@ -582,29 +583,20 @@ fn a_bucket_record_is_read() {
 
 #[test]
 fn protected_records_are_read_and_need_a_writer_that_knows_the_protection() {
+    let check = |header: &DocumentHeader, encoded: Bytes, frozen: &Bytes| {
+        assert!(header.is_protected());
+        assert_eq!((header.min_writer, encoded[MIN_WRITER_AT]), (6, 6));
+        assert_eq!(encoded[HEADER..], frozen[HEADER..]);
+    };
     let bytes = Bytes::from_static(include_bytes!("../../fixtures/basin-6-protected.bin"));
     let basin =
         BasinRecord::decode(&bytes, &"demo-basin".try_into().expect("valid")).expect("readable");
-    assert_eq!(
-        (
-            basin.header.is_protected(),
-            basin.header.min_writer,
-            basin.encode()
-        ),
-        (true, 6, bytes)
-    );
+    check(&basin.header, basin.encode(), &bytes);
     assert!(basin.check_next(&basin.next(State::Deleting), &()).is_err());
     let bytes = Bytes::from_static(include_bytes!("../../fixtures/bucket-6-protected.bin"));
     let bucket =
         BucketRecord::decode(&bytes, &"chats".try_into().expect("valid")).expect("readable");
-    assert_eq!(
-        (
-            bucket.header.is_protected(),
-            bucket.header.min_writer,
-            bucket.encode()
-        ),
-        (true, 6, bytes)
-    );
+    check(&bucket.header, bucket.encode(), &bytes);
 }
 
 #[test]
@@ -827,12 +819,9 @@ fn an_access_token_of_format_1_is_read() {
         auto_prefix_streams: true,
         scope,
     };
-    let wanted = IssuedToken {
-        token,
-        public_key: PublicKey([7; 32]),
-    };
+    let wanted = StoredToken::new(token, PublicKey([7; 32]));
     assert_eq!(
-        IssuedToken::decode(&frozen("token-1.bin", &wanted.encode())),
+        StoredToken::decode(&frozen("token-1.bin", &wanted.encode())),
         Ok(wanted)
     );
 }

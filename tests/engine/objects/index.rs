@@ -13,6 +13,7 @@ use leat::types::limits::MANIFEST_FIXED_BYTES_MAX;
 use leat::types::record::{AppendInput, BeyondTail, ReadLimits, ReadRequest, ReadStart, Record};
 use proptest::prelude::*;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, batch, record, target};
 use crate::helpers::objects::manifest;
 
@@ -131,7 +132,7 @@ async fn every_record_is_found_in_an_index_of_three_levels() {
         };
         let batch = cold
             .service
-            .read(&target("s"), request)
+            .read_once(&target("s"), request)
             .await
             .expect("readable");
         let seqs: Vec<u64> = batch.records.iter().map(|r| r.seq_num).collect();
@@ -237,7 +238,7 @@ async fn run(steps: Vec<Step>) {
                 },
                 wait_secs: None,
             };
-            let first = process.service.read(&target("s"), request).await;
+            let first = process.service.read_once(&target("s"), request).await;
             let first = first
                 .map(|b| b.records.first().map(|r| r.seq_num))
                 .unwrap_or(None);

@@ -1,12 +1,13 @@
 //! Documents of a newer version of Leat can be read but not changed.
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
+use leat::storage::frame::WRITER_MAX;
 use leat::types::config::BasinConfig;
 
 use crate::helpers::cluster::{Cluster, basin};
 
-/// Increases `min_writer` of a stored document and corrects its checksum.
-async fn raise_min_writer(cluster: &Cluster, prefix: &str) {
+/// Sets `min_writer` of a stored document and corrects its checksum.
+async fn set_min_writer(cluster: &Cluster, prefix: &str, min_writer: u8) {
     let key = cluster.process().service_list(prefix).await.remove(0).key;
     let mut bytes = cluster
         .store
@@ -16,7 +17,7 @@ async fn raise_min_writer(cluster: &Cluster, prefix: &str) {
         .expect("there")
         .bytes
         .to_vec();
-    bytes[6] += 1;
+    bytes[6] = min_writer;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..8]), &bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     cluster
@@ -24,6 +25,24 @@ async fn raise_min_writer(cluster: &Cluster, prefix: &str) {
         .put(&key, bytes.into())
         .await
         .expect("written");
+}
+
+#[tokio::test]
+async fn a_plain_stream_and_its_basin_with_the_highest_known_version_can_be_changed() {
+    let cluster = Cluster::new();
+    let first = cluster.process_with_basin().await;
+    first.append("s", &["a"]).await.expect("created");
+    set_min_writer(&cluster, "manifest/", WRITER_MAX).await;
+    set_min_writer(&cluster, "basins/", WRITER_MAX).await;
+    let process = cluster.process();
+    process.append("s", &["b"]).await.expect("appended");
+    assert_eq!(process.bodies("s").await, ["a", "b"]);
+    process
+        .service
+        .basins()
+        .ensure_basin(&basin(), BasinConfig::default())
+        .await
+        .expect("changed");
 }
 
 #[tokio::test]
@@ -35,7 +54,7 @@ async fn a_stream_of_a_newer_version_can_be_read_but_not_appended_to() {
         .append("s", &["a"])
         .await
         .expect("created");
-    raise_min_writer(&cluster, "manifest/").await;
+    set_min_writer(&cluster, "manifest/", WRITER_MAX + 1).await;
     let process = cluster.process();
     assert_eq!(process.bodies("s").await, ["a"]);
     let refused = process.append("s", &["b"]).await;
@@ -50,9 +69,10 @@ async fn a_stream_of_a_newer_version_can_be_read_but_not_appended_to() {
 async fn a_basin_of_a_newer_version_cannot_be_changed() {
     let cluster = Cluster::new();
     let process = cluster.process_with_basin().await;
-    raise_min_writer(&cluster, "basins/").await;
+    set_min_writer(&cluster, "basins/", WRITER_MAX + 1).await;
     let refused = process
         .service
+        .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await;
     assert!(

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use leat::service::durable::{Appended, Error, Outcome};
+use leat::service::DurableError as Error;
+use leat::service::durable::Precondition;
+use leat::service::durable::{Appended, Outcome};
 use leat::store::Operation;
 use leat::types::durable::Refusal;
 
@@ -99,6 +101,7 @@ async fn an_append_whose_producer_page_cannot_be_written_stores_nothing() {
     assert_eq!(
         process
             .service
+            .durable()
             .durable_properties(&at("s"))
             .await
             .expect("there")
@@ -145,7 +148,9 @@ async fn replaced_producer_pages_are_removed() {
     );
     process
         .service
-        .delete_durable(&at("s"))
+        .durable()
+        .deletion()
+        .delete_durable(&at("s"), Precondition::NONE)
         .await
         .expect("deleted");
     for _ in 0..3 {

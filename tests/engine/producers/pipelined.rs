@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use leat::memory::Budget;
-use leat::service::durable::{Append, Error, Outcome};
+use leat::runtime::memory::Budget;
+use leat::service::DurableError as Error;
+use leat::service::durable::{Append, Outcome};
 use leat::store::{Counts, Operation};
 use leat::types::durable::{Closing, Producer, Refusal};
 use leat::types::id::random_below;

@@ -1,6 +1,7 @@
 //! Damaged and missing records of basins and buckets, catalog entries and due markers.
 
 use bytes::Bytes;
+use leat::service::durable::Precondition;
 use leat::service::durable::{DurableRef, ReadFrom};
 use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
@@ -57,15 +58,20 @@ async fn a_bucket_keeps_its_streams_without_its_record() {
         drill(&cluster, async |process| {
             process
                 .service
-                .append_durable(&stream, post(b"b"))
+                .durable()
+                .append(&stream, post(b"b"))
                 .await
                 .expect("appended");
             let mut reader = process
                 .service
-                .read_durable(&stream, ReadFrom::Start)
+                .durable()
+                .read(&stream, ReadFrom::Start, Precondition::NONE)
                 .await
                 .expect("found");
-            assert_eq!(reader.messages(1_000).await.expect("readable").len(), 2);
+            assert_eq!(
+                reader.read_messages(1_000).await.expect("readable").len(),
+                2
+            );
         })
         .await;
     }
@@ -110,6 +116,7 @@ async fn an_interrupted_deletion_is_completed() {
         .inject(Operation::Delete, "catalog/", 1, Fault::Unavailable);
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect_err("it is still listed");
@@ -132,6 +139,7 @@ async fn a_stream_that_needs_no_due_marker_lacks_none() {
     cluster
         .process()
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");

@@ -67,6 +67,8 @@ async fn restore_basin(process: &Process) -> Restored {
 async fn restore_feed(process: &Process) {
     process
         .service
+        .feeds()
+        .setup()
         .remove_feed(&container())
         .await
         .expect("removed");
@@ -199,6 +201,8 @@ async fn expired_events_do_not_return_and_a_subscription_that_missed_them_begins
     };
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), &config)
         .await
         .expect("changed");
@@ -268,13 +272,20 @@ async fn a_subscription_gets_a_restored_stream_again_as_records_but_not_as_event
         pay(&process, "open", 3).await;
 
         let receiver = Arc::new(Receiver::default());
-        process.service.set_webhooks(receiver.clone());
+        process
+            .service
+            .subscriptions()
+            .set_webhooks(receiver.clone());
         let mailer = "/v1/basins/test-basin/subscriptions/mailer";
         let query = json!([{"types": ["paid"]}]);
         let settings = json!({"url": "receiver", "position": 0, "format": format, "query": query});
         call(&process, "PUT", mailer, &settings.to_string()).await;
         let deadline = Deadline::after(Duration::from_secs(60));
-        let delivery = process.service.deliver(&container(), deadline).await;
+        let delivery = process
+            .service
+            .subscriptions()
+            .deliver(&container(), deadline)
+            .await;
         delivery.expect("delivered");
 
         let events = receiver.0.lock();
@@ -290,17 +301,27 @@ async fn a_subscription_goes_on_after_its_chunks_were_healed() {
     let mailer = "/v1/basins/test-basin/subscriptions/mailer";
     let settings = json!({"url": "receiver", "stream": "open", "position": 0, "format": "events"});
     let receiver = Arc::new(Receiver::default());
-    process.service.set_webhooks(receiver.clone());
+    process
+        .service
+        .subscriptions()
+        .set_webhooks(receiver.clone());
     call(&process, "PUT", mailer, &settings.to_string()).await;
     process.save().await;
     lose(&cluster, "data/").await;
     heal(&cluster).await;
 
     let process = cluster.process();
-    process.service.set_webhooks(receiver.clone());
+    process
+        .service
+        .subscriptions()
+        .set_webhooks(receiver.clone());
     pay(&process, "open", 3).await;
     let deadline = Deadline::after(Duration::from_secs(60));
-    let delivery = process.service.deliver(&container(), deadline).await;
+    let delivery = process
+        .service
+        .subscriptions()
+        .deliver(&container(), deadline)
+        .await;
     delivery.expect("delivered");
     let events = receiver.0.lock();
     let received: Value = events.iter().map(|event| event["data"].clone()).collect();
@@ -363,6 +384,7 @@ async fn a_feed_that_began_without_the_saved_events_is_refused_until_it_is_resto
             let config = leat::BasinConfig::event_store();
             process
                 .service
+                .basins()
                 .ensure_basin(&basin(), config)
                 .await
                 .expect("created");

@@ -42,6 +42,7 @@ async fn uncollected_changes_and_deletions_are_no_damage() {
     cluster
         .process()
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -75,6 +76,8 @@ async fn a_feed_with_expired_events_goes_on_after_the_loss_of_its_checkpoint() {
     cluster
         .process()
         .service
+        .feeds()
+        .setup()
         .enable_feed(&container(), &brief)
         .await
         .expect("changed");

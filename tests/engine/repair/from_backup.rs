@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use leat::backup::Expired;
+use leat::service::durable::Precondition;
 use leat::service::durable::StreamSnapshot;
 use leat::service::s2::StreamRef;
 use leat::storage::key;
@@ -12,6 +13,7 @@ use leat::types::config::RetentionPolicy;
 use leat::types::encryption::{Cipher, EncryptionKey};
 
 use crate::helpers::backups::{for_good, keeping, restore, whole_basin};
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, record, target};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
 use crate::helpers::erasure::{
@@ -244,6 +246,7 @@ async fn an_encrypted_stream_that_was_once_restored_can_be_decrypted() {
         let process = cluster.process();
         process
             .service
+            .basins()
             .ensure_basin(&basin(), for_good(Some(Cipher::Aegis256)))
             .await
             .expect("created");
@@ -254,6 +257,7 @@ async fn an_encrypted_stream_that_was_once_restored_can_be_decrypted() {
         let input = batch(vec![record(body(0).as_bytes()), record(b"erased")]);
         process
             .service
+            .records()
             .append(&stream, input)
             .boxed()
             .await
@@ -276,7 +280,7 @@ async fn an_encrypted_stream_that_was_once_restored_can_be_decrypted() {
         let read = cluster
             .process()
             .service
-            .read(&stream, from_seq(0))
+            .read_once(&stream, from_seq(0))
             .await
             .expect("readable")
             .records;
@@ -304,7 +308,9 @@ async fn a_durable_stream_gets_its_messages_and_its_snapshot_back() {
         };
         process
             .service
-            .put_snapshot(&at("s"), &snapshot)
+            .durable()
+            .snapshots()
+            .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
             .await
             .expect("stored");
         process.save().await;
@@ -357,6 +363,7 @@ async fn a_basin_gets_its_saved_settings_but_not_its_retention() {
     let config = cluster
         .process()
         .service
+        .basins()
         .basin_config(&basin())
         .await
         .expect("found");
@@ -513,6 +520,7 @@ async fn an_erased_copy_wins_over_the_backup_if_the_record_of_its_erasure_is_los
             let process = cluster.process();
             process
                 .service
+                .basins()
                 .ensure_basin(&basin(), for_good(cipher))
                 .await
                 .expect("created");
@@ -524,6 +532,7 @@ async fn an_erased_copy_wins_over_the_backup_if_the_record_of_its_erasure_is_los
             let input = batch(vec![record(body(0).as_bytes()), record(b"secret")]);
             process
                 .service
+                .records()
                 .append(&stream, input)
                 .boxed()
                 .await
@@ -541,7 +550,7 @@ async fn an_erased_copy_wins_over_the_backup_if_the_record_of_its_erasure_is_los
             let read = cluster
                 .process()
                 .service
-                .read(&stream, from_seq(0))
+                .read_once(&stream, from_seq(0))
                 .await
                 .expect("readable")
                 .records;
@@ -568,7 +577,9 @@ async fn the_deleted_source_of_a_fork_stays_deleted_and_leaves_nothing_behind() 
         process.save().await;
         process
             .service
-            .delete_durable(&at("s"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("s"), Precondition::NONE)
             .await
             .expect("deleted");
         let process = cluster.process();
@@ -580,7 +591,9 @@ async fn the_deleted_source_of_a_fork_stays_deleted_and_leaves_nothing_behind() 
         assert_eq!(process.text("fork").await.expect("readable"), "a");
         process
             .service
-            .delete_durable(&at("fork"))
+            .durable()
+            .deletion()
+            .delete_durable(&at("fork"), Precondition::NONE)
             .await
             .expect("deleted");
         clean_up(&cluster).await;
@@ -606,7 +619,10 @@ async fn a_deleted_stream_that_waits_for_its_feed_stays_deleted() {
         let shown = heal(&cluster).await;
         let tail = cluster.process().tail("s").await;
         assert!(
-            matches!(tail, Err(leat::Error::StreamNotFound { .. })),
+            matches!(
+                tail,
+                Err(leat::service::ServiceError::StreamNotFound { .. })
+            ),
             "{tail:?}: {shown}"
         );
     }

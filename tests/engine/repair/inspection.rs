@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use leat::inspect::Report;
+use leat::runtime::progress::Progress;
 use leat::store::Operation;
+use leat::tools::inspect::Listing;
+use leat::tools::inspect::Report;
 use leat::types::name::ContainerName;
 use leat::types::time::monotonic;
 
@@ -24,7 +26,9 @@ async fn the_streams_of_a_basin_are_loaded_concurrently_and_listed_by_name() {
         .inject(Operation::Get, "manifest/", 50, Fault::Delay(latency));
     let began = monotonic();
     let basin = ContainerName::Basin(basin());
-    let report = inspector(&process).inspect(Some(&basin), None).await;
+    let report = inspector(&process)
+        .inspect(Some(&basin), None, Listing::All, Progress::default())
+        .await;
     assert_eq!(monotonic() - began, latency);
     let Ok(Report::Container(report)) = report else {
         panic!("{report:?}")

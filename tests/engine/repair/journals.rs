@@ -176,6 +176,7 @@ async fn a_server_appends_nothing_to_a_damaged_stream_that_was_deleted() {
         }
         function(&cluster)
             .service
+            .streams()
             .delete_stream(&basin(), &name("s0"))
             .await
             .expect("deleted");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leat::service::durable::Precondition;
 use leat::storage::format::usage::UsageStream;
 use leat::storage::{cas::header::Document, frame, key};
 
@@ -142,6 +143,7 @@ async fn the_name_of_a_stream_of_which_nothing_is_left_becomes_free() {
             cluster
                 .process()
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted");
@@ -213,6 +215,7 @@ async fn an_express_stream_continues_from_its_pointer_or_from_its_version() {
             cluster
                 .process()
                 .service
+                .streams()
                 .stream_config(&basin(), &name("s"))
                 .await
                 .expect_err("damaged");
@@ -284,12 +287,13 @@ async fn usage_is_summed_up_after_a_repair_of_its_stream() {
         while keys(&cluster, "data/").await.len() < 2 {
             process
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .ok();
             process.append("s", &["0"]).await.expect("appended");
             cluster.clock.advance_ms(60_000);
-            process.service.write_usage().await;
+            process.service.metering().writer().write_usage().await;
             assert_eq!(keys(&cluster, "manifest/").await.len(), 2);
         }
         let manifest = vec![key::manifest(&UsageStream::Minutes.identity().hash())];
@@ -305,7 +309,8 @@ async fn usage_is_summed_up_after_a_repair_of_its_stream() {
         cluster
             .process()
             .service
-            .sum_up_usage()
+            .metering()
+            .sum_up()
             .await
             .expect("summed up");
     }
@@ -326,11 +331,21 @@ async fn a_stream_with_a_damaged_manifest_can_be_deleted_and_so_can_its_basin() 
         harm_manifest(&cluster, Harm::Overwritten).await;
         match what {
             "stream" => service
+                .streams()
                 .delete_stream(&basin(), &name("s"))
                 .await
                 .expect("deleted"),
-            "basin" => service.delete_basin(&basin()).await.expect("accepted"),
-            _ => service.delete_durable(&at("s")).await.expect("deleted"),
+            "basin" => service
+                .basin_deletion()
+                .delete_basin(&basin())
+                .await
+                .expect("accepted"),
+            _ => service
+                .durable()
+                .deletion()
+                .delete_durable(&at("s"), Precondition::NONE)
+                .await
+                .expect("deleted"),
         }
         service.finish().await;
         assert_eq!(repair(&cluster).await, "");
@@ -368,7 +383,7 @@ async fn documents_of_a_newer_format_are_neither_repaired_nor_deleted() {
             .store
             .put(
                 key,
-                frame::build((kind, frame::FORMAT + 1, frame::Place::Main), 0, |_| ()),
+                frame::build((kind, frame::FORMAT_MAX + 1, frame::Place::Main), 0, |_| ()),
             )
             .await
             .expect("written");
@@ -382,6 +397,7 @@ async fn documents_of_a_newer_format_are_neither_repaired_nor_deleted() {
         repairer.apply(&plan).await;
         process
             .service
+            .streams()
             .delete_stream(&basin(), &name("s"))
             .await
             .expect_err("refused");
@@ -412,6 +428,7 @@ async fn a_stream_that_was_written_with_contradictions_can_be_deleted() {
     cluster
         .process()
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");

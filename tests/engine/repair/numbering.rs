@@ -220,6 +220,8 @@ async fn the_positions_of_a_feed_are_never_guessed() {
     let process = keeping(&cluster).await;
     process
         .service
+        .feeds()
+        .setup()
         .enable_feed(&(&basin()).into(), &FeedConfig::default())
         .await
         .expect("enabled");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leat::service::durable::Precondition;
 use leat::service::durable::{Append, Creation, ReadFrom, StreamSnapshot};
 use leat::service::s2::StreamRef;
 use leat::storage::format::index::Ref;
@@ -9,6 +10,7 @@ use leat::types::config::BasinConfig;
 use leat::types::durable::ContentType;
 use leat::types::encryption::{Cipher, EncryptionKey};
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, basin, batch, from_seq, record, target};
 use crate::helpers::durable_streams::{at, new, post, text};
 use crate::helpers::objects::manifest;
@@ -200,6 +202,7 @@ async fn an_encrypted_stream_and_its_basin_are_repaired_without_the_key() {
         ..BasinConfig::default()
     };
     service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .expect("created");
@@ -210,6 +213,7 @@ async fn an_encrypted_stream_and_its_basin_are_repaired_without_the_key() {
     };
     for n in 0..2 {
         service
+            .records()
             .append(&stream, batch(vec![record(body(n).as_bytes())]))
             .await
             .expect("appended");
@@ -218,13 +222,14 @@ async fn an_encrypted_stream_and_its_basin_are_repaired_without_the_key() {
     harm(&cluster, "basins/test-basin", Harm::Overwritten).await;
     repair(&cluster).await;
     let read = service
-        .read(&stream, from_seq(0))
+        .read_once(&stream, from_seq(0))
         .await
         .expect("readable")
         .records;
     assert!(read[0].headers[0].value == "trim" && read[1].body == body(1));
     assert_eq!(
         service
+            .basins()
             .basin_config(&basin())
             .await
             .expect("found")
@@ -289,7 +294,9 @@ async fn a_snapshot_is_corrected_or_given_up() {
         };
         process
             .service
-            .put_snapshot(&at("s"), &snapshot)
+            .durable()
+            .snapshots()
+            .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
             .await
             .expect("stored");
         harm(&cluster, &chunk_of(&cluster, 0).await, how).await;

@@ -96,7 +96,10 @@ async fn an_erasure_under_the_new_name_holds_in_what_is_taken_from_the_former_ro
     let process = cluster.process();
     let erasures = process.service.erasures();
     let (container, stream, request) = (ContainerName::from(&basin()), name(&lost), odd());
-    let erased = erasures.erase(&container, &stream, &request).boxed().await;
+    let erased = erasures
+        .erase_records(&container, &stream, &request)
+        .boxed()
+        .await;
     erased.expect("erased");
     clean_up(&cluster).await;
     lose_manifest(&cluster, &lost).await;

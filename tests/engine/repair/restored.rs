@@ -45,6 +45,7 @@ async fn append_small(server: &Process, seq_nums: Range<u64>) {
 async fn delete_and_restore(process: &Process) {
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");

@@ -104,12 +104,17 @@ async fn basins_are_neither_taken_one_by_one_nor_read_for_the_streams_of_others(
     let process = cluster.process();
     for number in 0..60 {
         let tenant = BasinName::try_from(&*format!("tenant-{number:04}")).expect("valid");
-        let created = process.service.ensure_basin(&tenant, for_good(None)).await;
+        let created = process
+            .service
+            .basins()
+            .ensure_basin(&tenant, for_good(None))
+            .await;
         created.expect("created");
         let stream = StreamRef::new(tenant, name("s"));
         let input = batch(vec![record(large(0).as_bytes())]);
         process
             .service
+            .records()
             .append(&stream, input)
             .await
             .expect("appended");

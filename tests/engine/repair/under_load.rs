@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use leat::engine::Options;
-use leat::inspect::Inspector;
+use leat::runtime::progress::Progress;
 use leat::storage::format::store_record::StoreRecord;
+use leat::tools::inspect::Inspector;
 use leat::types::id::{Incarnation, random_below};
 use leat::types::time::monotonic;
 
@@ -120,6 +121,7 @@ async fn a_verification_beside_writers_and_sweepers_finds_nothing() {
                 .await
                 .expect("created");
             slow.service
+                .streams()
                 .delete_stream(&basin(), &name("short-lived"))
                 .await
                 .expect("deleted");
@@ -155,10 +157,11 @@ async fn a_small_stream_is_verified_with_one_request_and_within_a_millisecond_on
         StoreRecord::new(Incarnation::fresh(), 0, None),
     );
     let began = monotonic();
-    let verified = tokio::spawn(async move { inspector.verify(None, None).await })
-        .await
-        .expect("no panic")
-        .expect("verified");
+    let verified =
+        tokio::spawn(async move { inspector.verify(None, None, Progress::default()).await })
+            .await
+            .expect("no panic")
+            .expect("verified");
     assert_eq!(
         (verified.streams, verified.records, verified.problems),
         (1_100, 1_100, Vec::new())

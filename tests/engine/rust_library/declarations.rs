@@ -135,7 +135,7 @@ async fn a_misspelt_type_fails_reads_models_and_erasures(side: Side) {
 
 /// Counts payments, and refuses that of the order 13.
 fn payments() -> EventModel<u64, ShopEvent> {
-    EventModel::new(
+    EventModel::fold(
         "payments-1",
         QueryItem::of_type("paid"),
         0,

@@ -208,7 +208,7 @@ async fn perform<E: Release>(
     let query: Query = field(&step["query"]);
     let as_of = step["asOf"].as_u64();
     let own = QueryItem::of_type(E::TYPE).with_tag("wallet:a");
-    let balance = EventModel::<u64, E>::new("balance", own, 0, |cents, event| {
+    let balance = EventModel::<u64, E>::fold("balance", own, 0, |cents, event| {
         *cents += event.data?.cents();
         Ok(())
     });

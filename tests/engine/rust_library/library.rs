@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use http::Request;
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
+use leat::feed::EventKind;
 use leat::service::{Options, Service};
 use leat::store::{self, S3Options};
 use leat::types::time::Clock;
 use leat::{AppendError, Declined, EventRead, Matches, NewEvent, Query, QueryItem};
 use leat::{
-    Basin, BasinConfig, Cipher, Error, EventKind, FeedConfig, FeedError, FeedFilter, Leat, Record,
-    Stream,
+    Basin, BasinConfig, Cipher, Error, FeedConfig, FeedError, FeedFilter, Leat, Record, Stream,
 };
 use tokio::runtime::Handle;
 

@@ -323,7 +323,7 @@ async fn a_parameter_that_json_loses_is_refused_by_each_kind_of_model() {
 
     // These folds end with a state that JSON keeps, and the first call of each leaves it in the cache.
     for start in [0, 15] {
-        let typed = EventModel::new("since-2", Query::all(), Since { start }, |since, _| {
+        let typed = EventModel::fold("since-2", Query::all(), Since { start }, |since, _| {
             since.start = 0;
             Ok(())
         });
@@ -395,10 +395,15 @@ impl PartialEq for Text {
     }
 }
 
+thread_local! {
+    /// The events that the models of [`text`] have got in this test.
+    static APPLIED_TO_TEXT: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
 /// A model whose state has as many characters as the number of the last paid order.
-fn text(name: &str, applied: &'static AtomicU64) -> EventModel<Text, ShopEvent> {
-    EventModel::new(name, Query::all(), Text::default(), |text, event| {
-        applied.fetch_add(1, Ordering::Relaxed);
+fn text(name: &str) -> EventModel<Text, ShopEvent> {
+    EventModel::fold(name, Query::all(), Text::default(), |text, event| {
+        APPLIED_TO_TEXT.set(APPLIED_TO_TEXT.get() + 1);
         if let ShopEvent::Paid { order } = event.data? {
             let characters = "x".repeat(order.try_into().expect("it fits"));
             text.0 = RawValue::from_string(format!(r#""{characters}""#)).expect("it is JSON");
@@ -409,10 +414,9 @@ fn text(name: &str, applied: &'static AtomicU64) -> EventModel<Text, ShopEvent> 
 
 #[tokio::test]
 async fn a_state_can_fill_the_cache_on_any_machine_and_warns_beyond_that() {
-    static APPLIED: AtomicU64 = AtomicU64::new(0);
     let log = Log::capture();
     let shop = new_shop().await;
-    let model = text("huge-1", &APPLIED).without_saved_state();
+    let model = text("huge-1").without_saved_state();
     // With its quotes, the state has exactly the documented limit.
     shop.append([paid(31 * 1024 * 1024 - 2)]).await.unwrap();
     shop.state(&model).await.unwrap();
@@ -420,35 +424,33 @@ async fn a_state_can_fill_the_cache_on_any_machine_and_warns_beyond_that() {
 
     shop.append([paid(31 * 1024 * 1024 - 1)]).await.unwrap();
     shop.state(&model).await.unwrap();
-    assert_eq!(APPLIED.load(Ordering::Relaxed), 2);
+    assert_eq!(APPLIED_TO_TEXT.get(), 2);
     assert_one_warning(&log, &["huge-1", "too large for the cache"]);
 }
 
 #[tokio::test]
 async fn a_state_that_is_too_large_to_be_saved_warns_once() {
-    static APPLIED: AtomicU64 = AtomicU64::new(0);
     let log = Log::capture();
     let shop = new_shop().await;
     shop.append([paid(1024 * 1024)]).await.unwrap();
     for _ in 0..2 {
-        shop.state(&text("large-1", &APPLIED)).await.unwrap();
+        shop.state(&text("large-1")).await.unwrap();
     }
-    assert_eq!(APPLIED.load(Ordering::Relaxed), 1);
+    assert_eq!(APPLIED_TO_TEXT.get(), 1);
     assert_one_warning(&log, &["large-1", "too large to be saved"]);
 }
 
 #[tokio::test]
 async fn a_model_on_a_stream_without_an_index_warns_and_its_remedy_works() {
-    static APPLIED: AtomicU64 = AtomicU64::new(0);
     let log = Log::capture();
     let shop = new_shop().await;
     let record = Record::new("").with_header("type", "closed");
     shop.untyped().append(vec![record; 10]).await.unwrap();
     let applied_by_two_calls = async || {
         for _ in 0..2 {
-            shop.state(&text("plain-1", &APPLIED)).await.unwrap();
+            shop.state(&text("plain-1")).await.unwrap();
         }
-        APPLIED.swap(0, Ordering::Relaxed)
+        APPLIED_TO_TEXT.take()
     };
     assert_eq!(applied_by_two_calls().await, 20);
     shop.untyped().build_index().await.unwrap();

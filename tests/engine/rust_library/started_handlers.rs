@@ -192,12 +192,21 @@ async fn servers_functions_sweeps_and_other_handlers_leave_the_events_waiting() 
     other.start().await.unwrap();
     let _router = leat.router(TOKEN).unwrap();
     let (_stop, stopped) = tokio::sync::watch::channel(false);
-    tokio::spawn(process.service.clone().run_deliveries(stopped));
+    tokio::spawn(
+        process
+            .service
+            .subscriptions()
+            .clone()
+            .run_deliveries(stopped),
+    );
 
     shop.append([paid(1)]).await.unwrap();
     assert_eq!(process.sweep().await.unwrap().failures, 0);
     let basin = leat::types::name::ContainerName::Basin(BASIN.try_into().unwrap());
-    let remaining = process.service.deliver(&basin, Deadline::after(SECOND));
+    let remaining = process
+        .service
+        .subscriptions()
+        .deliver(&basin, Deadline::after(SECOND));
     assert_eq!(remaining.await.unwrap().due, None);
     sleep(60 * SECOND).await;
     let status = status_in(&leat).await;
@@ -224,7 +233,13 @@ async fn a_handler_goes_on_after_an_outage_and_in_a_basin_that_is_created_again(
     assert_eq!(worker.mails(), [1]);
 
     let basin = BASIN.try_into().unwrap();
-    writer.process.service.delete_basin(&basin).await.unwrap();
+    writer
+        .process
+        .service
+        .basin_deletion()
+        .delete_basin(&basin)
+        .await
+        .unwrap();
     sleep(60 * SECOND).await;
     let writer = Instance::open(&cluster).await;
     writer.shop.append([paid(2)]).await.unwrap();

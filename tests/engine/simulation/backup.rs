@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leat::backup::{self, Backup, Expired, Mode, Selection};
-use leat::service::{Error, Service};
+use leat::service::{Service, ServiceError as Error};
 use leat::store::{Store, memory};
 use leat::types::name::ContainerName;
 use leat::types::time::{Clock, rfc3339_ms};
@@ -35,6 +35,7 @@ pub(super) async fn content(client: &Client, stream: usize) -> Content {
     if !client.plan.streams[stream].is_durable()
         && let Err(error) = client
             .service
+            .streams()
             .stream_config(&basin(), &name(&format!("s{stream}")))
             .await
     {
@@ -119,7 +120,7 @@ pub(super) async fn check_generation(client: &Client, started_at: &str, calls: &
     assert_eq!(restored.problems.count, 0, "{restored}");
     // The streams of a basin can be used for a moment after its deletion has begun.
     let is_deleted = matches!(
-        service.basin_config(&basin()).await,
+        service.basins().basin_config(&basin()).await,
         Err(Error::BasinNotFound(_))
     ) && client.plan.actions.contains(&Action::DeleteContainer);
     let copy = Client {

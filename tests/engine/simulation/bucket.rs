@@ -66,7 +66,7 @@ pub(super) fn read_only(store: &Arc<dyn Store>) -> Arc<dyn Store> {
 pub(super) fn next_due_ms(store: &Arc<dyn Store>) -> Option<u64> {
     let times = list(store, key::DUE)
         .into_iter()
-        .filter_map(|listed| key::due_at_ms(&listed.key));
+        .filter_map(|listed| key::visit_time_ms(&listed.key));
     Some(times.min()?.saturating_sub(START_MS))
 }
 

@@ -1,9 +1,11 @@
 //! Sends requests for Durable Streams.
 
+use leat::service::durable::Precondition;
 use leat::service::durable::{
-    Append, Appended, Creation, DurableRef, Error, ForkOf, MissingBucket, Outcome, ReadFrom,
-    Result, StreamProperties, StreamSnapshot,
+    Append, Appended, Creation, DurableRef, ForkOf, MissingBucket, Outcome, ReadFrom,
+    StreamProperties, StreamSnapshot,
 };
+use leat::service::{DurableError as Error, DurableResult as Result};
 use leat::types::durable::{self, Closing, ContentType, Lifetime, Producer, StateTag, WriterSeq};
 use leat::types::name::BucketName;
 use leat::types::stream::Provision;
@@ -178,23 +180,34 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
     let outcome = match request {
         Request::Create(batch, fork) => create(client, (call, stream), &batch, fork).await,
         Request::Append(batch) => service
-            .append_durable(&target, input(kind, &batch))
+            .durable()
+            .append(&target, input(kind, &batch))
             .await
             .map(Response::from),
         Request::Snapshot(at) => {
-            let tail = service.put_snapshot(&target, &snapshot(stream, at)).await;
+            let tail = service
+                .durable()
+                .snapshots()
+                .put_snapshot(&target, &snapshot(stream, at), Precondition::NONE)
+                .await;
             tail.map(|tail| Response::Done(Status::tail(tail)))
         }
         Request::CheckTail => service
+            .durable()
             .durable_properties(&target)
             .await
             .map(|found| Response::Done(status(&found))),
         Request::Read { follow_ms, .. } => read(client, (call, stream), follow_ms).await,
-        Request::Delete => service.delete_durable(&target).await.map(|()| {
-            // Of concurrent deletions, all may succeed. But each has found the stream.
-            client.imply(call, stream, Request::CheckTail, Response::done());
-            Response::done()
-        }),
+        Request::Delete => service
+            .durable()
+            .deletion()
+            .delete_durable(&target, Precondition::NONE)
+            .await
+            .map(|()| {
+                // Of concurrent deletions, all may succeed. But each has found the stream.
+                client.imply(call, stream, Request::CheckTail, Response::done());
+                Response::done()
+            }),
         Request::Configure(..) | Request::CopyTo { .. } => {
             panic!("Durable Streams have no {request:?}")
         }
@@ -238,6 +251,8 @@ async fn create(
     match (
         client
             .service
+            .durable()
+            .creator()
             .create_durable(&target(&client.plan, stream), &creation)
             .await,
         fork,
@@ -286,9 +301,18 @@ async fn create(
 async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -> Result<Response> {
     let target = target(&client.plan, stream);
     let mut reader = if follow_ms > 0 {
-        client.service.read_durable(&target, ReadFrom::Tail).await?
+        client
+            .service
+            .durable()
+            .read(&target, ReadFrom::Tail, Precondition::NONE)
+            .await?
     } else {
-        let (found, reader) = client.service.snapshot(&target).await?;
+        let (found, reader) = client
+            .service
+            .durable()
+            .snapshots()
+            .snapshot(&target)
+            .await?;
         assert!(
             found
                 .as_ref()
@@ -300,7 +324,7 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
     let incarnation = reader.incarnation();
     let until_ms = client.host.now_ms() + follow_ms;
     loop {
-        let properties = reader.properties()?;
+        let properties = reader.known_properties()?;
         assert_eq!(
             properties.incarnation, incarnation,
             "a reader continues in another incarnation"
@@ -313,7 +337,7 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
         );
         while !reader.is_at_tail() {
             let first = reader.next();
-            match reader.messages(pick(&[2_000, 1_000_000])).await {
+            match reader.read_messages(pick(&[2_000, 1_000_000])).await {
                 Ok(messages) => client.note_read(call, incarnation, first, &messages),
                 Err(Error::Trimmed { start }) if start > first => {
                     return Ok(Response::Done(Status {
@@ -325,7 +349,10 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
             }
         }
         let left_ms = until_ms.saturating_sub(client.host.now_ms());
-        if left_ms == 0 || properties.is_closed || !reader.wait(millis(left_ms)).await? {
+        if left_ms == 0
+            || properties.is_closed
+            || !reader.wait_for_messages(millis(left_ms)).await?
+        {
             return Ok(Response::Done(status(&properties)));
         }
     }
@@ -333,7 +360,12 @@ async fn read(client: &Client, (call, stream): (usize, usize), follow_ms: u64) -
 
 pub(super) async fn create_bucket(client: &Client) {
     let call = client.begin(BUCKET, Request::Create(Batch::default(), None));
-    let outcome = client.service.create_bucket(&bucket()).await;
+    let outcome = client
+        .service
+        .durable()
+        .buckets()
+        .create_bucket(&bucket())
+        .await;
     client.end(
         call,
         outcome.map_or_else(Response::from, |()| Response::done()),
@@ -353,7 +385,12 @@ pub(super) async fn delete_bucket(client: &Client) {
     )
     .await;
     let call = client.begin(BUCKET, Request::Delete);
-    let outcome = client.service.delete_bucket(&bucket()).await;
+    let outcome = client
+        .service
+        .durable()
+        .buckets()
+        .delete_bucket(&bucket())
+        .await;
     if outcome.is_ok() {
         streams
             .into_iter()

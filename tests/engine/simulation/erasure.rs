@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leat::backup::{Backup, Copies, Expired, Mode, Selection};
-use leat::service::{Error, Service};
+use leat::service::{Service, ServiceError as Error};
 use leat::store::{Store, memory};
 use leat::types::error::describe;
 use leat::types::feed::{EventKind, FeedEvent};
@@ -62,18 +62,18 @@ async fn request(client: &Client, stream: usize, wanted: &Wanted) -> Progress {
     let outcome = match wanted.clone() {
         Wanted::Tag(tag) => {
             erasures
-                .erase(&container, &target.name, &Erase::matching(Query::tag(tag)))
+                .erase_records(&container, &target.name, &Erase::matching(Query::tag(tag)))
                 .await
         }
         Wanted::Positions(all) => {
             erasures
-                .erase(&container, &target.name, &Erase::positions(all))
+                .erase_records(&container, &target.name, &Erase::positions(all))
                 .await
         }
         Wanted::Everything => {
             // The answer does not say whether there was a stream to delete.
             client.begin(stream, Request::Delete);
-            erasures.delete_and_erase(&target.basin, &target.name).await
+            erasures.erase_stream(&target.basin, &target.name).await
         }
     };
     client.trace(format_args!("< s{stream} erase {wanted:?}: {outcome:?}"));

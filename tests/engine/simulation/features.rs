@@ -121,6 +121,7 @@ pub(super) fn producers() -> Plan {
 }
 
 /// Commands of an operator and damage, between a few calls. In a quarter of the seeds, a single harm comes after the calls.
+/// In three of eight, the operator undoes wrong trims and deletions.
 pub(super) fn damage() -> Plan {
     let mut plan = Plan::random();
     let kind = pick(&[
@@ -149,6 +150,8 @@ pub(super) fn damage() -> Plan {
     plan.calls_per_incident = 2;
     if one_in(4) {
         tool_races::single_harm(plan)
+    } else if one_in(2) {
+        tool_races::mistakes(plan)
     } else {
         plan
     }

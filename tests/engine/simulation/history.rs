@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::types::config::{RetentionPolicy, StorageClass};
 use leat::types::error::describe;
 use leat::types::id::Incarnation;
@@ -222,6 +222,7 @@ impl From<Error> for Response {
             Error::BasinDeletionPending(_)
             | Error::TransactionConflict(_)
             | Error::RateLimited(_)
+            | Error::Unfinished(_)
             | Error::Unavailable { .. } => Self::Failed(describe(&error)),
             _ if error.is_protected() => Self::Failed(describe(&error)),
             _ => Self::Damage(describe(&error)),

@@ -110,6 +110,8 @@ pub(super) struct Ledger {
     erased_ms: BTreeMap<Mark, u64>,
     /// Records that a complete generation has had, unless damage to the backup has destroyed their last copy.
     pub(super) saved: Marks,
+    /// The records that an untrim has brought back, each with the start of that command.
+    pub(super) returned: BTreeMap<Mark, u64>,
     /// For each stream, the time since which the store must keep what it acknowledges.
     safe_since_ms: BTreeMap<usize, u64>,
 }
@@ -200,6 +202,12 @@ impl Ledger {
         self.erased_ms.keys().copied().collect()
     }
 
+    /// The records whose erasure was complete before this time.
+    pub(super) fn erased_by(&self, now_ms: u64) -> Marks {
+        let complete = self.erased_ms.iter().filter(|(_, at_ms)| **at_ms < now_ms);
+        complete.map(|(mark, _)| *mark).collect()
+    }
+
     /// Checks that a record is erased if it must be, and only if it may be. Returns its mark if it has its content.
     pub(super) fn see(&mut self, plan: &Plan, sighting: &Sighting<'_>) -> Option<Mark> {
         let Sighting {
@@ -269,6 +277,27 @@ impl Ledger {
 
     /// Those records that no user and no retention may have removed until this time.
     pub(super) fn left(&self, plan: &Plan, history: &History, marks: &Marks, now_ms: u64) -> Marks {
+        self.left_despite(plan, history, marks, now_ms, |_, _| false)
+    }
+
+    /// The records that an untrim has brought back, and that nothing may have removed since.
+    pub(super) fn returned_and_left(&self, plan: &Plan, history: &History, now_ms: u64) -> Marks {
+        let marks = self.returned.keys().copied().collect();
+        let is_undone = |mark: Mark, call: &Call| {
+            matches!(call.request, Request::Append(_)) && call.ended_ms < self.returned[&mark]
+        };
+        self.left_despite(plan, history, &marks, now_ms, is_undone)
+    }
+
+    /// Like [`Self::left`], but ignores each call whose effect on a record `is_undone`.
+    fn left_despite(
+        &self,
+        plan: &Plan,
+        history: &History,
+        marks: &Marks,
+        now_ms: u64,
+        is_undone: impl Fn(Mark, &Call) -> bool,
+    ) -> Marks {
         let is_left = |mark: &&Mark| {
             let sent = &self.sent[mark];
             let position = sent.ack.map(|ack| ack.position);
@@ -287,7 +316,7 @@ impl Ledger {
                 && !erasures.any(|erasure| erasure.selects(&sent.terms.tags, position))
                 && !history
                     .calls_of(sent.stream)
-                    .any(|call| may_remove(plan, call, sent, age_ms))
+                    .any(|call| may_remove(plan, call, sent, age_ms) && !is_undone(**mark, call))
         };
         marks
             .iter()

@@ -141,6 +141,10 @@ pub(super) enum Incident {
     LoseAndRepair,
     /// Between two backups, a stream is erased whose copies may have left the store.
     EraseBetweenBackups,
+    /// The first stream is trimmed by mistake, and the operator undoes that.
+    TrimAndUntrim,
+    /// The first stream is deleted by mistake, and the operator restores it.
+    DeleteAndRestore,
     HarmBackup,
     /// The operator cannot reach the express store or the backup for a while, and may not know it.
     Unmount,

@@ -2,7 +2,7 @@
 
 use leat::api::{self, ApiOptions};
 use leat::service::s2::{ReadEvent, StreamRef};
-use leat::service::{Error, Result, Service};
+use leat::service::{Service, ServiceError as Error, ServiceResult as Result};
 use leat::types::config::{BasinConfig, Patch, StreamConfigLayer, StreamConfigPatch};
 use leat::types::encryption::EncryptionKey;
 use leat::types::name::ContainerName;
@@ -16,6 +16,7 @@ use super::history::{Batch, COMMAND, Clause, Mark, ReadStart, Request, Response,
 use super::ledger::{PLACEHOLDER, Terms};
 use super::plan::{Kind, Plan, millis};
 use super::{SECOND, one_in, pick};
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{self, basin};
 
 pub(super) fn target(plan: &Plan, stream: usize) -> StreamRef {
@@ -99,11 +100,16 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
     } = &target;
     let call = client.begin(stream, request.clone());
     let outcome = match request {
-        Request::Create(..) => match service.create_stream(basin, name, *config, None).await {
+        Request::Create(..) => match service
+            .streams()
+            .create_stream(basin, name, *config, None)
+            .await
+        {
             Err(error @ Error::BasinNotFound(_)) => Ok(Response::Failed(error.to_string())),
             outcome => outcome.map(|_| Response::done()),
         },
         Request::Append(batch) => service
+            .records()
             .append(&target, input(client, &batch))
             .await
             .map(|ack| {
@@ -126,16 +132,19 @@ pub(super) async fn call(client: &Client, stream: usize, request: Request) -> Re
                 ..StreamConfigPatch::default()
             };
             service
+                .streams()
                 .reconfigure_stream(basin, name, patch)
                 .await
                 .map(|_| Response::done())
         }
         Request::CheckTail => service
+            .records()
             .check_tail(&target)
             .await
             .map(|tail| Response::Done(Status::tail(tail.seq_num))),
         Request::Read { from, follow_ms } => read(client, (call, stream), from, follow_ms).await,
         Request::Delete => service
+            .streams()
             .delete_stream(basin, name)
             .await
             .map(|()| Response::done()),
@@ -163,6 +172,7 @@ async fn read(
     };
     let session = client
         .service
+        .records()
         .read_session(&target(&client.plan, stream), request)
         .await?;
     let mut session = session.in_batches_of(pick(&[2_000, u64::MAX]));
@@ -192,13 +202,13 @@ async fn read(
         tail.map(|tail| Response::Done(Status::of(incarnation, tail.seq_num)))
     };
     let mut response = loop {
-        if let Some(response) = note(session.next().await.expect("the read has no limit")?) {
+        if let Some(response) = note(session.next_event().await.expect("the read has no limit")?) {
             break response;
         }
     };
     let until = tokio::time::Instant::now() + millis(follow_ms);
     while follow_ms > 0
-        && let Ok(event) = tokio::time::timeout_at(until, session.next()).await
+        && let Ok(event) = tokio::time::timeout_at(until, session.next_event()).await
     {
         client.imply(call, stream, Request::CheckTail, response.clone());
         response = note(event.expect("the read has no limit")?).unwrap_or(response);
@@ -211,6 +221,7 @@ pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>)
     let opening = client.begin(stream, Request::CheckTail);
     let session = match client
         .service
+        .records()
         .append_session(&target(&client.plan, stream))
         .await
     {
@@ -236,7 +247,7 @@ pub(super) async fn session(client: &Client, stream: usize, batches: Vec<Batch>)
         let prepared = session.prepare(input).await;
         let call = client.begin(stream, Request::Append(batch));
         let client = client.clone();
-        let outcome = session.append(prepared, memory);
+        let outcome = session.submit(prepared, memory);
         responses.push(tokio::spawn(async move {
             let response = match outcome.await {
                 Ok(ack) => acknowledged(&client, ack),
@@ -268,6 +279,7 @@ pub(super) async fn ensure_basin(client: &Client) -> Response {
     };
     client
         .service
+        .basins()
         .ensure_basin(&basin(), config)
         .await
         .map_or_else(Response::from, |_| Response::done())
@@ -284,7 +296,7 @@ pub(super) async fn delete_basin(client: &Client) {
     let calls: Vec<_> = streams
         .map(|(stream, _)| client.begin(stream, Request::Delete))
         .collect();
-    if let Err(error) = client.service.delete_basin(&basin()).await {
+    if let Err(error) = client.service.basin_deletion().delete_basin(&basin()).await {
         calls
             .into_iter()
             .for_each(|call| client.end(call, error.clone().into()));
@@ -313,7 +325,7 @@ pub(super) async fn records(
 ) -> Result<Vec<SequencedRecord>> {
     let mut all = Vec::new();
     loop {
-        let records = match service.read(target, cluster::from_seq(from)).await {
+        let records = match service.read_once(target, cluster::from_seq(from)).await {
             Err(Error::BeyondTail { .. } | Error::StreamNotFound(_)) => return Ok(all),
             batch => batch?.records,
         };

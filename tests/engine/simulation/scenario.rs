@@ -3,7 +3,7 @@
 use tokio::task::JoinHandle;
 
 use super::coverage::Coverage;
-use super::damage::{Command, Operations, chains};
+use super::damage::{Command, Operations, chains, mistakes};
 use super::events::{self, EventHarm, EventJob};
 use super::feed::{self, FeedJob, Feeds, LAG_MS_MAX};
 use super::history::{Batch, Clause, History, Refusal, Request, Response};
@@ -314,6 +314,8 @@ impl Scenario {
             Incident::LoseManifest => operations.lose_manifest(site),
             Incident::LoseAndRepair => chains::lose_and_repair(operations, site),
             Incident::EraseBetweenBackups => chains::erase_between_backups(operations, site),
+            Incident::TrimAndUntrim => mistakes::trim_and_untrim(operations, site),
+            Incident::DeleteAndRestore => mistakes::delete_and_restore(operations, site),
             Incident::HarmBackup => operations.harm_backup(site),
             Incident::Unmount => operations.unmount(site),
             // A command would take a chunk that is away for a lost one.

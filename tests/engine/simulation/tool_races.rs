@@ -7,8 +7,8 @@ use leat::types::feed::FeedConfig;
 
 use super::plan::Action::*;
 use super::plan::Incident::*;
-use super::plan::{FirstPause, Plan, RETENTIONS, Role};
-use super::{SECOND, one_in, pick, subset};
+use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
+use super::{DAY, SECOND, one_in, pick, subset};
 use crate::helpers::journals::eager;
 
 /// One object is harmed between two backups. No client takes the name of a lost stream before the second one.
@@ -114,6 +114,43 @@ fn for_repairs(mut plan: Plan) -> Plan {
         begins_with_appends: true,
         incidents: subset(&plan.incidents),
         requests_per_fault: 300,
+        ..plan
+    }
+}
+
+/// One stream is trimmed or deleted by mistake, and comes back from the store, the backup and the feed.
+pub(super) fn mistakes(mut plan: Plan) -> Plan {
+    plan.roles[0] = Role::Server;
+    plan.streams.truncate(2);
+    plan.streams[0] = Kind::S2(RETENTIONS[2]);
+    let mistake = pick(&[TrimAndUntrim, TrimAndUntrim, DeleteAndRestore]);
+    let has_feed = mistake == DeleteAndRestore || !one_in(3);
+    let feed = FeedConfig {
+        retention_policy: Some(RETENTIONS[2]),
+        ..FeedConfig::default()
+    };
+    // A deletion excuses the loss of any record, so only the mistakes have one.
+    plan.actions = [vec![Append; 8], subset(&[Read, TrimOrSnapshot])].concat();
+    plan.actions.extend(has_feed.then_some(ReadFeed));
+    let erases = one_in(2);
+    plan.actions.extend(erases.then_some(ErasePositions));
+    Plan {
+        feed: has_feed.then_some(feed),
+        journal: one_in(2).then(eager),
+        has_small_manifests: true,
+        record_sizes: pick(&[&[20, 1_200][..], &[20, 20, 300], &[1_200]]),
+        weak_keys: if erases {
+            "meta/erasures/"
+        } else {
+            "manifest/"
+        },
+        incidents: subset(&[Crash, Backup, Prune, Sweep]),
+        calls_per_incident: 8,
+        bursts: 2..3,
+        calls: 3..8,
+        pauses_ms: &[SECOND, 3 * DAY],
+        opening: vec![mistake],
+        closing: [subset(&[mistake, TrimAndUntrim]), vec![Repair]].concat(),
         ..plan
     }
 }

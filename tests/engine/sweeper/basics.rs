@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use leat::engine;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::storage::format::index::{Page, Target};
 use leat::storage::format::manifest_limits::ManifestLimits;
 use leat::storage::key;
@@ -106,7 +106,12 @@ async fn all(process: &Process, stream: &str) -> Vec<SequencedRecord> {
 }
 
 async fn exists(process: &Process, stream: &str) -> bool {
-    match process.service.stream_config(&basin(), &name(stream)).await {
+    match process
+        .service
+        .streams()
+        .stream_config(&basin(), &name(stream))
+        .await
+    {
         Ok(_) => true,
         Err(Error::StreamNotFound(_)) => false,
         Err(error) => panic!("{error}"),
@@ -188,6 +193,7 @@ async fn a_changed_retention_applies_to_stored_records() {
         };
         process
             .service
+            .streams()
             .reconfigure_stream(&basin(), &name(stream), patch)
             .await
             .expect("changed");
@@ -271,6 +277,7 @@ async fn an_empty_stream_is_deleted_after_its_minimum_age() {
     };
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("changed-its-mind"), off)
         .await
         .expect("changed");
@@ -343,6 +350,7 @@ async fn the_second_sweep_of_a_deleted_stream_removes_all_its_objects() {
         .expect("a chunk");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
@@ -434,6 +442,7 @@ async fn the_sweeper_removes_an_interrupted_creation_from_the_catalog() {
     let ghost = name("ghost");
     let creation = process
         .service
+        .streams()
         .create_stream(&basin, &ghost, kept_for(3_600), None);
     assert!(
         tokio::time::timeout(Duration::from_millis(100), creation)
@@ -464,6 +473,7 @@ async fn a_suspended_creation_never_leaves_an_unlisted_stream() {
             create(&other, "s", kept_for(3_600)).await;
             other
                 .service
+                .streams()
                 .delete_stream(&basin, &stream)
                 .await
                 .expect("deleted");
@@ -471,6 +481,7 @@ async fn a_suspended_creation_never_leaves_an_unlisted_stream() {
         slow.faults.hold(operation, "manifest/");
         let (created, ()) = tokio::join!(
             slow.service
+                .streams()
                 .create_stream(&basin, &stream, kept_for(3_600), None),
             async {
                 slow.faults.seen(1, operation, "manifest/").await;
@@ -509,6 +520,7 @@ async fn the_sweeper_finishes_an_interrupted_basin_deletion() {
         .inject(Operation::List, "catalog/", 1_000, Fault::Hang);
     interrupted
         .service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("accepted");
@@ -553,6 +565,7 @@ async fn a_sweep_can_be_interrupted_at_any_request() {
             fill(&process, "s", 40, 400).await;
             process
                 .service
+                .streams()
                 .delete_stream(&basin(), &name("gone"))
                 .await
                 .expect("deleted");
@@ -640,6 +653,7 @@ async fn a_dry_run_reports_what_a_sweep_would_do_and_writes_nothing() {
     process.append("gone", &["x"]).await.expect("appended");
     process
         .service
+        .streams()
         .delete_stream(&basin(), &name("gone"))
         .await
         .expect("deleted");
@@ -742,6 +756,7 @@ async fn one_sweep_copies_all_chunks_to_a_longer_data_class() {
     };
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), infinite)
         .await
         .expect("changed");
@@ -880,6 +895,7 @@ async fn a_retention_extended_during_a_sweep_keeps_the_records() {
                 };
                 writer
                     .service
+                    .streams()
                     .reconfigure_stream(&basin(), &name("s"), patch)
                     .await
                     .expect("changed");
@@ -919,6 +935,7 @@ async fn the_sweeper_keeps_uploads_that_are_not_committed_yet() {
     };
     other
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), sooner)
         .await
         .expect("changed");
@@ -1041,13 +1058,16 @@ async fn a_commit_hours_after_its_due_marker_is_swept() {
         let basin = basin();
         let name = name("s");
         let change: BoxFuture<'_, Result<(), Error>> = if deletes {
-            Box::pin(slow.service.delete_stream(&basin, &name))
+            Box::pin(slow.service.streams().delete_stream(&basin, &name))
         } else {
             let patch = StreamConfigPatch {
                 retention_policy: Patch::Set(RetentionPolicy::Age(DAY / 1_000)),
                 ..StreamConfigPatch::default()
             };
-            let changed = slow.service.reconfigure_stream(&basin, &name, patch);
+            let changed = slow
+                .service
+                .streams()
+                .reconfigure_stream(&basin, &name, patch);
             Box::pin(async move { changed.await.map(drop) })
         };
         let commits = slow.faults.count(Operation::Replace, "manifest/");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leat::runtime::progress::Progress;
 use leat::store::Operation;
 use leat::types::config::{RetentionPolicy, StreamConfigLayer};
 
@@ -18,7 +19,8 @@ async fn set_retention(process: &Process, retention: RetentionPolicy) {
     };
     process
         .service
-        .ensure_stream(&basin(), &name("s"), config)
+        .streams()
+        .ensure_config(&basin(), &name("s"), config)
         .await
         .expect("configured");
 }
@@ -52,12 +54,16 @@ async fn wait_days(cluster: &Cluster, days: u64) {
 }
 
 async fn problems(cluster: &Cluster) -> usize {
-    let verification = inspector(&cluster.process()).verify(None, None).await;
+    let verification = inspector(&cluster.process())
+        .verify(None, None, Progress::default())
+        .await;
     verification.expect("verified").problems.len()
 }
 
 async fn intact_records(cluster: &Cluster) -> u64 {
-    let verification = inspector(&cluster.process()).verify(None, None).await;
+    let verification = inspector(&cluster.process())
+        .verify(None, None, Progress::default())
+        .await;
     verification.expect("verified").records
 }
 
@@ -170,7 +176,11 @@ async fn chunks_that_were_copied_for_another_extension_are_not_taken_for_expired
     };
     tokio::join!(set_retention(&slow, RetentionPolicy::Infinite), overtake);
     assert_eq!(cluster.process().bodies("s").await.len(), 3);
-    let config = process.service.stream_config(&basin(), &name("s")).await;
+    let config = process
+        .service
+        .streams()
+        .stream_config(&basin(), &name("s"))
+        .await;
     assert_eq!(
         config.expect("found").retention_policy,
         RetentionPolicy::Infinite

@@ -82,7 +82,11 @@ async fn retire(streams: usize, record_bytes: usize, sweepers: usize) -> Retirem
         create_stream_on_append: true,
         ..BasinConfig::default()
     };
-    let created = process.service.ensure_basin(&basin(), config).await;
+    let created = process
+        .service
+        .basins()
+        .ensure_basin(&basin(), config)
+        .await;
     created.expect("created");
     for number in 0..streams {
         let stream = format!("chat-{number}");

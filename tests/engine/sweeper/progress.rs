@@ -111,7 +111,7 @@ async fn an_erasure_and_its_cleanup_finish_beside_a_busy_writer() {
         eraser
             .service
             .erasures()
-            .erase(&(&basin()).into(), &name("s"), &request)
+            .erase_records(&(&basin()).into(), &name("s"), &request)
             .boxed()
             .await
     };
@@ -135,7 +135,7 @@ async fn missing_segments_are_built_beside_a_busy_writer() {
         let appended = process
             .service
             .events()
-            .append(&target("s"), vec![event], None)
+            .append_events(&target("s"), vec![event], None)
             .await;
         appended.expect("appended").expect("accepted");
     }
@@ -249,7 +249,11 @@ async fn a_backlog_of_urgent_markers_leaves_a_tenth_of_the_visits_to_others() {
         cluster.store.put(&key, "".into()).await.expect("written");
     }
     sleep(HOUR).await;
-    let deleted = process.service.delete_stream(&basin(), &name("s")).await;
+    let deleted = process
+        .service
+        .streams()
+        .delete_stream(&basin(), &name("s"))
+        .await;
     deleted.expect("deleted");
     let few_visits = sweeper::Options {
         visits_max: 50,
@@ -336,6 +340,7 @@ async fn the_deletion_of_a_basin_stops_at_the_deadline_and_is_continued() {
     process.faults.hold(Operation::List, "catalog/");
     process
         .service
+        .basin_deletion()
         .delete_basin(&basin())
         .await
         .expect("accepted");
@@ -371,6 +376,7 @@ async fn a_long_visit_does_not_delay_a_stream_that_becomes_due_later() {
         sleep(SECOND).await;
         let deleted = process
             .service
+            .streams()
             .delete_stream(&basin(), &name("other"))
             .await;
         deleted.expect("deleted");

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use leat::service::durable::Precondition;
 use leat::service::durable::StreamSnapshot;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::store::Operation;
@@ -117,7 +118,12 @@ async fn a_snapshot_leaves_neither_a_spare_chunk_nor_the_previous_snapshot() {
                 content_type: ContentType::new("a/b").expect("valid"),
                 bytes: state.into(),
             };
-            let stored = process.service.put_snapshot(&at("s"), &snapshot).await;
+            let stored = process
+                .service
+                .durable()
+                .snapshots()
+                .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
+                .await;
             stored.expect("stored");
         }
         assert_gone_within(&cluster, 26 * HOUR).await;
@@ -182,7 +188,13 @@ async fn an_abandoned_submission_leaves_the_express_store_with_its_stream_or_its
         let written = cluster.store.put(&submission, secret(2).into()).await;
         written.expect("written");
         if is_deleted {
-            let deleted = Box::pin(process.service.delete_stream(&basin(), &name("s"))).await;
+            let deleted = Box::pin(
+                process
+                    .service
+                    .streams()
+                    .delete_stream(&basin(), &name("s")),
+            )
+            .await;
             deleted.expect("deleted");
         }
         assert_gone_within(&cluster, 30 * HOUR).await;
@@ -193,7 +205,13 @@ async fn an_abandoned_submission_leaves_the_express_store_with_its_stream_or_its
 async fn the_purge_of_a_standard_stream_lists_no_inbox() {
     let cluster = cluster();
     let process = with_secret(&cluster, kept_for(DAY.as_secs()), 20).await;
-    let deleted = Box::pin(process.service.delete_stream(&basin(), &name("s"))).await;
+    let deleted = Box::pin(
+        process
+            .service
+            .streams()
+            .delete_stream(&basin(), &name("s")),
+    )
+    .await;
     deleted.expect("deleted");
     sleep(26 * HOUR).await;
     let report = process.sweep_as(Default::default()).await.expect("swept");

@@ -9,6 +9,7 @@ use leat::sweeper;
 use leat::types::config::{Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch};
 use leat::types::time::monotonic;
 
+use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, basin, batch, from_seq, name, record, target};
 use crate::helpers::fake_store::Faulty;
 use crate::helpers::fake_store::latencies::STANDARD;
@@ -29,6 +30,7 @@ async fn extend_retention(appends: usize, bytes: usize) -> usize {
     };
     process
         .service
+        .streams()
         .create_stream(&basin(), &name("s"), config, None)
         .await
         .expect("created");
@@ -54,6 +56,7 @@ async fn extend_retention(appends: usize, bytes: usize) -> usize {
     };
     process
         .service
+        .streams()
         .reconfigure_stream(&basin(), &name("s"), longer)
         .await
         .expect("changed");
@@ -68,7 +71,7 @@ async fn extend_retention(appends: usize, bytes: usize) -> usize {
     let reader = cluster.process();
     let mut records = 0;
     let mut next = 0;
-    while let Ok(batch) = reader.service.read(&target("s"), from_seq(next)).await {
+    while let Ok(batch) = reader.service.read_once(&target("s"), from_seq(next)).await {
         let Some(last) = batch.records.last() else {
             break;
         };
@@ -177,6 +180,7 @@ fn delete_basin(streams: usize) -> (Duration, Vec<Duration>) {
         let began = monotonic();
         process
             .service
+            .basin_deletion()
             .delete_basin(&basin())
             .await
             .expect("deleted");

@@ -44,7 +44,11 @@ fn steps(process: &Process) -> String {
 #[apply(simulated_test!)]
 async fn a_deleted_stream_is_purged_page_by_page_in_several_visits() {
     let (cluster, process) = with_orphans(20_500).await;
-    let deleted = process.service.delete_stream(&basin(), &name("s")).await;
+    let deleted = process
+        .service
+        .streams()
+        .delete_stream(&basin(), &name("s"))
+        .await;
     deleted.expect("deleted");
     let sweeper = cluster.process();
     let report = sweep(&sweeper).await;

@@ -84,7 +84,7 @@ async fn a_visit_with_copies_does_not_wait_behind_merges_to_build_its_event_inde
     let appended = process
         .service
         .events()
-        .append(&target("s"), vec![event], None)
+        .append_events(&target("s"), vec![event], None)
         .await;
     appended.expect("appended").expect("accepted");
     let sweeper = cluster.process();
@@ -145,6 +145,7 @@ async fn a_deleted_stream_is_swept_although_copies_could_fill_all_visits() {
     add_copies(&cluster, 130, 1).await;
     let deleted = process
         .service
+        .streams()
         .delete_stream(&basin(), &name("deleted"))
         .await;
     deleted.expect("deleted");
@@ -166,12 +167,14 @@ async fn streams_are_swept_beside_the_deletion_of_another_basin() {
     let deleter = cluster.process();
     let created = deleter
         .service
+        .basins()
         .ensure_basin(&other, BasinConfig::default())
         .await;
     created.expect("created");
     deleter.faults.hold(Operation::List, "catalog/");
     deleter
         .service
+        .basin_deletion()
         .delete_basin(&other)
         .await
         .expect("accepted");
@@ -217,7 +220,11 @@ async fn assert_sweep_goes_on(cluster: &Cluster, process: &Process) {
     add_stream_to_copy(process, "new", 2).await;
     sleep(21 * SECOND).await;
     assert_eq!(count(cluster, "data/32d/").await, 2);
-    let deleted = process.service.delete_stream(&basin(), &name("new")).await;
+    let deleted = process
+        .service
+        .streams()
+        .delete_stream(&basin(), &name("new"))
+        .await;
     deleted.expect("deleted");
     sleep(21 * SECOND).await;
     assert_eq!(count(cluster, "data/32d/").await, 0);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leat::api::{ApiOptions, GatewayLimits};
 use leat::engine;
-use leat::memory::Budget;
+use leat::runtime::memory::Budget;
 use leat::service::{Options, Service};
 use leat::store::{Operation, memory};
 use leat::types::time::{Clock, Deadline};

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use leat::api::{ApiOptions, Auth, RootToken, router};
 use leat::engine;
-use leat::memory::{Budget, Held};
+use leat::runtime::memory::{Budget, Held};
 use leat::service::{Options, Service};
 use leat::store::{Operation, memory};
 use leat::types::time::Clock;

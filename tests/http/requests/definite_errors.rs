@@ -68,7 +68,7 @@ impl Webhooks for AnyReceiver {
 async fn subscribed() -> (Faulty, Client) {
     let store = Faulty::over(memory());
     let service = Service::new(Arc::new(store.clone()), Clock::system(), Options::default());
-    service.set_webhooks(Arc::new(AnyReceiver));
+    service.subscriptions().set_webhooks(Arc::new(AnyReceiver));
     let client = Client::of_router(router(service, ApiOptions::default()), "test-basin");
     client.create_basin(json!({})).await;
     client.stream("s").await;

@@ -224,7 +224,7 @@ async fn a_typing_error_in_a_field_parameter_or_header_is_refused_with_the_right
 }
 
 #[tokio::test]
-async fn json_may_have_a_byte_order_mark_and_other_encodings_are_named() {
+async fn json_may_have_a_byte_order_mark_and_must_be_utf_8() {
     let client = Client::new().await;
     let durable = format!("/stream/{}", unique("s"));
     for (method, path, text, status, code) in [
@@ -260,12 +260,12 @@ async fn json_may_have_a_byte_order_mark_and_other_encodings_are_named() {
             for order in [u16::to_le_bytes, u16::to_be_bytes] {
                 send(text.encode_utf16().flat_map(order).collect())
                     .await
-                    .refused(400, code, "UTF-16");
+                    .refused(400, code, "must be text in UTF-8");
             }
             for order in [u32::to_le_bytes, u32::to_be_bytes] {
                 send(text.chars().map(u32::from).flat_map(order).collect())
                     .await
-                    .refused(400, code, "UTF-32");
+                    .refused(400, code, "must be text in UTF-8");
             }
         }
         if !text.is_ascii() {

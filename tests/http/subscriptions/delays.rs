@@ -110,10 +110,17 @@ async fn a_function_learns_when_to_come_back_and_needs_no_reminder_once_nothing_
     // Each invocation may run in a new process.
     let invoke = async || {
         let function = Service::new(leat.store.clone(), Clock::system(), Options::default());
-        function.set_webhooks(leat.receivers.clone());
+        function
+            .subscriptions()
+            .set_webhooks(leat.receivers.clone());
         let basin = ContainerName::try_from("test-basin").unwrap();
         let deadline = Deadline::after(Duration::from_secs(20));
-        function.deliver(&basin, deadline).await.unwrap().due
+        function
+            .subscriptions()
+            .deliver(&basin, deadline)
+            .await
+            .unwrap()
+            .due
     };
     let writes = leat.store.counts().writes();
     let due = invoke().await.expect("a reminder");

@@ -260,6 +260,7 @@ async fn a_server_delivers_its_last_commit_and_a_function_continues_until_nothin
     let end = Deadline::after(Duration::from_secs(10));
     while let Some(pause) = leat
         .service
+        .subscriptions()
         .deliver(&basin, end)
         .await
         .unwrap()
@@ -282,12 +283,21 @@ async fn slow_polls_of_a_function_do_not_postpone_a_retry() {
     leat.client.append_bodies("a", &["1"]).await;
     let basin = "test-basin".try_into().unwrap();
     let end = Deadline::after(Duration::from_secs(10));
-    let remaining = leat.service.deliver(&basin, end).await.unwrap();
+    let remaining = leat
+        .service
+        .subscriptions()
+        .deliver(&basin, end)
+        .await
+        .unwrap();
     assert!(remaining.needs_poll, "the stream has a marker");
     let pause = remaining.pause(Duration::from_secs(32)).unwrap();
     assert!(pause < Duration::from_secs(2), "{pause:?}");
     tokio::time::sleep(pause).await;
-    leat.service.deliver(&basin, end).await.unwrap();
+    leat.service
+        .subscriptions()
+        .deliver(&basin, end)
+        .await
+        .unwrap();
     assert_eq!(leat.calls("fails").await.len(), 2);
 }
 

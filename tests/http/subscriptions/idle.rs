@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leat::memory::Budget;
+use leat::runtime::memory::Budget;
 use leat::service::{Options, Service};
 use leat::store::Operation;
 use leat::sweeper::{self, Sweeper};
@@ -60,7 +60,9 @@ impl Function {
         let mut options = Options::default();
         options.engine.memory = memory;
         let service = Service::new(Arc::new(faults.clone()), Clock::system(), options);
-        service.set_webhooks(timers.leat.receivers.clone());
+        service
+            .subscriptions()
+            .set_webhooks(timers.leat.receivers.clone());
         let function = Self {
             timers,
             service,
@@ -74,7 +76,11 @@ impl Function {
     async fn invoke(&self) -> Value {
         let basin = "test-basin".try_into().unwrap();
         let deadline = Deadline::after(Duration::from_secs(20));
-        self.service.deliver(&basin, deadline).await.unwrap();
+        self.service
+            .subscriptions()
+            .deliver(&basin, deadline)
+            .await
+            .unwrap();
         self.timers.leat.positions("ok").await
     }
 

@@ -179,9 +179,9 @@ impl Setup {
         let store = Arc::new(Metered::new(Arc::new(faults.clone())));
         let receivers = Arc::new(Receivers::default());
         let service = Service::new(store.clone(), Clock::system(), Options::default());
-        service.set_webhooks(receivers.clone());
+        service.subscriptions().set_webhooks(receivers.clone());
         let (stop, stopped) = watch::channel(false);
-        tokio::spawn(service.clone().run_deliveries(stopped));
+        tokio::spawn(service.subscriptions().clone().run_deliveries(stopped));
         let options = ApiOptions {
             auth: Auth::Token(RootToken::new(ROOT).expect("valid")),
             ..ApiOptions::default()

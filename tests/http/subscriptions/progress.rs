@@ -191,9 +191,17 @@ async fn functions_get_through_a_backlog_with_two_writes_for_each_call() {
         for _ in 0..20 {
             // Each invocation may run in a new process.
             let function = Service::new(leat.store.clone(), Clock::system(), Options::default());
-            function.set_webhooks(leat.receivers.clone());
+            function
+                .subscriptions()
+                .set_webhooks(leat.receivers.clone());
             let turn = Deadline::after(Duration::from_secs(20));
-            match function.deliver(&basin, turn).await.unwrap().due {
+            match function
+                .subscriptions()
+                .deliver(&basin, turn)
+                .await
+                .unwrap()
+                .due
+            {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => break,
             }

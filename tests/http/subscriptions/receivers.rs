@@ -22,6 +22,7 @@ const SUBSCRIPTION: &str = "/basins/test-basin/subscriptions/s";
 async fn deliver(service: &Service) -> Option<Duration> {
     let basin = (&BasinName::try_from("test-basin").unwrap()).into();
     service
+        .subscriptions()
         .deliver(&basin, Deadline::after(Duration::from_millis(500)))
         .await
         .unwrap()

@@ -138,9 +138,9 @@ async fn send(body: &str, change: Value, outage: Outage, down_secs: u64) -> (Val
     leat.client.append_bodies("a", &["next"]).await;
 
     let sender = Service::new(leat.store.clone(), Clock::system(), Options::default());
-    sender.set_webhooks(receiver.clone());
+    sender.subscriptions().set_webhooks(receiver.clone());
     let (_stop, stopped) = tokio::sync::watch::channel(false);
-    tokio::spawn(sender.run_deliveries(stopped));
+    tokio::spawn(sender.subscriptions().clone().run_deliveries(stopped));
     wait(down_secs + wait_secs).await;
     assert_has(&leat.show("s").await, json!({"status": "active"}));
     let parked = column(&leat.show("s/parked").await["parked"], "event");

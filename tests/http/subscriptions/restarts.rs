@@ -14,7 +14,7 @@ use crate::support::server::{Server, ServerOptions};
 /// Starts another server, which finds no subscription at its start.
 async fn successor(leat: &Setup) -> Setup {
     let next = Setup::on(leat.faults.clone());
-    tokio::spawn(next.service.clone().take_over_deliveries());
+    tokio::spawn(next.service.subscriptions().clone().take_over_deliveries());
     wait(100).await;
     next
 }

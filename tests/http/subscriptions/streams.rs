@@ -176,7 +176,15 @@ async fn a_warm_function_lists_nothing_for_a_stream_and_once_for_each_poll_of_a_
             leat.client.append_bodies("a", &["1"]).await;
             let basin = "test-basin".try_into().unwrap();
             let end = Deadline::after(Duration::from_secs(10));
-            while leat.service.deliver(&basin, end).await.unwrap().needs_poll && !end.has_passed() {
+            while leat
+                .service
+                .subscriptions()
+                .deliver(&basin, end)
+                .await
+                .unwrap()
+                .needs_poll
+                && !end.has_passed()
+            {
                 wait(2).await;
             }
             (

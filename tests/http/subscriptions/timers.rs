@@ -84,10 +84,17 @@ impl Timers {
     pub(super) async fn invoke_at(&self, second: i64) -> Option<Duration> {
         let clock = Clock::manual(self.ms(second));
         let function = Service::new(self.leat.store.clone(), clock, Options::default());
-        function.set_webhooks(self.leat.receivers.clone());
+        function
+            .subscriptions()
+            .set_webhooks(self.leat.receivers.clone());
         let basin = "test-basin".try_into().unwrap();
         let deadline = Deadline::after(Duration::from_secs(60));
-        function.deliver(&basin, deadline).await.unwrap().due
+        function
+            .subscriptions()
+            .deliver(&basin, deadline)
+            .await
+            .unwrap()
+            .due
     }
 
     pub(super) async fn stop_server(&self) {

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from uuid import uuid4
 
 from eventsourcing.persistence import IntegrityError, OperationalError
-from leat_events.transport import condition_of, fits_url
+from leat_events.transport import condition_of
 
 from ..client import compact
 from ..errors import RequestError
@@ -68,7 +68,7 @@ def fits(query: Query) -> bool:
 
 
 def split(query: Query) -> list[Query]:
-    """Divides a query into parts that fit into a URL, which all releases of Leat can read."""
-    if len(query) <= 1 or fits_url(query):
+    """Divides a query into parts that are within the limits of Leat."""
+    if len(query) <= 1 or fits(query):
         return [query]
     return split(query[: len(query) // 2]) + split(query[len(query) // 2 :])

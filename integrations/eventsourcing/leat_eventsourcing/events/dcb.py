@@ -1,6 +1,5 @@
 """The recorder for `eventsourcing.dcb`. Its positions are those of Leat plus one."""
 
-import re
 from collections.abc import Sequence
 from itertools import islice
 from typing import Self
@@ -16,15 +15,13 @@ from eventsourcing.dcb.api import (
     TDCBRecorder_co,
 )
 from eventsourcing.persistence import ProgrammingError
+from leat_events.transport import mended
 
 from ..erasure import ErasedDCBEvent
 from .conditions import Condition, append
 from .event import Event, Query
 from .readers import ContentReader, Follower
 from .stream import EventStream, Selection
-
-# An escaped backslash, a whole pair of surrogates, or else a single one. An earlier `leat_events` lacks this.
-ESCAPES = re.compile(rb"\\(?:\\|u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F][0-9a-fA-F]{2}))")
 
 
 def encode(query: DCBQuery | None) -> Query:
@@ -40,7 +37,7 @@ def mended_data(event: Event) -> bytes:
     """JavaScript can write half of an emoji into JSON, at which a decoder would stop. It becomes U+FFFD."""
     if not event.is_json:
         return event.data
-    return ESCAPES.sub(lambda escape: rb"\ufffd" if escape[1] else escape[0], event.data)
+    return mended(event.data.decode()).encode()
 
 
 class LeatDCBRecorder(DCBRecorder):

@@ -12,8 +12,6 @@ from ..client import Json
 
 Query = list[QueryItem]
 
-JSON_SPACE = b" \t\r\n"
-
 
 def any_tag(*tags: str) -> Query:
     return [{"tags": [tag]} for tag in tags]
@@ -41,16 +39,13 @@ class Event:
         )
 
     def to_client(self, event_id: str | None = None) -> leat_events.Event:
-        # Earlier releases of Leat return data that is JSON without the white space around it.
-        value = self.data.strip(JSON_SPACE)
-        before, _, after = self.data.partition(value) if value else (b"", b"", b"")
-        spaces = {name: space.decode() for name, space in [("space-before", before), ("space-after", after)] if space}
-        return leat_events.Event(self.type, self.tags, bytes(self.data), id=event_id, metadata=self.metadata | spaces)
+        return leat_events.Event(self.type, self.tags, bytes(self.data), id=event_id, metadata=self.metadata)
 
     @staticmethod
     def from_json(event: Json) -> "Event":
         metadata = event.get("metadata", {})
         if "data" in event:
+            # Events that were stored up to 0.1.15 can have the white space around their JSON in the metadata.
             data = (metadata.get("space-before", "") + event["data"] + metadata.get("space-after", "")).encode()
         else:
             data = b64decode(event.get("data_base64", ""))

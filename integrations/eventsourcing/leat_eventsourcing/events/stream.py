@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import leat_events
 from eventsourcing.persistence import DataError
 from leat_events import Cursor
-from leat_events.transport import Routes, Span, finish
+from leat_events.transport import Routes, Span, finish, recovery_advice
 from leat_events.transport import count_up_to as number_of
 
 from ..basins import warn_if_finite
@@ -125,7 +125,7 @@ class EventStream:
         except RequestError as error:
             if error.code == "events_gone":
                 fact = f"The first {error.oldest} events of {self.name!r} have expired or were trimmed"
-                raise DataError(fact) from error
+                raise DataError(f"{fact}. {recovery_advice(self.name)}") from error
             if error.code == "other_history":
                 fact = f"{self.name!r} was deleted, restored or recovered"
                 raise DataError(f"{fact}: start the application again, and rebuild its views") from error

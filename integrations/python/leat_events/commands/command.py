@@ -254,7 +254,7 @@ class Command:
     async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Appended:
         events, has_own_id, conflicts = approval
         strict = approval._replace(conflicts=[Conflict(conflict.item) for conflict in conflicts])
-        # Releases up to 0.1.3 have no editions, and refuse a tolerance.
+        # A stream without an index has no edition, and gets a strict condition.
         if approval != strict and not all(folded.snapshot.edition for folded in states):
             return await self._append(turn, strict, states, after)
         # The next command waits only if these events would fail it.

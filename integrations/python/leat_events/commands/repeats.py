@@ -157,7 +157,7 @@ class EarlierCommand:
     def _is_stored_as(self, event: Event, stored: StoredEvent) -> bool:
         if isinstance(event.type, StoredName):
             return event.type.declared.is_stored_as(event, stored)
-        # Releases up to 0.1.4 have put the tag first, and have stored the tags that a decision had copied.
+        # Events that were stored up to 0.1.4 begin with this tag, and can have others that the decision had copied.
         if stored.tags[0] == self._id.tag:
             own = [tag for tag in stored.tags if tag in event.tags or not tag.startswith(COMMAND_PREFIX)]
             stored = replace(stored, tags=own)

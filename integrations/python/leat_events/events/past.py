@@ -73,7 +73,7 @@ async def range_from(routes: Routes, query: Query, after: Cursor, from_time: dat
         page = await routes.page(query, after, from_time=first_ms, limit=1)
     except LeatError as error:
         if error.code == "events_gone" and error.oldest:
-            remedy = f"To read the events that are kept, also pass after={Cursor(error.oldest - 1, after.history)}"
+            remedy = f"To go on anyway, also pass after={Cursor(error.oldest - 1, after.history)}"
             error.args = routes.events_gone(error.oldest, remedy).args
         raise
     if page["events"]:

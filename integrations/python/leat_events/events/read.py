@@ -17,7 +17,7 @@ from .queries import without_copied_tag
 from .routes import Routes, count_up_to, cursor_of
 
 LARGE_PAGE_EVENTS = 10_000
-"""Leat loads the chunks of a large page at the same time. Its releases up to 0.1.4 send an ordinary page."""
+"""Leat loads the chunks of a large page at the same time."""
 
 
 @dataclass(frozen=True)

@@ -204,7 +204,7 @@ class Routes:
             raise feed_of_tenant()
         if "uncollected_changes" in warning_codes(page):
             self.warn_once("uncollected changes", f"Leat warns about {self.name!r} of {self.basin}: {page['warning']}")
-        # Earlier releases of Leat accept any position.
+        # Leat itself accepts a position beyond the end if the read has only a limit.
         if options.get("before") is None and count_up_to(after.position) > count_up_to(page["head"]):
             raise LeatError(f"Position {after.position} is beyond the end of {self.name!r}", code="beyond_end")
         return page
@@ -222,22 +222,27 @@ class Routes:
         """
         oldest = page["oldest"]
         if oldest > count_up_to(after.position):
-            remedy = f"To read on without them, pass after={Cursor(oldest - 1, page['history'])}"
+            remedy = f"To go on anyway, pass after={Cursor(oldest - 1, page['history'])}"
             raise self.events_gone(oldest, remedy, page)
 
-    def events_gone(self, oldest: int, remedy: str, page: Json | None = None) -> LeatError:
-        """Builds the error for missing events before `oldest`. `page` is the one that has shown the gap."""
+    def events_gone(self, oldest: int, last_resort: str, page: Json | None = None) -> LeatError:
+        """Builds the error for missing events before `oldest`.
+
+        `last_resort` says how to go on without them, and `page` is the one that has shown the gap.
+        """
         if page and "incomplete_feed" in warning_codes(page):
             fact = f"Leat warns about {self.name!r}: {page['warning']}"
         elif oldest < REBUILT_FEED_POSITION_MIN:
             fact = f"The first {oldest} events of {self.name!r} have expired or were trimmed"
+            fact += f". {recovery_advice(self.name)}"
         else:
             fact = (
                 f"{self.name!r} was built by a restore or repair. It lacks the positions before {oldest}, and may lack "
                 'events. Former positions apply in the stream $former-feed-<id>, and "leat repair BASIN --accept-feed" '
                 "accepts the feed as it is"
             )
-        return LeatError(f"{fact}. {remedy}", answer={"oldest": oldest}, code="events_gone")
+        message = f"{fact}. {last_resort}, which leaves out the missing events"
+        return LeatError(message, answer={"oldest": oldest}, code="events_gone")
 
     def event_lost(self, found: Json) -> LeatError:
         return self._without_content(found, "lost", 'To go on without lost events, pass lost="skip"')
@@ -377,14 +382,7 @@ class Routes:
         return None
 
     async def drop_states(self) -> None:
-        try:
-            await self.api.call(Request("DELETE", f"{self.path}/state", {"basin": self.basin}))
-        except LeatError as error:
-            # A gateway that blocks DELETE also sends a 405, but without this code.
-            if error.code != "method_not_allowed":
-                raise
-            message = "This release of Leat cannot drop states. Upgrade it to 0.1.5 or later, or change code_version"
-            raise LeatError(message, error.status, code="not_supported") from error
+        await self.api.call(Request("DELETE", f"{self.path}/state", {"basin": self.basin}))
 
     async def erase(self, body: Json) -> Erasure:
         """Sends the request until the erasure is complete. A dry run is sent once, because another would begin anew."""
@@ -457,6 +455,16 @@ def feed_of_tenant() -> LeatError:
         "token for all streams"
     )
     return LeatError(message, code="stream_not_found")
+
+
+def recovery_advice(stream: str) -> str:
+    """Says how to get expired or trimmed events back. `--untrim` does not apply to a feed."""
+    if stream == FEED_NAME:
+        return "Check the retention of the feed"
+    return (
+        "Check the retention of the stream. If they should have been kept, "
+        '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/repair.md)'
+    )
 
 
 def refuses_several_reads(error: LeatError) -> bool:

@@ -439,7 +439,7 @@ def route_of(request: Request) -> str:
 
 
 def read_request(path: str, parameters: Json, query: Sequence[object], waited: float = 0) -> Request:
-    """A read of `/events`. Only a long query goes into the body, because earlier releases of Leat lack that route."""
+    """A read of `/events`. It is a GET, or a POST if the query is too long for a URL."""
     text = compact(query)
     if text_fits_url(text):
         return Request("GET", path, parameters | {"query": text if query else None}, expects="events", waited=waited)

@@ -35,7 +35,7 @@ class Snapshot(NamedTuple):
     """That of the newest event of the model."""
     cursor: Cursor
     edition: str | None
-    """Releases of Leat up to 0.1.3 send none."""
+    """A stream without an index has none."""
     unsaved: int
     """Events since the state was last saved."""
     folded: int = 0

@@ -79,7 +79,7 @@ def answer_to_failure(failure: Failure, stop: Stop) -> Answer:
         if isinstance(cause, BadEventError):
             return answer(422, text, headers | {"leat-refused": str(stop.position)})
         return answer(500, text, headers)
-    # A 504 brings a smaller batch. That helps an event that had too little time, and a sender that repeats all events.
+    # A 504 brings a smaller batch. That helps an event that had too little time, and a batch that is retried whole.
     if stop.has_progress and (failure.is_late or not stop.keeps_progress):
         return answer(504, text, headers)
     # A subclass may set the field itself, or not at all.

@@ -16,13 +16,13 @@ from ..common.types import Cursor, StoredEvent
 from ..errors import LeatError
 from ..events.event_json import have_same_origin
 from ..events.reference import guarded
-from ..events.routes import ERASED_CHOICES, LOST_CHOICES, Routes
+from ..events.routes import ERASED_CHOICES, LOST_CHOICES, Routes, recovery_advice
 from ..http.api import Json
 from .subscriptions import check_name
 
 Body = bytes | bytearray | memoryview | str
 
-# The largest `timeout_ms` of Leat 0.1.4, whose calls do not name theirs.
+# The largest `timeout_ms` of a subscription. It applies if a gateway drops the header `leat-timeout-ms`.
 UNNAMED_TIMEOUT_SECONDS = 30
 
 
@@ -41,7 +41,7 @@ class Delivery:
     is_resent: bool
     """Whether the event was parked. It then comes with its old position, and is no repeat."""
     history: str | None = field(default=None, compare=False)
-    """The history of the stream, to which the positions belong. Leat 0.1.4 sends none."""
+    """The history of the stream, to which the positions belong."""
 
 
 class Incoming(NamedTuple):
@@ -52,7 +52,7 @@ class Incoming(NamedTuple):
     """The seconds for which Leat waits for the answer."""
     body: bytes
     attempt: int | None
-    """That of the first event. Only a release of Leat that understands `leat-next` names it."""
+    """The attempt number of the first event. It is `None` if a gateway drops the header."""
 
 
 @dataclass(frozen=True)
@@ -118,10 +118,9 @@ class Reception:
         if self._on_expired is None:
             events = f"{gap.count} events up to position {gap.position} of {self._routes.name!r}"
             fact = f"{events} were gone before their delivery"
-            remedy = "To go on without them, pass a function as on_expired"
-            raise LeatError(
-                f"{fact}. {remedy}", answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone"
-            )
+            last_resort = "To go on anyway, pass a function as on_expired, which leaves out the missing events"
+            message = f"{fact}. {recovery_advice(self._routes.name)}. {last_resort}"
+            raise LeatError(message, answer={"position": gap.position, "oldest": gap.position + 1}, code="events_gone")
         await complete(self._routes.api.runtime, self._on_expired(gap), "on_expired")
 
     async def _resolve(self, reference: Json) -> Json:

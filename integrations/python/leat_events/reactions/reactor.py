@@ -57,12 +57,12 @@ class ReactionContext:
     is_resent: bool = False
     """Whether the event was parked, and now comes after later ones."""
     history: str | None = None
-    """The history of the stream, to which the positions belong. Leat 0.1.4 sends none."""
+    """The history of the stream, to which the positions belong."""
     _call: Call = field(default_factory=lambda: Call(math.inf), repr=False, compare=False)
     attempt: int | None = field(default=None, compare=False, kw_only=True)
     """The number of this delivery attempt, counted from 1.
 
-    It includes attempts during outages, and can be too low. Webhooks have it from Leat 0.1.7 on.
+    It includes attempts during outages, and can be too low. It is `None` if a gateway drops `leat-attempt`.
     """
 
     @property

@@ -113,7 +113,7 @@ class Subscription:
                 f"Choose a new name, or unsubscribe and then subscribe with start={position}, its position now. "
                 "That drops its parked events, so resend them first"
             )
-            if found.get("when") == "due":
+            if found["when"] == "due":
                 remedy += ". It also drops the timers that are due, and not yet sent"
             raise LeatError(f"{fact}. {remedy}", answer={"position": position}, code="other_subscription")
         changes = changes_to(found, wanted)
@@ -140,10 +140,8 @@ class Subscription:
 
 def check_when(name: str, found: Json, wanted: str) -> None:
     """The usual advice, to subscribe again from the same position, would lose timers or send deadlines early."""
-    if found.get("when", "arrival") == wanted:
+    if found["when"] == wanted:
         return
-    if "when" not in found:
-        raise LeatError("This Leat cannot send timers. That needs 0.1.7", code="not_supported")
     fact = f"The subscription {name!r} has when={found['when']!r}, which cannot be changed"
     remedy = "Pass that, or choose a new name, and keep this one until it has sent its waiting events"
     raise LeatError(f"{fact}. {remedy}", answer={"position": found["position"]}, code="other_subscription")

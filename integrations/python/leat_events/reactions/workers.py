@@ -25,7 +25,11 @@ class Batch(NamedTuple):
 
     @property
     def keeps_progress(self) -> bool:
-        """Whether the sender understands `leat-next`. Leat 0.1.6 repeats the whole batch instead."""
+        """Whether `leat-next` will reach Leat.
+
+        A gateway that has dropped `leat-attempt` is likely to drop that header too, and Leat then retries the whole
+        batch.
+        """
         return self.attempt is not None
 
     def attempt_at(self, index: int) -> int | None:

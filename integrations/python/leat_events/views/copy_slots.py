@@ -65,7 +65,7 @@ class Slots:
         self._rejected: dict[int, str] = {}
 
     def name_of(self, slot: int, part: int = 0) -> str:
-        """Part 0 is the root. The plain name is left to release 0.1.6, which has another format."""
+        """Part 0 is the root. Under the plain name, a copy from 0.1.6 may be stored, which has another format."""
         return f"{self._name}/{slot}/{part}"
 
     async def root(self, slot: int) -> Root:

@@ -20,7 +20,7 @@ from .database import Client, Database
 DB = TypeVar("DB")
 BadEvents = Literal["stop", "set-aside"]
 
-# Change it with our own tables, so that those of an earlier release are not used.
+# Change it with our own tables, so that stored tables with another layout are not used.
 LAYOUT = 2
 # Leat narrows a query for all events to those that a token permits, so shared tables would lack the others.
 # With this redundant item, it refuses such a token instead.
@@ -158,7 +158,7 @@ class Identity(NamedTuple):
 
     @property
     def of_stream(self) -> str:
-        """Tables of earlier releases have the same beginning, or nobody would drop them."""
+        """The beginning of the names of all tables. It must never change, or nobody would drop the stored ones."""
         return f"leat_{hash_of(self.basin, self.stream, *filter(None, [self.namespace]))[:10]}_"
 
     @property
@@ -180,7 +180,7 @@ class Identity(NamedTuple):
         return hash_of(self.view)[:12]
 
     def has_version_named(self, name: str) -> bool:
-        """Whether the name of some tables shows that they are of this view. Those of release 0.1.15 have no owner.
+        """Whether the name of some tables shows that they are of this view. Tables from 0.1.15 lack an owner.
 
         The name has a hash of the view and its version, so this tries the versions that it can be from.
         """

@@ -92,9 +92,7 @@ class Pages:
         if page["oldest"] > 0 and self._view.definition.from_ != "oldest":
             remedy = f'If the view {self._view.name!r} is right without them, give it from_="oldest"'
             raise self._routes.events_gone(page["oldest"], remedy, page)
-        if "edition" in page and "mark" not in page:
-            raise marks_unsupported()
-        if "edition" not in page and (after != START or page["events"] or page["has_more"]):
+        if "mark" not in page and (after != START or page["events"] or page["has_more"]):
             fact = f"The view {self._view.name!r} needs an index of {self._routes.name!r} to learn of erasures"
             raise self._routes.no_index(fact)
         return page
@@ -121,8 +119,3 @@ def without_small_gaps(ranges: list[list[int]]) -> list[list[int]]:
         else:
             joined.append([first, last])
     return joined
-
-
-def marks_unsupported() -> LeatError:
-    message = "This release of Leat does not tell views about erasures. Upgrade it to 0.1.5 or later"
-    return LeatError(message, code="marks_unsupported")

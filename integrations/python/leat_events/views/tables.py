@@ -35,7 +35,7 @@ CREATE TABLE leat_view (
 CREATE TABLE leat_set_aside (event_position BIGINT PRIMARY KEY, type_json TEXT NOT NULL);
 CREATE TABLE leat_erased (event_position BIGINT PRIMARY KEY);
 """
-# This names no columns, because the tables of release 0.1.5 lack `is_built`.
+# This names no columns, because tables from 0.1.5 lack `is_built`.
 SELECT_STATUS = "SELECT * FROM leat_view"
 MOVE_CURSOR = "UPDATE leat_view SET cursor_json = ?, used_at = ? WHERE cursor_json = ? RETURNING 1"
 NOTE_DIRTY = "UPDATE leat_view SET dirty_since = ? WHERE dirty_since IS NULL"
@@ -62,7 +62,7 @@ class Checkpoint(NamedTuple):
 
     @property
     def owner(self) -> str:
-        """The `Identity.owner` of the view. It is empty in tables that release 0.1.15 has built."""
+        """The `Identity.owner` of the view. It is empty in tables that were built up to 0.1.15."""
         return self.tables_id.rpartition("-")[0]
 
     def at(self, end: int, page: Json) -> "Checkpoint":

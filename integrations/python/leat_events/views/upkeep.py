@@ -46,7 +46,7 @@ class Upkeep:
         await self._search(self._identity.of_stream, current.mark)
         plain = self._view.identity.of_stream
         if plain != self._identity.of_stream:
-            # With release 0.1.5, all tenants have left their rows there.
+            # Tables from 0.1.5 lack the namespace in their names, and can have the rows of all tenants.
             await self._search(plain, None)
 
     async def _search(self, prefix: str, mark: str | None) -> None:

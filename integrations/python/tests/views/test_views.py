@@ -210,14 +210,14 @@ class Reads(ViewCase):
         self.assertEqual(self.names(view), ["eve"])
         self.assertEqual(self.counts(view), (1, 1))
 
-    def test_an_earlier_release_is_a_passing_error_that_starts_no_build(self):
+    def test_a_page_without_a_mark_is_an_error_that_starts_no_build(self):
         view = self.view()
         self.stream.append(joined("ann"))
         with self.change_pages(lambda page: {name: page[name] for name in page.keys() - {"mark"}}):
-            self.assert_fails("marks_unsupported", self.names, view)
+            self.assert_fails("no_index", self.names, view)
         self.names(view)
         with self.change_pages(lambda page: {name: page[name] for name in page.keys() - {"mark"}}):
-            self.assertTrue(self.assert_fails("marks_unsupported", self.names, view).is_temporary())
+            self.assert_fails("no_index", self.names, view)
         self.assertIn("ann", self.stored_names(view))
 
     @needs_leat

@@ -207,7 +207,7 @@ export class Command {
   async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Appended> {
     const { id } = this.#call;
     const { identified } = approval;
-    // Releases of Leat that send no edition know no tolerance.
+    // A stream without an index has no edition, and gets a strict condition.
     const tolerates = states.every(({ edition }) => edition !== undefined);
     const items: ConditionItem[] = tolerates ? approval.items : this.#models.flatMap(strictItems);
     // The next command waits only if these events would fail it.

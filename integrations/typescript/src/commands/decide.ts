@@ -52,7 +52,7 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
   const adviseModel = (error: unknown) => {
     const oldest = hasCode(error, "events_gone") ? (error as LeatError).oldest : undefined;
     if (oldest === undefined) throw error;
-    throw reader.eventsGone(oldest, 'To decide without them, use a model that has the field from: "oldest".');
+    throw reader.eventsGone(oldest, 'If the decision is right without them, use a model with from: "oldest"');
   };
   const attempt = async () => {
     const options = { signal, keepsMarks: true };

@@ -216,11 +216,14 @@ function eventsOfCommand(events: readonly Stored[], tag: string): Stored[] {
   );
 }
 
-/** Removes the tags of other commands, which clients up to 0.1.4 stored if a decision had copied them. */
+/**
+ * Removes the tags of other commands. Events that were stored up to 0.1.4 begin with the tag of their own command, and
+ * can have further ones that the decision had copied.
+ */
 function withoutCopies(stored: Stored, { tags = [] }: NewEvent): Stored {
-  const isFromEarlierRelease = stored.tags[0] === tags.at(-1);
+  const beginsWithCommandTag = stored.tags[0] === tags.at(-1);
   const isCopy = (tag: string) => tag.startsWith(COMMAND_PREFIX) && !tags.includes(tag);
-  return isFromEarlierRelease ? { ...stored, tags: stored.tags.filter((tag) => !isCopy(tag)) } : stored;
+  return beginsWithCommandTag ? { ...stored, tags: stored.tags.filter((tag) => !isCopy(tag)) } : stored;
 }
 
 export function isSameEvent(decided: NewEvent, stored: Stored): boolean {

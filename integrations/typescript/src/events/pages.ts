@@ -23,7 +23,7 @@ import { queryOfLink } from "./queries.js";
 import type { Declarations } from "./stored-form.js";
 
 export const START: Cursor = { position: null, history: null };
-/** The page size of long reads, for which Leat loads chunks in parallel. Up to 0.1.4, it sends an ordinary page. */
+/** The page size of long reads, for which Leat loads chunks in parallel. */
 export const LARGE_PAGE_EVENTS = 10_000;
 /** Time for which a follower waits at Leat. Most gateways allow 30 seconds, and `LongPoll` adapts to the others. */
 export const WAIT_SECS = 20;
@@ -321,7 +321,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return page;
   }
 
-  /** Builds a GET, or a POST if the query is too long for a URL. Earlier releases of Leat have only the GET. */
+  /** Builds a GET, or a POST if the query is too long for a URL. */
   #request(query: Query, { position, history }: Cursor, options: PageOptions): Request {
     const { waitSecs, maxAgeMs, state, since, before, until, backwards, limit } = options;
     const { fromTime, signal, waitedMs, ahead, isSingleAttempt } = options;
@@ -355,7 +355,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   /**
    * Fails if the page does not continue the cursor. Leat itself accepts a read from the start although the first events
-   * are gone, and its earlier releases accept any position.
+   * are gone, and a position beyond the end if the read has only a limit.
    */
   #checkContinues(page: Page<E>, cursor: Cursor): void {
     const { head, oldest, history } = page;
@@ -376,15 +376,20 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     return new LeatError("other_edition", `${fact} Repeat the call when that has ended, or raise timeoutMs.`);
   }
 
-  /** Builds the error for missing events before `oldest`. `page` is the one that has shown the gap. */
-  eventsGone(oldest: number, remedy: string, page: Warned = {}): LeatError {
-    return new LeatError("events_gone", `${this.#causeOfGap(oldest, page)}. ${remedy}`, { oldest });
+  /**
+   * Builds the error for missing events before `oldest`. `lastResort` says how to go on without them, and `page` is the
+   * one that has shown the gap.
+   */
+  eventsGone(oldest: number, lastResort: string, page: Warned = {}): LeatError {
+    const message = `${this.#causeOfGap(oldest, page)}. ${lastResort}, which leaves out the missing events.`;
+    return new LeatError("events_gone", message, { oldest });
   }
 
   #causeOfGap(oldest: number, page: Warned): string {
     if (hasWarning(page, "incomplete_feed")) return `Leat warns about ${this.#name}: ${page.warning}`;
     if (oldest < REBUILT_FEED_POSITION_MIN) {
-      return `The first ${oldest} events of ${this.#name} have expired or were trimmed`;
+      const fact = `The first ${oldest} events of ${this.#name} have expired or were trimmed`;
+      return `${fact}. ${recoveryAdvice(this.#options.stream)}`;
     }
     return (
       `${this.#name} was built by a restore or repair. It lacks the positions before ${oldest}, and may lack events. ` +
@@ -399,7 +404,7 @@ export class Reader<E extends AnyEvent = AnyEvent> {
 
   #gapBefore(oldest: number, history: string | null, page?: Warned): LeatError {
     const cursor = JSON.stringify({ position: oldest - 1, history });
-    return this.eventsGone(oldest, `To go on without them, read after ${cursor}.`, page);
+    return this.eventsGone(oldest, `To go on anyway, read after ${cursor}`, page);
   }
 
   /** Throws for an event without its content, unless the user wants it delivered or skipped. */
@@ -416,6 +421,15 @@ export class Reader<E extends AnyEvent = AnyEvent> {
     const message = `The event at position ${position} of ${this.#name} was ${kind}. ${remedy}`;
     throw new LeatError(`event_${kind}`, message, { position });
   }
+}
+
+/** Says how to get expired or trimmed events back. `--untrim` does not apply to a feed. */
+export function recoveryAdvice(stream: string): string {
+  if (stream === FEED_NAME) return "Check the retention of the feed";
+  return (
+    "Check the retention of the stream. If they should have been kept, " +
+    '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/repair.md)'
+  );
 }
 
 /** Whether a gateway refuses the kind of request, whatever its reads are. */

@@ -62,7 +62,7 @@ function canonicalItem({ types, tags, stream }: QueryItem): string {
   return JSON.stringify([[...new Set(types)].sort(), [...new Set(tags)].sort(), stream ?? null]);
 }
 
-/** The query in the claims of a link, if it has one. Releases that cannot enforce it refuse such claims. */
+/** The query in the claims of a link, if it has one. */
 export function queryOfLink(link: string): Query | undefined {
   const query = claimsOf(link)?.events?.query;
   return Array.isArray(query) && !matchesWholeStream(query) ? query : undefined;

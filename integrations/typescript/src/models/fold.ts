@@ -14,7 +14,7 @@ export type Snapshot = {
   /** That of the newest event of the model. */
   timestamp: number;
   cursor: Cursor;
-  /** Releases of Leat up to 0.1.3 send none. */
+  /** A stream without an index has none. */
   edition: string | undefined;
   /** Events since the state was last saved, or all of them if it never is. */
   unsaved: number;

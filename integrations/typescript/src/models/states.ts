@@ -13,7 +13,8 @@
 // docs/design/clients.md.
 
 import type { Cursor } from "../common/types.js";
-import { hasCode, LeatError } from "../errors.js";
+import { hasCode } from "../errors.js";
+import type { LeatError } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { LongRead } from "../events/long-read.js";
 import { START } from "../events/pages.js";
@@ -134,14 +135,7 @@ export class States {
   async drop(signal: AbortSignal | undefined): Promise<void> {
     const { connection, options, path } = this.#client;
     this.#cache.deleteWithPrefix(keyPrefixOf(options));
-    try {
-      await connection.call({ method: "DELETE", path: `${path}/state`, parameters: { basin: options.basin }, signal });
-    } catch (cause) {
-      // A gateway that blocks DELETE also sends a 405, but without this code.
-      if (!(cause instanceof LeatError && cause.code === "method_not_allowed")) throw cause;
-      const message = "This release of Leat cannot drop states. Upgrade it to 0.1.5 or later, or change codeVersion.";
-      throw new LeatError("not_supported", message, { status: cause.status, cause });
-    }
+    await connection.call({ method: "DELETE", path: `${path}/state`, parameters: { basin: options.basin }, signal });
   }
 
   /** Caches a state, and returns its data if the caller must save it. Other calls then count it as saved. */
@@ -375,7 +369,7 @@ export class States {
   }
 
   #eventsGone({ name }: AnyModel, page: Page): LeatError {
-    const remedy = `If the model ${JSON.stringify(name)} is right without them, give it the field from: "oldest".`;
+    const remedy = `If the model ${JSON.stringify(name)} is right without them, give it the field from: "oldest"`;
     return this.#client.reader.eventsGone(page.oldest, remedy, page);
   }
 }

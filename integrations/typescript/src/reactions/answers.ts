@@ -72,7 +72,7 @@ export function answerToFailure({ error, isLate }: Failure, { position, hasProgr
     if (error instanceof BadEventError) return answer(422, text, { ...next, "leat-refused": String(position) });
     return answer(500, text, next);
   }
-  // A 504 brings a smaller batch. That helps an event that had too little time, and a sender that repeats all events.
+  // A 504 brings a smaller batch. That helps an event that had too little time, and a batch that is retried whole.
   if (hasProgress && (isLate || !keepsProgress)) return answer(504, text, next);
   // After a 503, Leat neither halves the batch nor parks an event.
   if (error instanceof UnavailableError && error.retryAfterMs !== undefined) {

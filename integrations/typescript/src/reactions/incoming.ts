@@ -7,7 +7,7 @@ import type { WebhookRequest } from "./types.js";
 
 /** The largest `batch_bytes` of a subscription. */
 const BODY_BYTES_MAX = 8 << 20;
-/** The largest `timeout_ms` of Leat 0.1.4, whose calls do not name theirs. */
+/** The largest `timeout_ms` of a subscription. It applies if a gateway drops the header `leat-timeout-ms`. */
 const UNNAMED_TIMEOUT_MS = 30_000;
 
 /** The fields of all forms. */
@@ -44,7 +44,7 @@ export function timeoutMsOf(request: WebhookRequest): number {
   return countIn(headerOf(request, "leat-timeout-ms")) ?? UNNAMED_TIMEOUT_MS;
 }
 
-/** The attempt of the first event. Only a release of Leat that understands `leat-next` names it. */
+/** The attempt of the first event. It is missing if a gateway drops the header. */
 export function attemptOf(request: WebhookRequest): number | undefined {
   return countIn(headerOf(request, "leat-attempt"));
 }

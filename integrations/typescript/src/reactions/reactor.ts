@@ -174,7 +174,10 @@ export class Reactor {
   }
 }
 
-/** Whether the sender understands `leat-next`. Leat 0.1.6 repeats the whole batch instead. */
+/**
+ * Whether `leat-next` will reach Leat. A gateway that has dropped `leat-attempt` is likely to drop that header too, and
+ * Leat then retries the whole batch.
+ */
 function keepsProgress({ attempt }: Batch): boolean {
   return attempt !== undefined;
 }

@@ -8,6 +8,7 @@ import type { Client } from "../events/client.js";
 import { withWholeCharacters } from "../events/data.js";
 import { haveSameOrigin, withOrigin } from "../events/feed.js";
 import type { Found } from "../events/found.js";
+import { recoveryAdvice } from "../events/pages.js";
 import type { Reader } from "../events/pages.js";
 import type { Declarations } from "../events/stored-form.js";
 import { CallOrder } from "./calls.js";
@@ -82,7 +83,7 @@ export class Receiver {
       const event = element.reference ? await this.#read(element) : element;
       // A timer can wait for years, so its erasure is to be expected.
       if (event.erased && envelope.when === "due") continue;
-      if (event.expired !== undefined) await reportExpired(subscription, event.position, event.expired, options);
+      if (event.expired !== undefined) await this.#reportExpired(subscription, event.position, event.expired, options);
       else if (this.#accepts(event, options)) events.push(this.#declarations.decodeForApply(event));
     }
     return withHidden({ subscription, events, isResent: resent === true }, { history });
@@ -122,6 +123,14 @@ export class Receiver {
       if (hasCode(error, "events_gone")) return { position, timestamp, type: "", tags: [], expired: 1 };
       throw error;
     }
+  }
+
+  async #reportExpired(name: string, position: number, count: number, { onExpired }: HandlerOptions): Promise<void> {
+    if (onExpired) return complete(onExpired({ subscription: name, position, count }), "onExpired");
+    const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
+    const lastResort = "To go on anyway, give the receiver the option onExpired, which leaves out the missing events.";
+    const message = `${fact} ${recoveryAdvice(this.#options.stream)}. ${lastResort}`;
+    throw new LeatError("events_gone", message, { position, oldest: position + 1 });
   }
 
   #accepts(event: Found, options: HandlerOptions): boolean {
@@ -171,18 +180,6 @@ export function subscriptionsOf(method: string, options: ReceiveOptions): string
   }
   checkHandlerOptions(method, options, ["subscription"]);
   return names;
-}
-
-async function reportExpired(
-  subscription: string,
-  position: number,
-  count: number,
-  { onExpired }: HandlerOptions,
-): Promise<void> {
-  if (onExpired) return complete(onExpired({ subscription, position, count }), "onExpired");
-  const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
-  const message = `${fact} To go on without them, give the receiver the option onExpired.`;
-  throw new LeatError("events_gone", message, { position, oldest: position + 1 });
 }
 
 function parseEnvelope(text: string): Envelope {

@@ -35,6 +35,7 @@ type Shown = Record<string, unknown> & {
   query?: Query;
   group_by_tag?: string | null;
   position: number;
+  when: "arrival" | "due";
   /** Whether it has not chosen `when`, and so stops at a timer that is not yet due. */
   stops_at_timers?: boolean;
 };
@@ -182,8 +183,7 @@ function changesTo(found: Shown, options: SubscribeOptions): [string, unknown][]
 
 /** The usual advice, to subscribe again from the same position, would lose timers or send deadlines early. */
 function checkWhen(name: string, { when, position }: Shown, wanted: string): void {
-  if ((when ?? "arrival") === wanted) return;
-  if (when === undefined) throw new LeatError("not_supported", "This Leat cannot send timers. That needs 0.1.7.");
+  if (when === wanted) return;
   const fact = `The subscription ${JSON.stringify(name)} has when: "${when}", which cannot be changed.`;
   const remedy = "Pass that, or choose a new name, and keep this one until it has sent its waiting events.";
   throw new LeatError("other_subscription", `${fact} ${remedy}`, { position });

@@ -92,7 +92,7 @@ export type Delivery<E extends AnyEvent = AnyEvent, OnErased extends "deliver" =
   events: ReadEvent<E, OnErased>[];
   /** Whether the event was parked, and now comes after later ones. */
   isResent: boolean;
-  /** The `history` of the stream, to which the positions belong. Leat 0.1.4 sends none. It is not enumerable. */
+  /** The `history` of the stream, to which the positions belong. It is not enumerable. */
   readonly history?: string;
 };
 
@@ -101,8 +101,8 @@ export type ReactionContext = Omit<Delivery, "events"> & {
   /** Aborts when the call has ended, so that its events will come again. It is not enumerable. */
   readonly signal: AbortSignal;
   /**
-   * Counts from 1, and includes outages. It can be too low, so 1 does not prove that the event is new. Webhooks have
-   * it from Leat 0.1.7 on. It is not enumerable.
+   * Counts from 1, and includes outages. It can be too low, so 1 does not prove that the event is new. It is missing
+   * if a gateway drops the header `leat-attempt`. It is not enumerable.
    */
   readonly attempt?: number;
 };

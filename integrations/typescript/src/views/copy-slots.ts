@@ -35,7 +35,7 @@ export class Slots {
     this.#name = name;
   }
 
-  /** Part 0 is the root. The plain name is left to release 0.1.6, which has another format. */
+  /** Part 0 is the root. Under the plain name, a copy from 0.1.6 may be stored, which has another format. */
   nameOf(slot: number, part = 0): string {
     return `${this.#name}/${slot}/${part}`;
   }

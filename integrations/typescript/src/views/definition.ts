@@ -108,7 +108,7 @@ export function identify<Db>(definition: Definition<Db>, client: Client, namespa
   const settings = [codeVersion, lost, from, badEvents];
   const whole = hashOf(basin, stream, namespace, label, query, schema, code, declared.types, casts, settings);
   const family = familyOf(prefix, name, version);
-  // Release 0.1.5 has kept the rows of tenants under the plain prefix.
+  // Tables from 0.1.5 lack the namespace in their prefix, and can have the rows of tenants.
   const prefixes = [...new Set([prefix, plainPrefix])];
   return { place: family + whole.slice(LABEL_CHARACTERS), prefixes, prefix, family, owner, label, code };
 }

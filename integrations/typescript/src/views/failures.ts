@@ -5,7 +5,7 @@ import { isTemporary } from "../http/connection.js";
 
 const CAUSES_MAX = 10;
 /** The passing errors of the client that are no answers of Leat. */
-const PASSING_CODES = ["no_answer", "marks_unsupported", "timed_out", "unknown_version"];
+const PASSING_CODES = ["no_answer", "timed_out", "unknown_version"];
 
 /** The verdicts of the drivers. Their errors stay as they are, because programs read their codes. */
 const verdicts = new WeakMap<object, "passing" | "lasting">();

@@ -15,7 +15,7 @@ import type { Place } from "./driver.js";
 import type { Parts } from "./parts.js";
 import { Tables } from "./tables.js";
 
-/** The id of a build that names its view. Up to release 0.1.15, it was a plain UUID. */
+/** The id of a build that names its view. Tables that were built up to 0.1.15 have a plain UUID instead. */
 const OWNED_BUILD = /^([\da-f]{12})-/;
 const USUAL_VERSIONS = Array.from({ length: 100 }, (_, version) => version);
 /** The hash at the end of a place's name. */

@@ -150,11 +150,12 @@ export class Source {
   async #page(cursor: Cursor, options: Options): Promise<Page> {
     const page = await this.#send(cursor, { ...options, limit: options.limit ?? LARGE_PAGE_EVENTS });
     if (page.oldest > 0 && this.#view.from !== "oldest") {
-      const remedy = `If the view ${JSON.stringify(this.#view.name)} may go on, give it the field from: "oldest".`;
+      const name = JSON.stringify(this.#view.name);
+      const remedy = `If the view ${name} is right without them, give it the field from: "oldest"`;
       throw this.#client.reader.eventsGone(page.oldest, remedy, page);
     }
     if (page.mark !== undefined || page.head === null) return page;
-    throw page.edition === undefined ? this.#noIndex() : this.#marksUnsupported();
+    throw this.#noIndex();
   }
 
   /** Leat would advise to send no query, which is what the user has done. */
@@ -168,11 +169,6 @@ export class Source {
     const { options } = this.#client;
     const fact = `${titleOf(this.#view)} needs an index of ${JSON.stringify(options.stream)} to notice erasures.`;
     return new LeatError("no_index", `${fact} ${remedyWithoutIndex(this.#client)}`);
-  }
-
-  #marksUnsupported(): LeatError {
-    const fact = `${titleOf(this.#view)} cannot notice erasures with this release of Leat.`;
-    return new LeatError("marks_unsupported", `${fact} Upgrade it to 0.1.5 or later.`);
   }
 }
 

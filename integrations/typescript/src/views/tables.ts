@@ -251,7 +251,7 @@ export function firstPartOf(change: Change, count: number): Change {
 }
 
 async function statusIn<Db>(session: Session<Db>): Promise<Status | undefined> {
-  // The tables of release 0.1.5 have fewer columns, and must be dropped, too.
+  // Tables from 0.1.5 lack some columns, and must be dropped, too.
   const [row] = await session.query("SELECT * FROM leat_view");
   if (!row) return undefined;
   const checkpoint: Checkpoint = JSON.parse(String(row.checkpoint));

@@ -1,4 +1,4 @@
-// Programs that compile with the client of the release d4960d93, and that narrower types could break.
+// Programs that compile with the client of the last release, and that narrower types could break.
 
 import { capacity, defineEvents, EventStream } from "leat-events";
 import type { AnyEvent, Appended, Batch, DecideOptions, Decision, EventDeclaration, Link, Model } from "leat-events";

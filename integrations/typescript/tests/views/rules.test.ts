@@ -256,7 +256,7 @@ inEachPlace(
       const { client, open, view, add, applied } = await setUpView(place);
       await add("ann");
       const withoutMark = open(changing((page) => ({ ...page, mark: undefined })));
-      await assert.rejects(names(withoutMark, view), { code: "marks_unsupported" });
+      await assert.rejects(names(withoutMark, view), { code: "no_index" });
       assert.deepEqual(await names(client, view), ["ann"]);
       assert.deepEqual(applied, ["ann"]);
     });
@@ -301,7 +301,8 @@ inEachPlace(
       oldest = 1;
       await add(...range(30).map(String));
       requests.length = 0;
-      await assert.rejects(names(client, view), { code: "events_gone", oldest: 1, message: /from: "oldest"/ });
+      const message = /--untrim.*from: "oldest", which leaves out the missing events/;
+      await assert.rejects(names(client, view), { code: "events_gone", oldest: 1, message });
       assert.equal((await names(client, lenient)).length, 32);
       assert.ok(!requests.includes("PUT"));
       assert.equal(warn.mock.callCount(), place === "temporary" ? 1 : 0);

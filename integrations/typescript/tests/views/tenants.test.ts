@@ -87,7 +87,7 @@ inEachPlace(() => {
   });
 }, ["folder"]);
 
-test("two stores that share a folder cause a warning, which names no release of Leat", async (context) => {
+test("two stores that share a folder cause a warning", async (context) => {
   const { view } = await setUpView("folder");
   const warn = context.mock.method(console, "warn", () => {});
   for (const name of ["ann", "bob"]) {
@@ -98,7 +98,6 @@ test("two stores that share a folder cause a warning, which names no release of 
   }
   const warnings = warn.mock.calls.map((call) => call.arguments[0]).join("\n");
   assert.match(warnings, /share its tables.*two stores/);
-  assert.doesNotMatch(warnings, /Leat \d/);
 });
 
 inEachPlace((place) => {

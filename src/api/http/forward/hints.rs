@@ -4,8 +4,8 @@
 //! their headers. The route is no part of the API for clients, and only a server with an address has it.
 //!
 //! The asking server does not introduce itself, so a server that only reads gets no forwarded appends, and needs no
-//! address. After any failure, its followers poll as they would without hints. That includes an owner of release 0.1.11
-//! or earlier, and one that has not passed the [`StoreCheck`]. See `docs/design/followers.md`.
+//! address. After any failure, its followers poll as they would without hints. That includes an owner that has not passed the
+//! [`StoreCheck`]. See `docs/design/followers.md`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -122,7 +122,7 @@ impl Addressee {
 
 impl Forwarder {
     /// Creates the clients of the server with this URL. Every server answers an append within `append_timeout`.
-    pub fn new(
+    pub(crate) fn new(
         address: String,
         store: String,
         auth: &Auth,
@@ -145,7 +145,7 @@ impl Forwarder {
 
     /// Finds the other servers each time this one has opened a journal, and introduces it to them. Two servers find each other
     /// whichever comes first.
-    pub async fn find_others(self, service: Service) {
+    pub(crate) async fn find_others(self, service: Service) {
         loop {
             match service.discover_servers().await {
                 Ok(servers) => {
@@ -377,7 +377,7 @@ mod tests {
         assert!(peer.is_gone());
     }
 
-    /// A process of an earlier release handles a request although that names another process.
+    /// Another program at that address can accept a request although that names a process.
     #[tokio::test]
     async fn an_acknowledgement_by_an_unchecked_process_is_an_unknown_outcome() {
         let [forwarder, ..] = forwarders();

@@ -5,7 +5,7 @@
 //! indefinite, and never retried. A session is streamed, and cannot be taken back once it is forwarded.
 //!
 //! Another process, with another store, can start at a checked address at any time. So a request names its process,
-//! and any other process refuses it. Earlier releases ignore that name, so a response counts only if it repeats the name.
+//! and any other process refuses it. Other programs ignore that name, so a response counts only if it repeats the name.
 //!
 //! The ordinary requests of all clients share one HTTP/2 connection, which the other server closes after too many resets. So
 //! such a request runs to its end even if its client leaves.

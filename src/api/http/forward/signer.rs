@@ -163,9 +163,6 @@ impl Signer {
     }
 
     /// What a process with this URL signs. The length separates the URL from the challenge, which anybody can choose.
-    ///
-    /// Releases up to 0.1.11 expect another statement. They must not get it, because they would then forward appends
-    /// without checking the store.
     fn statement(&self, process: &ProcessId, address: &str, challenge: &str) -> String {
         format!(
             "leat process {} {} {} {address} {challenge}",
@@ -258,14 +255,6 @@ mod tests {
         let mut answer = restarted.answer(&asking.ask("random"));
         answer.insert(PROCESS, asked.process.0);
         assert_eq!(asking.proven_process(SECOND, "random", &answer), None);
-    }
-
-    #[test]
-    fn a_server_of_an_earlier_release_gets_no_proof() {
-        let asked = signer(SECOND);
-        let answer = asked.answer(&signer(FIRST).ask("random"));
-        let former = format!("leat server store {} {SECOND} random", SECOND.len());
-        assert!(!asked.is_signed(text(&answer, PROOF), &former));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::runtime::priority::Priority;
 
 /// Response extension that marks a streamed body.
 #[derive(Clone, Copy, Debug)]
-pub struct Streamed;
+pub(crate) struct Streamed;
 
 /// A body that is produced over time.
 pub(crate) trait StreamedBody: Send + Sized + 'static {

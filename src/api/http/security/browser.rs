@@ -17,7 +17,7 @@ use crate::api::http::request::uri::echo;
 
 /// Hosts or origins that requests may name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Allowed {
+pub(crate) enum Allowed {
     /// Any host or origin.
     #[default]
     All,
@@ -29,9 +29,9 @@ pub enum Allowed {
 #[derive(Clone, Debug, Default)]
 pub struct BrowserAccess {
     /// Names of the server, without ports.
-    pub hosts: Allowed,
+    pub(crate) hosts: Allowed,
     /// Origins of web pages, such as `https://example.com`.
-    pub origins: Allowed,
+    pub(crate) origins: Allowed,
 }
 
 /// Extension of the requests to a server with `--auth none`. Its operator may rely on a proxy to authenticate clients, so

@@ -3,8 +3,8 @@
 //! A link is a JSON Web Token with the algorithm `EdDSA`. `kid` is the id of the access token whose holder has signed it;
 //! without one, it was signed with the root token.
 //!
-//! A link for a query has its basin, stream and query in the claim `events`. Earlier releases ignore unknown claims, but refuse a
-//! link without the claim `basin`. This one refuses unknown claims, because any of them may be meant as a limit.
+//! A link for a query has its basin, stream and query in the claim `events`. Unknown claims are refused, because any of them may be
+//! meant as a limit.
 //!
 //! Links are not stored, so one cannot be revoked alone. It ends when it expires, or with the token that has signed it.
 //! See `docs/design/access.md`.

@@ -88,10 +88,6 @@ pub(crate) trait TokenSource: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct RootToken(Kind);
 
-// Released versions have these auto traits, so they must stay, although the private fields lack them.
-impl std::panic::UnwindSafe for RootToken {}
-impl std::panic::RefUnwindSafe for RootToken {}
-
 #[derive(Clone)]
 enum Kind {
     Fixed(Tokens),

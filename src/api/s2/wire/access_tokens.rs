@@ -17,8 +17,9 @@ use crate::types::name::{
 use crate::types::query::Query;
 use crate::types::secret::{SigningKey, new_token};
 use crate::types::{
+    date::{parse_rfc3339, unix_ns},
     stream::Page,
-    time::{parse_rfc3339_ns, rfc3339_ns},
+    time::rfc3339_ns,
 };
 
 /// The body of `POST /v1/access-tokens`.
@@ -286,7 +287,7 @@ impl IssueAccessToken {
         } = self;
         let bad = |field: &str, why: &str| Error::new(Code::BadJson, format!("`{field}`: {why}"));
         let expires_at_ns = expires_at.map(|text| {
-            parse_rfc3339_ns(&text).ok_or_else(|| {
+            parse_rfc3339(&text).ok().and_then(unix_ns).ok_or_else(|| {
                 bad(
                     "expires_at",
                     "must be a time such as `2027-01-31T12:00:00Z`, before the year 2554",

@@ -24,22 +24,22 @@ use crate::types::record::{AppendInput, Command, Rejection, StreamPosition};
 
 /// Position and timestamps of an accepted batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admitted {
+pub(crate) struct Admitted {
     /// Position of the first record.
-    pub start: StreamPosition,
+    pub(crate) start: StreamPosition,
     /// Sequence number after the last record, with the timestamp of the last record.
-    pub end: StreamPosition,
+    pub(crate) end: StreamPosition,
     /// Timestamp of each record. Timestamps never decrease.
-    pub timestamps: Vec<u64>,
+    pub(crate) timestamps: Vec<u64>,
 }
 
 /// Decides about the batches of one commit.
 #[derive(Clone, Debug)]
-pub struct Admission {
+pub(crate) struct Admission {
     /// State after the accepted batches.
-    pub log: LogState,
+    pub(crate) log: LogState,
     /// Outcome of each batch, in order.
-    pub outcomes: Vec<Result<Admitted, Rejection>>,
+    pub(crate) outcomes: Vec<Result<Admitted, Rejection>>,
     incarnation: Incarnation,
     timestamping: Timestamping,
     cipher: Option<Cipher>,
@@ -55,7 +55,7 @@ pub struct Admission {
 impl Admission {
     /// An admission to this state of a stream, for batches that arrive now.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         mut log: LogState,
         incarnation: Incarnation,
         timestamping: Timestamping,
@@ -79,7 +79,7 @@ impl Admission {
 
     /// Sets the cipher of the stream.
     #[must_use]
-    pub fn with_cipher(self, cipher: Option<Cipher>) -> Self {
+    pub(crate) fn with_cipher(self, cipher: Option<Cipher>) -> Self {
         Self { cipher, ..self }
     }
 
@@ -94,7 +94,7 @@ impl Admission {
 
     /// Whether any batch was accepted.
     #[must_use]
-    pub fn accepts_any(&self) -> bool {
+    pub(crate) fn accepts_any(&self) -> bool {
         self.outcomes.iter().any(Result::is_ok)
     }
 
@@ -104,7 +104,7 @@ impl Admission {
     }
 
     /// Accepted batches with their index.
-    pub fn accepted(&self) -> impl Iterator<Item = (usize, &Admitted)> {
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = (usize, &Admitted)> {
         self.outcomes
             .iter()
             .enumerate()
@@ -112,7 +112,7 @@ impl Admission {
     }
 
     /// Decides about the next batch. After the first failure of a session, all its later batches are rejected.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         batch: &AppendInput,
         session: Option<(SessionId, Result<(), Rejection>)>,
@@ -233,7 +233,7 @@ impl Admission {
 }
 
 /// Assigns timestamps: the client's or the arrival time, at most the arrival time, never below the one before.
-pub fn assign_timestamps(
+pub(crate) fn assign_timestamps(
     mut last: u64,
     timestamping: Timestamping,
     batch: &AppendInput,

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::engine::Shared;
 use crate::engine::append::admission::{Admission, Admitted};
 use crate::engine::append::batches::group_chunk::GroupChunk;
 use crate::engine::append::batches::producer_order::sort_by_producer;
 use crate::engine::append::batches::queue::{QueuedBatch, Session};
-use crate::engine::contention::{LoadedSubmission, SubmissionId};
-use crate::engine::error::{AppendFailure, AppendOutcome, Error};
+use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
-use crate::engine::versions::due::KeptMarkers;
+use crate::engine::inbox::{LoadedSubmission, OwnBatches, SubmissionId};
+use crate::engine::shared::Shared;
+use crate::engine::versions::due_markers::KeptMarkers;
 use crate::runtime::priority::Priority;
 use crate::storage::format::inbox::{BatchOutcome, PendingSubmission};
 use crate::storage::format::manifest::Manifest;
@@ -54,6 +54,8 @@ pub(crate) struct BatchGroup {
     pub(crate) listed_in: Option<u64>,
     /// The submission that has the batches of this process, while they are in the inbox.
     pub(crate) pending: Option<PendingSubmission>,
+    /// Whether the group needs a chunk, and its submission has expired. It is then committed directly.
+    pub(crate) bypasses_inbox: bool,
     /// The arrival time for the group's records. It is set when the batches leave the queue, and again when submissions of
     /// other processes join them.
     pub(crate) arrival_ms: u64,
@@ -81,6 +83,7 @@ impl BatchGroup {
             taken: Vec::new(),
             listed_in: None,
             pending: None,
+            bypasses_inbox: false,
             arrival_ms,
             ticket,
             chunk: GroupChunk::default(),
@@ -154,6 +157,17 @@ impl BatchGroup {
         latest.unwrap_or_else(|| Deadline::after(Duration::ZERO))
     }
 
+    /// What a commit of the inbox must know of the batches of this process.
+    pub(crate) fn own_batches(&self) -> OwnBatches {
+        let own = self.own();
+        let deadlines = own.iter().map(|batch| batch.deadline);
+        let earliest = deadlines.min_by_key(|deadline| deadline.remaining());
+        OwnBatches {
+            submitted: if self.pending.is_some() { own.len() } else { 0 },
+            earliest_deadline: earliest.unwrap_or_else(|| self.deadline()),
+        }
+    }
+
     /// The priority of the group's most urgent caller. Clients may queue up behind the commit of background work.
     pub(crate) fn priority(&self) -> Priority {
         let priorities = self.batches.iter().map(|batch| batch.priority);
@@ -164,7 +178,7 @@ impl BatchGroup {
     }
 
     /// Answers every caller.
-    pub(crate) fn answer(&mut self, outcomes: Vec<AppendOutcome>) {
+    pub(crate) fn answer(&mut self, outcomes: Vec<Result<AppendAck>>) {
         for (batch, outcome) in self.batches.drain(..).zip(outcomes) {
             batch.answer(outcome);
         }
@@ -252,7 +266,7 @@ impl BatchGroup {
             if is_outcome_known {
                 self.batches.push(batch);
             } else {
-                batch.fail(Error::Overloaded(
+                batch.fail(Error::contended(
                     "the outcome of an earlier append is not known yet",
                 ));
             }
@@ -406,12 +420,6 @@ impl BatchGroup {
                     tail,
                     incarnation,
                 })),
-                // The committing process may run release 0.1.3, which ignores the tolerance of a condition, and would
-                // reject the batch again. So the caller searches anew, which moves its guard past the matches that it
-                // tolerates.
-                None if batch.input.guard.as_deref().is_some_and(Guard::is_tolerant) => {
-                    batch.answer(Err(AppendFailure::GuardFailed { next: tail.seq_num }));
-                }
                 None => self.batches.push(batch),
             }
         }

@@ -10,12 +10,12 @@ use std::sync::{Arc, Weak};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 
-use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
 use crate::engine::append::batches::queue::QueuedBatch;
 use crate::engine::append::tuning::window::UploadSpeed;
 use crate::engine::error::Result;
 use crate::engine::objects::upload::{UploadContext, discard, finish, put_chunk, start};
+use crate::engine::shared::Shared;
 use crate::storage::format::chunk::ChunkWriter;
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::manifest::Manifest;

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::engine::Shared;
 use crate::engine::append::admission::assign_timestamps;
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::queue::{Fill, Queue, QueuedBatch};
 use crate::engine::append::uploads::was_idle;
 use crate::engine::freshness::Ticket;
+use crate::engine::shared::Shared;
 use crate::runtime::memory::Held;
 use crate::storage::format::manifest::Manifest;
 use crate::types::machine::chunk_bytes_max;

@@ -16,10 +16,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::engine::append::admission::conditions::producer_of;
-use crate::engine::append::tuning::Tuning;
 use crate::engine::append::tuning::window::{self, WindowPermit, WriteWindow};
 use crate::engine::append::uploads::roll::Roller;
-use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
+use crate::engine::error::{Error, Result};
+use crate::engine::inbox::{Contention, YieldReader};
 use crate::runtime::memory::Held;
 use crate::runtime::priority::Priority;
 use crate::runtime::request_memory::RequestMemory;
@@ -40,20 +40,15 @@ const QUEUE_BYTES_MAX: usize = WRITER_QUEUE_BYTES_MAX + window::CHUNKS_MAX * CHU
 
 /// A queued batch whose outcome is to come.
 #[derive(Debug)]
-pub struct Submitted {
-    outcome: oneshot::Receiver<AppendOutcome>,
+pub(crate) struct Submitted {
+    outcome: oneshot::Receiver<Result<AppendAck>>,
     deadline: Deadline,
     session: Option<Arc<Session>>,
 }
 
 impl Submitted {
     /// Waits until the batch is committed or has failed.
-    pub async fn outcome(self) -> Result<AppendAck> {
-        self.answer().await.map_err(AppendFailure::into_error)
-    }
-
-    /// Waits for the answer of the writer, which tells a failed guard from other failures.
-    pub(crate) async fn answer(self) -> AppendOutcome {
+    pub(crate) async fn outcome(self) -> Result<AppendAck> {
         let longest = self.deadline.remaining() + OUTCOME_GRACE;
         let why = match tokio::time::timeout(longest, self.outcome).await {
             Ok(Ok(outcome)) => return outcome,
@@ -64,13 +59,13 @@ impl Submitted {
         if let Some(session) = self.session {
             session.end();
         }
-        Err(Error::Indefinite { why, source: None }.into())
+        Err(Error::Indefinite { why, source: None })
     }
 }
 
 /// An append session: its batches are committed in order, and none after the first that fails.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     id: SessionId,
     /// Incarnation of the stream in which the session began.
     incarnation: Incarnation,
@@ -83,7 +78,7 @@ pub struct Session {
 impl Session {
     /// Begins a session on this incarnation of a stream.
     #[must_use]
-    pub fn begin(incarnation: Incarnation) -> Arc<Self> {
+    pub(crate) fn begin(incarnation: Incarnation) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let id = SessionId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
         let is_closed = AtomicBool::new(false);
@@ -97,7 +92,7 @@ impl Session {
     }
 
     /// Rejects all further batches, queued ones included. A batch whose commit is under way may still be committed.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
         self.close();
     }
@@ -140,7 +135,7 @@ pub(crate) struct QueuedBatch {
     /// Keeps the body of a single append counted until the batch is answered, even if its client has left.
     _request: Option<RequestMemory>,
     /// Taken when the batch is answered.
-    pub(crate) reply: Option<oneshot::Sender<AppendOutcome>>,
+    pub(crate) reply: Option<oneshot::Sender<Result<AppendAck>>>,
 }
 
 impl QueuedBatch {
@@ -209,7 +204,7 @@ impl QueuedBatch {
     }
 
     /// Answers the caller, if it still waits. A failure ends the session.
-    pub(crate) fn answer(mut self, outcome: AppendOutcome) {
+    pub(crate) fn answer(mut self, outcome: Result<AppendAck>) {
         if outcome.is_err()
             && let Some(session) = &self.session
         {
@@ -224,7 +219,7 @@ impl QueuedBatch {
 
     /// Answers the caller with an error.
     pub(crate) fn fail(self, error: Error) {
-        self.answer(Err(error.into()));
+        self.answer(Err(error));
     }
 }
 
@@ -285,7 +280,11 @@ struct QueueState {
 pub(crate) struct WriterMemory {
     /// Uploads that a later commit will swap in.
     pub(crate) roller: Roller,
-    pub(crate) tuning: Tuning,
+    /// What the writer has seen of writers in other processes.
+    pub(crate) contention: Contention,
+    pub(crate) yield_requests: YieldReader,
+    /// Whether the last commit has failed. Then the stream is loaded first, so that an outage gives definite errors.
+    pub(crate) has_failed: bool,
 }
 
 impl Queue {
@@ -336,7 +335,7 @@ impl Queue {
             if let Some(session) = session {
                 session.close();
             }
-            return Err(Error::Overloaded(
+            return Err(Error::contended(
                 "too many appends to this stream are queued in this process",
             ));
         }

@@ -6,14 +6,14 @@
 //!
 //! Direct, combined and creating commits all decide by [`admit`], so a condition means the same on every route.
 
-use crate::engine::Shared;
 use crate::engine::append::admission::conditions::may_be_in_page;
 use crate::engine::append::admission::{Admission, Admitted};
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::queue::QueuedBatch;
 use crate::engine::append::commit::guard_check::{GuardCheck, UnsearchedRecords};
 use crate::engine::append::uploads::producers::log_with_producers;
-use crate::engine::error::{AppendFailure, AppendOutcome, Error, Result};
+use crate::engine::error::{Error, Result};
+use crate::engine::shared::Shared;
 use crate::engine::versions::Versions;
 use crate::storage::format::manifest::{LogState, Manifest};
 use crate::types::record::{AppendAck, Rejection};
@@ -99,26 +99,29 @@ pub(crate) fn admit(
 }
 
 /// Outcomes for the callers. `committed` is the manifest that contains the accepted batches.
-pub(crate) fn outcomes(admission: &Admission, committed: Option<&Manifest>) -> Vec<AppendOutcome> {
+pub(crate) fn outcomes(
+    admission: &Admission,
+    committed: Option<&Manifest>,
+) -> Vec<Result<AppendAck>> {
     let mut outcomes = Vec::with_capacity(admission.outcomes.len());
     for (index, outcome) in admission.outcomes.iter().enumerate() {
         outcomes.push(match outcome {
             Ok(admitted) => acknowledge(admitted, committed),
             &Err(Rejection::SeqNumMismatch { next }) if admission.has_failed_guard(index) => {
-                Err(AppendFailure::GuardFailed { next })
+                Err(Error::GuardFailed { next })
             }
-            Err(rejection) => Err(Error::Rejected(rejection.clone()).into()),
+            Err(rejection) => Err(Error::Rejected(rejection.clone())),
         });
     }
     outcomes
 }
 
-fn acknowledge(admitted: &Admitted, committed: Option<&Manifest>) -> AppendOutcome {
+fn acknowledge(admitted: &Admitted, committed: Option<&Manifest>) -> Result<AppendAck> {
     let Some(manifest) = committed else {
-        return Err(AppendFailure::Other(Error::Indefinite {
+        return Err(Error::Indefinite {
             why: "accepted, but not committed",
             source: None,
-        }));
+        });
     };
     Ok(AppendAck {
         start: admitted.start,

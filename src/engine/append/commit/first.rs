@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use crate::engine::Shared;
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::queue::QueuedBatch;
 use crate::engine::append::commit::admit::{Facts, admit, outcomes};
 use crate::engine::append::commit::count_commit;
 use crate::engine::freshness::Ticket;
+use crate::engine::shared::Shared;
+use crate::engine::versions::due_markers::KeptMarkers;
 use crate::engine::versions::{Attempt, Change, ManifestVersion, Purpose, Versions};
 use crate::storage::{self, format::draft::Draft, format::manifest::Manifest};
 use crate::types::record::{AppendAck, AppendInput};
@@ -74,11 +75,9 @@ pub(crate) async fn commit_first(
         next: &mut Draft::from(first.clone()),
         deadline,
     };
-    let outcome = versions
-        .lock(deadline)
-        .await?
-        .commit_keeping_nothing(change)
-        .await?;
+    let lock = versions.lock(deadline).await?;
+    // A creation has no planned visit that it could advance, so it keeps no marker.
+    let outcome = lock.commit(change, &mut KeptMarkers::default()).await?;
     let attempt = outcome.attempt();
     if has_batch && attempt == Attempt::Committed {
         count_commit(&versions.shared, first, 1, first.tail.count());

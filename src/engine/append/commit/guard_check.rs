@@ -7,15 +7,15 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::engine::Shared;
 use crate::engine::append::admission::guards::NewestEvents;
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::queue::QueuedBatch;
 use crate::engine::deadline::in_time;
 use crate::engine::read::runs::{RunLoader, Runs};
+use crate::engine::shared::Shared;
 use crate::storage::format::manifest::Manifest;
 use crate::types::event::Direction;
-use crate::types::query::{Source, Terms};
+use crate::types::query::{RecordLayout, Terms};
 use crate::types::record::Header;
 use crate::types::time::Deadline;
 
@@ -68,7 +68,7 @@ impl UnsearchedRecords {
 pub(super) struct GuardCheck<'a> {
     /// The events that the searches have not seen; `None` if no batch of the group has a guard.
     events: Option<NewestEvents<'a>>,
-    source: Source,
+    source: RecordLayout,
 }
 
 impl<'a> GuardCheck<'a> {

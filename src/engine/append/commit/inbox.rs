@@ -9,7 +9,7 @@
 use crate::engine::append::admission::Admission;
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::tuning::route::Route;
-use crate::engine::contention::{Callers, Contention};
+use crate::engine::inbox::{Callers, Contention};
 use crate::engine::versions::Versions;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
@@ -27,6 +27,7 @@ impl InboxStep<'_> {
     /// new process has chosen its route before it knew the stream, and its direct commit would overtake the inbox.
     pub(super) fn try_begin(&self, group: &mut BatchGroup, route: &Route, base: &Manifest) -> bool {
         let overtakes_inbox = matches!(route, Route::Direct(_))
+            && !group.bypasses_inbox
             && matches!(
                 Route::choose(self.versions, self.contention, 0),
                 Route::Submit

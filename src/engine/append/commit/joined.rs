@@ -12,12 +12,12 @@
 
 use std::sync::Arc;
 
-use crate::engine::Shared;
 use crate::engine::append::admission::Admission;
 use crate::engine::append::batches::group::BatchGroup;
 use crate::engine::append::batches::prepared::PreparedGroups;
 use crate::engine::append::commit::admit::{Facts, admit, outcomes};
 use crate::engine::error::Error;
+use crate::engine::shared::Shared;
 use crate::storage::format::draft::Draft;
 use crate::storage::format::manifest::Manifest;
 

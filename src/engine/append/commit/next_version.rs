@@ -9,7 +9,7 @@ use crate::engine::append::uploads::producers::spill_producers;
 use crate::engine::append::uploads::roll::{Roller, is_worth_a_chunk};
 use crate::engine::error::{Error, Result};
 use crate::engine::versions::Versions;
-use crate::engine::versions::due::mark_for_upload;
+use crate::engine::versions::due_markers::mark_for_upload;
 use crate::storage::format::draft::{Addition, Draft};
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;

@@ -27,10 +27,12 @@ use std::time::Duration;
 use crate::engine::append::admission::conditions::{awaited_seq, may_be_in_page, missing_seq};
 use crate::engine::append::reorder::buffer::{Release, ReorderBuffer, Slot};
 use crate::engine::append::writer::Writable;
-use crate::engine::contention::InboxReader;
-use crate::engine::error::{AppendFailure, AppendOutcome, Error};
+use crate::engine::append::writer::scheduler::Scheduler;
+use crate::engine::error::{Error, Result};
+use crate::engine::inbox::InboxReader;
 use crate::engine::versions::Versions;
 use crate::types::durable::Producer;
+use crate::types::record::AppendAck;
 use crate::types::record::{AppendInput, Rejection};
 use crate::types::time::Deadline;
 
@@ -46,11 +48,12 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// Commits an append of a producer, after a limited wait for its predecessor if that is missing.
 pub(crate) async fn append_in_order(
     stream: &Arc<impl Writable>,
+    scheduler: &Arc<Scheduler>,
     buffer: &ReorderBuffer,
     producer: &Producer,
     input: &Arc<AppendInput>,
     deadline: Deadline,
-) -> AppendOutcome {
+) -> Result<AppendAck> {
     let versions = stream.versions();
     let mut wait = PredecessorWait::new(versions, producer, deadline);
     loop {
@@ -65,8 +68,8 @@ pub(crate) async fn append_in_order(
             }
         };
         let lost = || Error::invariant("reorder buffer", "a released append was not queued");
-        let answer = submitted.ok_or_else(lost)??.answer();
-        let outcome = versions.shared.scheduler.write_until(stream, answer).await;
+        let answer = submitted.ok_or_else(lost)??.outcome();
+        let outcome = scheduler.write_until(stream, answer).await;
         let Some(missing) = missing_in(&outcome) else {
             return outcome;
         };
@@ -78,11 +81,9 @@ pub(crate) async fn append_in_order(
 }
 
 /// The first missing sequence number of the producer, if the append was refused for being early.
-fn missing_in(outcome: &AppendOutcome) -> Option<u64> {
+fn missing_in(outcome: &Result<AppendAck>) -> Option<u64> {
     match outcome {
-        Err(AppendFailure::Other(Error::Rejected(Rejection::Refused(refused)))) => {
-            awaited_seq(&refused.why)
-        }
+        Err(Error::Rejected(Rejection::Refused(refused))) => awaited_seq(&refused.why),
         _ => None,
     }
 }

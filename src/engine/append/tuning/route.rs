@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::engine::Shared;
-use crate::engine::contention::{Contention, InboxUse, is_congested};
+use crate::engine::context::Context;
+use crate::engine::inbox::{Contention, InboxUse, is_congested};
 use crate::engine::journal::JournalWriter;
 use crate::engine::versions::{JOURNAL_APPEND_BYTES_MAX, Start, Versions};
 
@@ -27,7 +27,7 @@ pub(crate) enum Route {
 impl Route {
     /// The route of a group that has lost this many races.
     pub(crate) fn choose(versions: &Versions, contention: &Contention, conflicts: u32) -> Self {
-        let Shared { clock, options, .. } = &*versions.shared;
+        let Context { clock, options, .. } = &versions.shared.context;
         // Of several appends to a feed only one can succeed, so there is nothing to combine.
         let Some(known) = versions.known().filter(|known| !known.doc.is_feed()) else {
             return Self::with(InboxUse::None, versions, contention);

@@ -16,8 +16,9 @@ use futures::{StreamExt, TryStreamExt};
 use crate::engine::append::uploads::roll::{Roller, refs_per_roll};
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
-use crate::engine::read::records::Records;
+use crate::engine::read::records::RecordLoader;
 use crate::engine::read::retry::ReadRetries;
+use crate::engine::versions::due_markers::KeptMarkers;
 use crate::engine::versions::{Change, CommitOutcome, ManifestVersion, Purpose, Versions};
 use crate::storage::cas::conflict::Conflict;
 use crate::storage::format::durable_state::Stage;
@@ -67,7 +68,10 @@ impl ChunkCopier<'_> {
             let Some(last) = group.last() else {
                 return Ok(Some(next));
             };
-            match self.copy_group(&version.doc, group).await {
+            let mut markers = KeptMarkers::default();
+            let copied = self.copy_group(&version.doc, group, &mut markers).await;
+            markers.discard_unused(&self.target.shared);
+            match copied {
                 Ok(CopyOutcome::Committed) => {
                     next = last.end_seq();
                     retries = ReadRetries::default();
@@ -88,7 +92,7 @@ impl ChunkCopier<'_> {
 
     /// Chunks within `records`, up to the last one that is large enough for a copy. The first may be a part of a chunk.
     async fn copyable_refs(&self, manifest: &Manifest, records: Range<u64>) -> Result<Vec<Ref>> {
-        let mut refs = Records::of(self.source)
+        let mut refs = RecordLoader::of(self.source)
             .refs_from(manifest, records.start)
             .await?;
         let whole = refs
@@ -124,7 +128,12 @@ impl ChunkCopier<'_> {
     }
 
     /// Copies some chunks and commits them.
-    async fn copy_group(&self, from: &Manifest, group: &[Ref]) -> Result<CopyOutcome> {
+    async fn copy_group(
+        &self,
+        from: &Manifest,
+        group: &[Ref],
+        markers: &mut KeptMarkers,
+    ) -> Result<CopyOutcome> {
         let Some(mut base) = self.target.refresh().await? else {
             return Ok(CopyOutcome::Ended);
         };
@@ -161,16 +170,14 @@ impl ChunkCopier<'_> {
                 next: &mut next,
                 deadline,
             };
-            match lock.commit_keeping_nothing(change).await? {
+            match lock.commit(change, markers).await? {
                 CommitOutcome::Committed => return Ok(CopyOutcome::Committed),
                 // Another attempt could add the copies twice.
                 CommitOutcome::Conflict(Conflict::Unconfirmed) => {
                     return Err(Conflict::indefinite(key::manifest(&base.doc.hash)).into());
                 }
                 CommitOutcome::Conflict(Conflict::Confirmed) if deadline.has_passed() => {
-                    return Err(Error::Overloaded(
-                        "other writers came first until the deadline",
-                    ));
+                    return Err(Error::OTHERS_CAME_FIRST);
                 }
                 CommitOutcome::Conflict(Conflict::Confirmed) => {
                     roller.keep_applied(&self.target.shared, &base.doc);

@@ -11,7 +11,7 @@ pub(super) mod producers;
 pub(super) mod roll;
 pub(super) mod side_object;
 
-use crate::engine::Shared;
+use crate::engine::shared::Shared;
 use crate::storage::format::manifest::Manifest;
 use crate::types::limits::UPLOAD_AGE_MS_MAX;
 

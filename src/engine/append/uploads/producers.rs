@@ -10,7 +10,7 @@
 use crate::engine::append::uploads::side_object::put_side_object;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::UploadContext;
-use crate::engine::read::records::Records;
+use crate::engine::read::records::RecordLoader;
 use crate::engine::versions::Versions;
 use crate::storage;
 use crate::storage::format::draft::Draft;
@@ -90,7 +90,7 @@ async fn load_producers(
     let Some(page) = durable.producers.page else {
         return Ok(Vec::new());
     };
-    let bytes = Records::of(versions)
+    let bytes = RecordLoader::of(versions)
         .load_side_object(manifest, page.object)
         .await?;
     producers::decode(bytes)

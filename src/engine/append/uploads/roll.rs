@@ -12,11 +12,11 @@
 
 use std::sync::Arc;
 
-use crate::engine::Shared;
 use crate::engine::error::{Error, Result};
 use crate::engine::objects::upload::{
     UploadContext, UploadTask, discard, finish, load_page_of, put_chunk, put_page, start,
 };
+use crate::engine::shared::Shared;
 use crate::engine::versions::Versions;
 use crate::storage;
 use crate::storage::format::chunk::ChunkWriter;

@@ -53,7 +53,7 @@ pub(crate) async fn commit_side_object(
             return Ok(updated);
         }
     }
-    Err(Error::Overloaded(
+    Err(Error::contended(
         "the stream is being rewritten faster than an object can be added to it",
     ))
 }

@@ -305,6 +305,10 @@ mod tests {
     struct Panicking(Arc<Stream>, AtomicBool);
 
     impl Writable for Panicking {
+        fn indexer(&self) -> &Arc<crate::engine::query::Indexer> {
+            self.0.indexer()
+        }
+
         fn versions(&self) -> &Versions {
             assert!(
                 !self.1.load(Ordering::SeqCst),
@@ -388,7 +392,7 @@ mod tests {
             .push(batch(), None, None, engine.shared.deadline())
             .unwrap();
         let panicking = Arc::new(Panicking(failing.clone(), AtomicBool::new(false)));
-        engine.shared.scheduler.write_in_background(&panicking);
+        failing.workers.scheduler.write_in_background(&panicking);
         panicking.1.store(true, Ordering::SeqCst);
 
         assert_eq!(other.append(batch(), None).await.unwrap().start.seq_num, 4);

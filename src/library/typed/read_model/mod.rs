@@ -15,5 +15,5 @@ mod source;
 mod updater;
 
 pub use contract::{ReadModel, Step};
-pub(super) use source::Source;
+pub(super) use source::QuerySource;
 pub(super) use updater::Updater;

@@ -4,7 +4,7 @@
 //! mark. Those ranges are read again, and their erased events become a step before the page's events. The next
 //! checkpoint gets the mark with which the page began, so an erasure that commits meanwhile is reported later.
 //!
-//! A [`Source`] has no state. Its steps are valid for any tables that still have the checkpoint.
+//! A [`QuerySource`] has no state. Its steps are valid for any tables that still have the checkpoint.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use futures::FutureExt;
 use crate::library::Stream;
 use crate::library::backend::{Backend, PageReader};
 use crate::library::command_id::warn_of_copied_tags;
+use crate::library::error::Error;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::model::Beginning;
 use crate::library::typed::codec::Codec;
@@ -22,7 +23,6 @@ use crate::library::typed::read_model::checkpoint::{
     Checkpoint, PartialErasure, Progress, source_id,
 };
 use crate::library::typed::read_model::contract::Step;
-use crate::service::Error;
 use crate::types::event::{Declined, EventPage, EventRead};
 use crate::types::feed::INCOMPLETE_FEED;
 use crate::types::limits::BATCH_RECORDS_MAX;
@@ -36,7 +36,7 @@ pub(super) const RECENT: Duration = Duration::from_secs(5);
 const SEARCHED_PAGES_MAX: usize = 64;
 
 /// The events of one query in one stream.
-pub(in crate::library::typed) struct Source<E> {
+pub(in crate::library::typed) struct QuerySource<E> {
     pub(super) id: u64,
     stream: Stream,
     codec: Arc<Codec<E>>,
@@ -52,7 +52,7 @@ pub(super) struct Batch<E> {
     pub(super) end: Option<Progress>,
 }
 
-impl<E: DomainEvent> Source<E> {
+impl<E: DomainEvent> QuerySource<E> {
     pub(in crate::library::typed) fn new(
         stream: Stream,
         codec: Arc<Codec<E>>,
@@ -178,7 +178,7 @@ impl<E: DomainEvent> Source<E> {
             let page = reader.next_page(limit).await??;
             if page.oldest > 0 && self.beginning == Beginning::Start {
                 return Err(if page.is_incomplete_feed && after.is_none() {
-                    Error::invalid(INCOMPLETE_FEED.to_owned()).into()
+                    Error::Invalid(INCOMPLETE_FEED.to_owned()).into()
                 } else {
                     let oldest = page.oldest;
                     Declined::EventsGone { oldest }.into()
@@ -269,7 +269,7 @@ fn progress_after(page: &EventPage) -> EventResult<Option<Progress>> {
         (Some(position), Some(mark)) => Ok(Some(Progress::new(position, mark))),
         (Some(_), None) => {
             let why = "a read model needs an index of its stream to learn of erasures: start one with `Stream::build_index`, or on `$all` with `set_up`";
-            Err(Error::invalid(why.to_owned()).into())
+            Err(Error::Invalid(why.to_owned()).into())
         }
     }
 }

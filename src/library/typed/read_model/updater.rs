@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::library::error::Error;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::typed::read_model::checkpoint::{Checkpoint, Progress};
 use crate::library::typed::read_model::contract::{ReadModel, Step};
-use crate::library::typed::read_model::source::{Batch, RECENT, Source};
+use crate::library::typed::read_model::source::{Batch, QuerySource, RECENT};
 use crate::runtime::task::output_of;
-use crate::service::Error;
 
 /// How often one call begins again because the tables were emptied.
 const RESTARTS_MAX: usize = 3;
@@ -24,7 +24,7 @@ const RESTARTS_MAX: usize = 3;
 /// Runs one call on a read model.
 pub(in crate::library::typed) struct Updater<'a, M: ReadModel> {
     model: &'a M,
-    source: Arc<Source<M::Event>>,
+    source: Arc<QuerySource<M::Event>>,
 }
 
 /// A batch that is read and decoded while the application commits the one before it.
@@ -34,7 +34,7 @@ struct Prefetch<E> {
 }
 
 impl<'a, M: ReadModel> Updater<'a, M> {
-    pub(in crate::library::typed) fn new(model: &'a M, source: Source<M::Event>) -> Self {
+    pub(in crate::library::typed) fn new(model: &'a M, source: QuerySource<M::Event>) -> Self {
         let source = Arc::new(source);
         Self { model, source }
     }

@@ -68,7 +68,7 @@ impl<'a> Erasures<'a> {
 
     /// Erases records of an S2 stream or of a feed, and their copies. A query also reaches the copies of a deleted stream.
     /// After [`Error::Indefinite`], the erasure may have begun.
-    pub(crate) async fn erase_records(
+    pub async fn erase_records(
         self,
         container: &ContainerName,
         name: &StreamName,
@@ -152,7 +152,7 @@ impl<'a> Erasures<'a> {
     }
 
     /// Deletes a stream unless it is deleted already, and erases the copies of its records.
-    pub(crate) async fn erase_stream(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
+    pub async fn erase_stream(self, basin: &BasinName, name: &StreamName) -> Result<Erased> {
         let container = basin.into();
         self.check_no_restore(&container).await?;
         let deleted = Box::pin(self.streams.delete_stream(basin, name)).await;
@@ -338,7 +338,7 @@ impl<'a> Erasures<'a> {
             )));
         }
         if own.next < own.end {
-            return Err(Error::RateLimited(
+            return Err(Error::contended(
                 "reading these records takes too long: send fewer positions".to_owned(),
             ));
         }
@@ -438,7 +438,7 @@ async fn begin(stages: Stages<'_>, erasure: Erasure, deadline: Deadline) -> Resu
 
     // The due marker and the stored erasure come before any change of a stream (I-38).
     let step = Stopwatch::start(context.engine.clock());
-    let due_ms = key::due_not_before(context.now_ms() + SWEEP_AFTER_MS);
+    let due_ms = key::visit_not_before(context.now_ms() + SWEEP_AFTER_MS);
     stored.schedule(store, due_ms).await?;
     if step.is_overdue() {
         return Err(storage::Error::Expired { key: stored.key }.into());

@@ -137,10 +137,13 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// Follows a repair of the origin, which is the stream that the request has named.
+    /// Follows a repair or an untrim of the origin, which is the stream that the request has named.
     async fn follow_origin(self, erasure: &mut Erasure) -> Result<()> {
         let origin = erasure.own().identity();
         let current = load(self.context, &origin).await?;
+        if let Some(current) = &current {
+            erasure.cover_untrimmed(&current.doc);
+        }
         let Some(repaired) = current.filter(|current| erasure.must_follow(&current.doc)) else {
             return Ok(());
         };

@@ -5,19 +5,19 @@
 //! none.
 
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::storage::format::subscription::Settings;
 use crate::types::display::duration;
 
 /// The delay of a subscription, if it has one, and the stream to which it applies.
 #[derive(Clone, Copy)]
 pub(crate) struct Delay<'a> {
-    source: &'a Source,
+    source: &'a TopicSource,
     delay_ms: Option<u64>,
 }
 
 impl<'a> Delay<'a> {
-    pub(crate) fn new(source: &'a Source, settings: &Settings) -> Self {
+    pub(crate) fn new(source: &'a TopicSource, settings: &Settings) -> Self {
         let delay_ms = settings.delay_ms;
         Self { source, delay_ms }
     }

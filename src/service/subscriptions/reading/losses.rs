@@ -14,7 +14,7 @@ use crate::engine::{Limit, StreamEvents};
 use crate::runtime::telemetry::SUBSCRIPTION_EXPIRED;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::storage::format::subscription::{Entry, Settings, Subscription};
 use crate::types::feed::FeedEvent;
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -25,7 +25,7 @@ use crate::types::record::SequencedRecord;
 const SEARCHES_MAX: usize = 32;
 
 /// Number of the events in the gap at a subscription's position, or 0 if that gap is harmless.
-pub(crate) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u64> {
+pub(crate) async fn lost_events(source: &TopicSource, doc: &Subscription) -> Result<u64> {
     let from = doc.progress.position;
     if from >= source.tail()? {
         return Ok(0);
@@ -38,7 +38,7 @@ pub(crate) async fn lost_events(source: &Source, doc: &Subscription) -> Result<u
 
 /// Whether a subscription with these settings may have had to deliver an event of a gap.
 pub(crate) async fn may_select(
-    source: &Source,
+    source: &TopicSource,
     settings: &Settings,
     gap: Range<u64>,
 ) -> Result<bool> {
@@ -54,7 +54,7 @@ pub(crate) async fn may_select(
 
 /// Whether a range of trimmed or expired records has a needed match of the pattern, or can no longer be tested.
 pub(crate) async fn may_contain(
-    source: &Source,
+    source: &TopicSource,
     mut gone: Range<u64>,
     pattern: Pattern<'_>,
     is_needed: impl Fn(SequencedRecord) -> bool,

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use crate::engine::{self, Limit};
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::payload::Event;
 use crate::storage::format::subscription::{Settings, Subscription};
 use crate::storage::header_fields::feed_role::is_parked;
@@ -42,7 +42,7 @@ impl SelectedEvents {
 
 /// Reads the cached version of a feed or stream, without looking for a newer one.
 #[derive(Clone, Copy)]
-pub(crate) struct SourceReader<'a>(pub(crate) &'a Source);
+pub(crate) struct SourceReader<'a>(pub(crate) &'a TopicSource);
 
 impl SourceReader<'_> {
     /// Reads the events that these settings select, from a position before the tail.
@@ -68,8 +68,7 @@ impl SourceReader<'_> {
         let mut page = Box::pin(self.read_feed(range, bytes_max)).await?;
         let selects = settings.selector();
         let container = &self.0.topic.container;
-        // Older versions of Leat may have added the copies of parked events to the feed. They must not be delivered as
-        // new events.
+        // A feed that 0.1.2 has written to can have the copies of parked events. They must not be delivered as new events.
         page.events
             .retain(|event| selects(event) && !is_parked(container, &event.0.stream));
         Ok(page)

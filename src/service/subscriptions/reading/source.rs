@@ -1,6 +1,6 @@
 //! The feed or stream that a subscription follows.
 //!
-//! A [`Source`] gives both the same interface: a feed is brought up to date by a collection, and a stream by loading
+//! A [`TopicSource`] gives both the same interface: a feed is brought up to date by a collection, and a stream by loading
 //! its manifest. The methods that are not `async` use the cached version, which may be outdated. A source is bound to
 //! one incarnation, so it never reads a later stream of the same name.
 
@@ -22,20 +22,20 @@ use crate::types::name::{ContainerName, StreamName};
 
 /// The active feed of a container, or one incarnation of a stream.
 #[derive(Clone)]
-pub(crate) struct Source {
+pub(crate) struct TopicSource {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) topic: Topic,
     pub(crate) feed: Option<Arc<Feed>>,
     /// The stream with the events.
     pub(crate) stream: Arc<Stream>,
     pub(crate) id: Incarnation,
-    /// Why the feed lacks acknowledged changes after [`Source::collected`].
+    /// Why the feed lacks acknowledged changes after [`TopicSource::collected`].
     pub(crate) failure: Option<ServiceError>,
     /// When the last successful load of the stream began. Clones share this time.
     loaded_at_ms: Arc<AtomicU64>,
 }
 
-impl Source {
+impl TopicSource {
     /// Opens the feed or stream of a topic. A feed's manifest is not loaded, which spares each delivery a GET. So collect
     /// or refresh it before you use its [version](Source::version).
     pub(crate) async fn open(subscriptions: &Subscriptions, topic: &Topic) -> Result<Option<Self>> {
@@ -80,7 +80,7 @@ impl Source {
         self.collect_within(Duration::ZERO).await
     }
 
-    /// Like [`Source::collect`], but waits about this much longer for a slow collection.
+    /// Like [`TopicSource::collect`], but waits about this much longer for a slow collection.
     pub(crate) async fn collect_within(&self, time: Duration) -> Result<u64> {
         let Some(feed) = &self.feed else {
             return self.refresh().await;
@@ -103,7 +103,7 @@ impl Source {
         Ok(Self { failure, ..self })
     }
 
-    /// Fails if [`Source::collected`] could not add all changes, for a request that needs the true end of the feed
+    /// Fails if [`TopicSource::collected`] could not add all changes, for a request that needs the true end of the feed
     /// after all.
     pub(crate) fn check_is_complete(&self) -> Result<()> {
         self.failure
@@ -120,7 +120,7 @@ impl Source {
         self.tail()
     }
 
-    /// A time before which every acknowledged append to the followed stream lies below [`Source::tail`].
+    /// A time before which every acknowledged append to the followed stream lies below [`TopicSource::tail`].
     pub(crate) fn loaded_at_ms(&self) -> u64 {
         self.loaded_at_ms.load(Ordering::Acquire)
     }
@@ -138,7 +138,7 @@ impl Source {
         Ok(current.is_some_and(|basin| basin.header.incarnation != self.stream.identity.container))
     }
 
-    /// Fails if the subscriptions of this source get no new events, because of [`Source::is_of_lost_basin`].
+    /// Fails if the subscriptions of this source get no new events, because of [`TopicSource::is_of_lost_basin`].
     pub(crate) async fn check_basin(&self) -> Result<()> {
         if !Box::pin(self.is_of_lost_basin()).await? {
             return Ok(());

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::subscription::{Cursor, Link, Settings, Subscription};
+use crate::storage::header::DocumentHeader;
 use crate::types::event::{History, StoredEvent};
 use crate::types::event_json::{EventJson, HeaderJson};
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
-use crate::types::query::{ID, Query, Source, TAG, TYPE};
+use crate::types::query::{ID, Query, RecordLayout, TAG, TYPE};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::subscription::stream_path;
 
@@ -63,7 +63,7 @@ impl Event {
     pub(crate) fn is_outside(&self, query: &Query) -> bool {
         match self {
             Self::Expired { .. } => false,
-            Self::Change(_, record) => Header::terms(&record.headers, Source::Feed)
+            Self::Change(_, record) => Header::terms(&record.headers, RecordLayout::Feed)
                 .is_some_and(|terms| !query.matches(&terms)),
         }
     }
@@ -149,8 +149,8 @@ fn event_json(change: &FeedEvent, record: &SequencedRecord, settings: &Settings)
         reference: bool,
     }
     let (source, skipped) = match settings.stream {
-        Some(_) => (Source::Stream, FEED_HEADERS),
-        None => (Source::Feed, 0),
+        Some(_) => (RecordLayout::Stream, FEED_HEADERS),
+        None => (RecordLayout::Feed, 0),
     };
     // The headers are borrowed, because there can be very many.
     let headers = record.headers.get(skipped..).unwrap_or_default();
@@ -277,8 +277,7 @@ impl Batch {
     pub(crate) fn message_id(&self, doc: &Subscription, event: &Event) -> String {
         let incarnation = doc.header.incarnation;
         let id = format!("{incarnation}-{}-{}", doc.progress.moves, event.position());
-        // Until a loss changes the history, the id has no suffix, so that it equals the id that older versions of Leat
-        // send.
+        // Until a loss changes the history, the id has no suffix. Receivers deduplicate by it, so that form must stay.
         let is_first_history = self.origin.feed == doc.feed.to_string();
         match self.parked_in {
             None if is_first_history => id,

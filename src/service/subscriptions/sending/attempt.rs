@@ -23,7 +23,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::reading::delay::Delay;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::outcome::{
     AttemptOutcome, Refusal, Span, named_event,
 };
@@ -82,7 +82,7 @@ pub(crate) enum DueEvents {
 impl DueEvents {
     /// Determines the events for an attempt, after a scan has found work. This may record the due times of new timers
     /// in `doc`, so the lease must be committed with that same document.
-    pub(crate) async fn find(source: &Source, doc: &mut Subscription) -> Result<Self> {
+    pub(crate) async fn find(source: &TopicSource, doc: &mut Subscription) -> Result<Self> {
         if doc.progress.next_timer().is_some() {
             return Ok(Self::Timers(Steps::new(source, doc)?.due_timers().await?));
         }
@@ -109,8 +109,8 @@ impl DueEvents {
 }
 
 /// A running delivery attempt, whose lease is committed in `doc`.
-pub(crate) struct Attempt<'a> {
-    source: &'a Source,
+pub(crate) struct DeliveryAttempt<'a> {
+    source: &'a TopicSource,
     doc: &'a Subscription,
     due: &'a DueEvents,
     lease: &'a AttemptLease,
@@ -146,11 +146,11 @@ struct Body {
     warnings: Warnings,
 }
 
-impl<'a> Attempt<'a> {
+impl<'a> DeliveryAttempt<'a> {
     /// Makes the attempt, and returns its outcome with any warnings about its events. It ends by `process_end`, the deadline of a
     /// function or of a server that stops.
     pub(crate) async fn run(
-        source: &'a Source,
+        source: &'a TopicSource,
         doc: &'a Subscription,
         due: &'a DueEvents,
         lease: &'a AttemptLease,

@@ -15,7 +15,7 @@ use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::parking::report_parked;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::local_handler::LocalHandler;
 use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::sending::decisions::{Next, Verdict};
@@ -25,7 +25,7 @@ use crate::storage::format::subscription::{EXPIRED_LEASE, FailedBatch, Subscript
 
 /// A subscription of a local handler that has work, and no running lease or backoff.
 pub(crate) struct HandlerChecks<'a> {
-    pub(crate) source: &'a Source,
+    pub(crate) source: &'a TopicSource,
     pub(crate) handler: &'a LocalHandler,
     pub(crate) base: &'a SubscriptionVersion,
     /// The copy of `base` that a scan has advanced to the next event.

@@ -23,7 +23,7 @@ use crate::service::error::durable;
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::documents::{Documents, Listing};
 use crate::service::subscriptions::error::Result;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::sending::decisions::Next;
 use crate::service::subscriptions::sending::idle_scans;
 use crate::service::subscriptions::sending::sender::Sender;
@@ -84,7 +84,7 @@ enum RoundStart {
 pub(crate) struct Scheduler {
     subscriptions: Subscriptions,
     topic: Topic,
-    source: Option<Source>,
+    source: Option<TopicSource>,
     /// [`Listing::changed`] of the listing from which the slots were made.
     listed: Option<ETag>,
     /// [`Listing::revised`] of the listing from which the slots were made.
@@ -100,7 +100,7 @@ pub(crate) struct Scheduler {
     ending: CancellationToken,
 }
 
-/// What is left after [`Service::deliver`](crate::service::Service::deliver).
+/// What is left after [`Subscriptions::deliver`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Remaining {
     /// Time until a retry is due or a lease ends.
@@ -120,32 +120,34 @@ impl Remaining {
     }
 }
 
-/// Delivers the subscriptions of a basin or bucket, for a process that cannot run in the background. Starts no attempt
-/// after the deadline, and waits for the running ones, which can take 35 s. It must be called again
-/// if a lease, a retry or a stream that is being written remains.
-pub(crate) async fn deliver(
-    subscriptions: &Subscriptions,
-    container: &ContainerName,
-    deadline: Deadline,
-) -> durable::Result<Remaining> {
-    let listing = Documents(subscriptions).listing(container).await?;
-    let topics: BTreeMap<_, _> = listing
-        .entries
-        .iter()
-        .map(|entry| (entry.stream, entry.topic()))
-        .collect();
-    let deliveries = topics
-        .values()
-        .map(|topic| deliver_topic(subscriptions, topic, deadline, None));
-    let mut all = Remaining::default();
-    for remaining in join_all(deliveries).await {
-        let Remaining { due, needs_poll } = remaining?;
-        all = Remaining {
-            due: all.due.into_iter().chain(due).min(),
-            needs_poll: all.needs_poll || needs_poll,
-        };
+impl Subscriptions {
+    /// Delivers the subscriptions of a basin or bucket, for a process that cannot run in the background. Starts no attempt
+    /// after the deadline, and waits for the running ones, which can take 35 s. It must be called again
+    /// if a lease, a retry or a stream that is being written remains.
+    pub async fn deliver(
+        &self,
+        container: &ContainerName,
+        deadline: Deadline,
+    ) -> durable::Result<Remaining> {
+        let listing = Documents(self).listing(container).await?;
+        let topics: BTreeMap<_, _> = listing
+            .entries
+            .iter()
+            .map(|entry| (entry.stream, entry.topic()))
+            .collect();
+        let deliveries = topics
+            .values()
+            .map(|topic| deliver_topic(self, topic, deadline, None));
+        let mut all = Remaining::default();
+        for remaining in join_all(deliveries).await {
+            let Remaining { due, needs_poll } = remaining?;
+            all = Remaining {
+                due: all.due.into_iter().chain(due).min(),
+                needs_poll: all.needs_poll || needs_poll,
+            };
+        }
+        Ok(all)
     }
-    Ok(all)
 }
 
 /// Like [`deliver`], for the subscriptions of one feed or stream. Running attempts end by `process_end`.
@@ -164,7 +166,7 @@ pub(crate) async fn deliver_topic(
         .next_sender()
         .map(|due| due.saturating_duration_since(monotonic()));
     let Some(
-        source @ Source {
+        source @ TopicSource {
             feed: Some(feed), ..
         },
     ) = scheduler.active_source()
@@ -413,7 +415,7 @@ impl Scheduler {
     }
 
     /// The feed or stream, unless all its subscriptions are paused or have ended.
-    fn active_source(&self) -> Option<&Source> {
+    fn active_source(&self) -> Option<&TopicSource> {
         let source = self.source.as_ref()?;
         let is_awaited = self.slots.values().any(|slot| slot.next != Next::OnChange);
         is_awaited.then_some(source)

@@ -19,12 +19,12 @@ use crate::service::subscriptions::documents::{Documents, SubscriptionVersion};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::parking::report_parked;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::outcome::{AttemptOutcome, Refusal, Span};
 use crate::service::subscriptions::receivers::payload::Label;
 use crate::service::subscriptions::receivers::queues;
 use crate::service::subscriptions::scan::scan;
-use crate::service::subscriptions::sending::attempt::{Attempt, DueEvents};
+use crate::service::subscriptions::sending::attempt::{DeliveryAttempt, DueEvents};
 use crate::service::subscriptions::sending::decisions::{
     self, Backlog, CHECK_PAUSE_MIN, EmptyScan, IdleAction, Next, Verdict,
 };
@@ -49,7 +49,7 @@ const OUTCOME_PAUSE: Duration = Duration::from_secs(1);
 
 /// Delivers one incarnation of a subscription. It holds only caches, so a new sender can take its place between runs.
 pub(crate) struct Sender {
-    source: Source,
+    source: TopicSource,
     entry: Entry,
     idle: Option<IdleScan>,
     backlog: Backlog,
@@ -67,7 +67,7 @@ pub(crate) struct Sender {
 
 impl Sender {
     pub(crate) fn new(
-        source: Source,
+        source: TopicSource,
         entry: Entry,
         idle: Option<IdleScan>,
         process_end: Option<Deadline>,
@@ -425,7 +425,8 @@ impl Sender {
         lease: &AttemptLease,
     ) -> Result<()> {
         let backlog_end = due.backlog_end(doc, self.source.tail()?);
-        let (sent, warnings) = Attempt::run(&self.source, doc, due, lease, self.deadline()).await;
+        let (sent, warnings) =
+            DeliveryAttempt::run(&self.source, doc, due, lease, self.deadline()).await;
         let known_warnings = doc.progress.warnings.unwrap_or_default();
         for warning in warnings.new_since(known_warnings).messages() {
             tracing::warn!(container = %doc.container, subscription = %doc.name, "{warning}");

@@ -92,58 +92,61 @@ impl Schedulers {
     }
 }
 
-/// Delivers subscriptions: at the start, after commits and sweeps of this process, and when leases and retries are due.
-/// When `stop` becomes `true` or its sender is dropped, it completes the running attempts and ends. Call it once.
-/// It begins after [`Subscriptions::set_webhooks`].
-pub(crate) async fn run_deliveries(subscriptions: &Subscriptions, mut stop: watch::Receiver<bool>) {
-    tokio::select! {
-        biased;
-        _ = subscriptions.shared.webhooks.wait() => {}
-        _ = stop.wait_for(|stop| *stop) => return,
-    }
-    let requests = Arc::new(Requests::default());
-    subscriptions.set_delivery_queue(requests.clone());
-    let mut changes = subscriptions.context.engine.feed_changes();
-    let mut appends = subscriptions.context.engine.followed_appends();
-
-    let mut schedulers = Schedulers::new(subscriptions.clone());
-    let unknown_change = Notify::new();
-    let mut search = Box::pin(search_subscriptions(subscriptions, &unknown_change));
-    let mut is_draining = false;
-    loop {
+impl Subscriptions {
+    /// Delivers subscriptions: at the start, after commits and sweeps of this process, and when leases and retries are due.
+    /// When `stop` becomes `true` or its sender is dropped, it completes the running attempts and ends. Call it once.
+    /// It begins after [`Subscriptions::set_webhooks`].
+    pub async fn run_deliveries(self, mut stop: watch::Receiver<bool>) {
+        let subscriptions = &self;
         tokio::select! {
             biased;
-            () = &mut search => {}
-            () = requests.arrived.notified() => {
-                let topics = std::mem::take(&mut *requests.topics.lock());
-                let mut watched = std::mem::take(&mut *requests.watched.lock());
-                watched.retain(|key, _| !schedulers.signals.contains_key(key));
-                for topic in topics.into_values().chain(watched.into_values()) {
-                    schedulers.signal(topic);
+            _ = subscriptions.shared.webhooks.wait() => {}
+            _ = stop.wait_for(|stop| *stop) => return,
+        }
+        let requests = Arc::new(Requests::default());
+        subscriptions.set_delivery_queue(requests.clone());
+        let mut changes = subscriptions.context.engine.feed_changes();
+        let mut appends = subscriptions.context.engine.followed_appends();
+
+        let mut schedulers = Schedulers::new(subscriptions.clone());
+        let unknown_change = Notify::new();
+        let mut search = Box::pin(search_subscriptions(subscriptions, &unknown_change));
+        let mut is_draining = false;
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut search => {}
+                () = requests.arrived.notified() => {
+                    let topics = std::mem::take(&mut *requests.topics.lock());
+                    let mut watched = std::mem::take(&mut *requests.watched.lock());
+                    watched.retain(|key, _| !schedulers.signals.contains_key(key));
+                    for topic in topics.into_values().chain(watched.into_values()) {
+                        schedulers.signal(topic);
+                    }
+                }
+                Some(_) = schedulers.tasks.join_next() => schedulers.signals.retain(|_, signal| !signal.is_closed()),
+                changed = changes.recv() => match changed.ok().and_then(|container| subscriptions.topic_of(container, None)) {
+                    Some(topic) => schedulers.signal(topic),
+                    None => unknown_change.notify_one(),
+                },
+                append = appends.recv() => match append.ok().and_then(|(basin, stream)| subscriptions.topic_of(basin, Some(stream))) {
+                    Some(topic) => schedulers.signal(topic),
+                    None => unknown_change.notify_one(),
+                },
+                _ = stop.wait_for(|stop| *stop) => break,
+                // Hand over as soon as the shutdown begins, because the process may be killed before this loop ends.
+                _ = subscriptions.shared.calls_end.wait(), if !is_draining => {
+                    is_draining = true;
+                    schedulers.hand_over();
                 }
             }
-            Some(_) = schedulers.tasks.join_next() => schedulers.signals.retain(|_, signal| !signal.is_closed()),
-            changed = changes.recv() => match changed.ok().and_then(|container| subscriptions.topic_of(container, None)) {
-                Some(topic) => schedulers.signal(topic),
-                None => unknown_change.notify_one(),
-            },
-            append = appends.recv() => match append.ok().and_then(|(basin, stream)| subscriptions.topic_of(basin, Some(stream))) {
-                Some(topic) => schedulers.signal(topic),
-                None => unknown_change.notify_one(),
-            },
-            _ = stop.wait_for(|stop| *stop) => break,
-            // Hand over as soon as the shutdown begins, because the process may be killed before this loop ends.
-            _ = subscriptions.shared.calls_end.wait(), if !is_draining => {
-                is_draining = true;
-                schedulers.hand_over();
-            }
         }
+        // Nothing polls the search from here on, and the last attempts may need the permit of its request.
+        drop(search);
+        schedulers.signals.clear();
+        schedulers.hand_over();
+        while schedulers.tasks.join_next().await.is_some() {}
     }
-    // Nothing polls the search from here on, and the last attempts may need the permit of its request.
-    drop(search);
-    schedulers.signals.clear();
-    schedulers.hand_over();
-    while schedulers.tasks.join_next().await.is_some() {}
 }
 
 /// Delivers the subscriptions of a local handler until it is stopped, and then completes the running attempts.
@@ -195,18 +198,21 @@ pub(crate) async fn hand_over_deliveries(subscriptions: Subscriptions) {
     }
 }
 
-/// Continues the backlogs, retries and delays of servers that have stopped. It never ends.
-pub(crate) async fn take_over_deliveries(subscriptions: &Subscriptions) {
-    subscriptions.shared.webhooks.wait().await;
-    let mut known = None;
-    loop {
-        tokio::time::sleep(TAKE_OVER_INTERVAL).await;
-        match take_over(subscriptions, known.as_ref()).await {
-            Ok(current) => known = current,
-            Err(error) => tracing::warn!(
-                error = describe(&error),
-                "cannot check whether another server has left deliveries"
-            ),
+impl Subscriptions {
+    /// Continues the backlogs, retries and delays of servers that have stopped. It never ends.
+    pub async fn take_over_deliveries(self) {
+        let subscriptions = &self;
+        subscriptions.shared.webhooks.wait().await;
+        let mut known = None;
+        loop {
+            tokio::time::sleep(TAKE_OVER_INTERVAL).await;
+            match take_over(subscriptions, known.as_ref()).await {
+                Ok(current) => known = current,
+                Err(error) => tracing::warn!(
+                    error = describe(&error),
+                    "cannot check whether another server has left deliveries"
+                ),
+            }
         }
     }
 }

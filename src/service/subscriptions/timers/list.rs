@@ -17,7 +17,7 @@ use serde_json::{json, value::RawValue};
 use crate::service::events::PageSize;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::timers::search::{Search, tags_of};
 use crate::storage::format::subscription::timer_list::{ListCursor, Method};
@@ -48,7 +48,7 @@ pub(crate) struct TimerPage {
 /// Lists a page of waiting timers, from the start or from the cursor of an earlier page. The subscription's
 /// position must be valid in `history`, the current one of its stream.
 pub(in crate::service::subscriptions) async fn list(
-    source: &Source,
+    source: &TopicSource,
     doc: Subscription,
     history: History,
     cursor: Option<&str>,

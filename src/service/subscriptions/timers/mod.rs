@@ -23,7 +23,7 @@ pub(super) use steps::Steps;
 
 use crate::engine::{ManifestVersion, StreamIndex};
 use crate::service::subscriptions::error::{Error, Result};
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::timers::search::Search;
 use crate::service::subscriptions::work::Work;
 use crate::storage::format::subscription::{Cursor, Progress, Settings, Subscription, Timers};
@@ -43,7 +43,7 @@ const BUILDS_MAX: usize = 1_000;
 
 /// The followed stream, if it must get an event index before a subscription of timers is created.
 pub(super) async fn stream_to_index(
-    source: &Source,
+    source: &TopicSource,
     settings: &Settings,
 ) -> Result<Option<StreamName>> {
     let version = source.version()?;
@@ -60,7 +60,7 @@ pub(super) async fn stream_to_index(
 }
 
 /// Gives a new subscription its clock and its first agenda. `oldest` is the position of the stream's oldest event.
-pub(super) async fn start(source: &Source, new: &mut Subscription, oldest: u64) -> Result<()> {
+pub(super) async fn start(source: &TopicSource, new: &mut Subscription, oldest: u64) -> Result<()> {
     let clock = Cursor::after_due(new.created_at_ms);
     new.progress.timers = Some(Timers::new(clock, oldest));
     Box::pin(Steps::new(source, new)?.renew_agenda()).await;
@@ -68,12 +68,12 @@ pub(super) async fn start(source: &Source, new: &mut Subscription, oldest: u64) 
 }
 
 /// Refuses a stream whose events expire, because a timer could be deleted before it is due.
-pub(super) fn check_retention(source: &Source) -> Result<()> {
+pub(super) fn check_retention(source: &TopicSource) -> Result<()> {
     check_retention_in(source, &*source.version()?)
 }
 
 /// Like [`check_retention`], for the version that a search has read. The retention may have been corrected since.
-fn check_retention_in(source: &Source, version: &ManifestVersion) -> Result<()> {
+fn check_retention_in(source: &TopicSource, version: &ManifestVersion) -> Result<()> {
     let Some(secs) = version.doc.config.retention_policy.age_secs() else {
         return Ok(());
     };
@@ -90,7 +90,7 @@ fn check_retention_in(source: &Source, version: &ManifestVersion) -> Result<()> 
 }
 
 /// Fails if an operator must act so that all timers of a subscription come in time.
-pub(super) fn check_health(source: &Source, doc: &Subscription) -> Result<()> {
+pub(super) fn check_health(source: &TopicSource, doc: &Subscription) -> Result<()> {
     let Some(timers) = &doc.progress.timers else {
         return Ok(());
     };
@@ -126,7 +126,7 @@ pub(super) fn late_since_ms(doc: &Subscription, due_ms: u64, arrived_ms: Option<
 
 /// Number of the events below the position that are gone with waiting timers among them, and that no stored scan has
 /// counted yet. It is 0 for a subscription without timers.
-pub(super) async fn lost_timers(source: &Source, doc: &Subscription) -> Result<u64> {
+pub(super) async fn lost_timers(source: &TopicSource, doc: &Subscription) -> Result<u64> {
     if doc.progress.timers.is_none() {
         return Ok(0);
     }
@@ -175,7 +175,7 @@ impl TimerChange {
     /// Sets the clock and renews the agenda, as far as necessary. `doc` must have its new position and query already.
     pub(super) async fn apply(
         self,
-        source: &Source,
+        source: &TopicSource,
         doc: &mut Subscription,
         now_ms: u64,
     ) -> Result<()> {
@@ -220,7 +220,7 @@ fn resolve_clock(time: DueTime, now_ms: u64) -> Result<Cursor> {
 }
 
 /// Builds the index of a restored stream. Without it, each search for timers would read all events.
-pub(super) async fn build_index(source: &Source) {
+pub(super) async fn build_index(source: &TopicSource) {
     for _ in 0..BUILDS_MAX {
         let build = StreamIndex(&source.stream).complete(Deadline::after(BUILD_TIME));
         let built = Box::pin(build).await;

@@ -18,7 +18,7 @@ use crate::engine::{Limit, ManifestVersion, MatchPage, StreamEvents};
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::reading::losses;
 use crate::service::subscriptions::reading::reader::SourceReader;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::timers::check_retention_in;
 use crate::storage::format::subscription::{Agenda, Cursor, Failure, Progress, Settings, Timers};
@@ -38,7 +38,7 @@ pub(super) type TimerSizes = BTreeMap<Cursor, u64>;
 /// Searches the cached version of a stream or feed for one subscription, and records missing events in that subscription's
 /// progress.
 pub(super) struct Search<'a> {
-    pub(super) source: &'a Source,
+    pub(super) source: &'a TopicSource,
     pub(super) query: Query,
 }
 
@@ -200,7 +200,7 @@ impl Search<'_> {
 }
 
 pub(super) fn is_placeholder(record: &SequencedRecord) -> bool {
-    Header::terms(&record.headers, query::Source::Stream).is_some_and(|terms| terms.is_lost)
+    Header::terms(&record.headers, query::RecordLayout::Stream).is_some_and(|terms| terms.is_lost)
 }
 
 /// The fewest tags that find the timers of these ascending seconds, and no others.
@@ -229,7 +229,7 @@ impl DueTimers {
     /// after them.
     pub(in crate::service::subscriptions) async fn load(
         &self,
-        source: &Source,
+        source: &TopicSource,
         bytes_max: u64,
         deadline: Deadline,
     ) -> Result<(Vec<Event>, Cursor)> {

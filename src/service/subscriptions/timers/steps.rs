@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::engine::MatchPage;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::reading::losses;
-use crate::service::subscriptions::reading::source::Source;
+use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::timers::check_retention;
 use crate::service::subscriptions::timers::search::{DueTimers, Search, is_placeholder};
 use crate::service::subscriptions::work::Work;
@@ -43,7 +43,7 @@ pub(in crate::service::subscriptions) struct Steps<'a> {
 
 impl<'a> Steps<'a> {
     pub(in crate::service::subscriptions) fn new(
-        source: &'a Source,
+        source: &'a TopicSource,
         doc: &'a mut Subscription,
     ) -> Result<Self> {
         // Tests configure tiny index segments. Capping the agenda at that size lets them reach its limit, too.

@@ -18,11 +18,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::cas::header::{DocumentHeader, State};
+use crate::storage::cas::header::State;
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::identity::{Identity, IdentityProto};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged, INDEXED_WRITER};
+use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, StreamKind};
 use crate::storage::ranges::{check_numbers, saturating_sum};
 use crate::types::erasure::Erased;
@@ -140,8 +141,7 @@ pub(crate) struct Origin {
     pub(crate) has_copies: bool,
     #[prost(bool, tag = "6")]
     pub(crate) is_feed: bool,
-    /// History to which `tail` refers. Release 0.1.3 does not write this field, and drops it when it continues an
-    /// erasure.
+    /// History to which `tail` refers. Absent in data of 0.1.3.
     #[prost(fixed64, optional, tag = "7")]
     pub(crate) history: Option<u64>,
 }
@@ -188,7 +188,7 @@ pub(crate) struct Part {
     /// The stream that had the origin's name when the stage began.
     #[prost(message, optional, tag = "8")]
     pub(crate) current: Option<CurrentStream>,
-    /// History to which the positions of this part refer. Releases up to 0.1.4 drop this field and the next.
+    /// History to which the positions of this part refer. This field and the next are absent in data up to 0.1.4.
     #[prost(fixed64, optional, tag = "9")]
     history: Option<u64>,
     /// Latest arrival time of the copies before `earlier_end`, by which that position is found in another history.
@@ -362,7 +362,7 @@ impl Erasure {
             .then(|| self.extent())
     }
 
-    /// The history of the origin in which the erasure knows the positions, unless an earlier release has dropped it.
+    /// The history of the origin in which the erasure knows the positions, which data of 0.1.3 lacks.
     pub(crate) fn known_history(&self) -> Option<History> {
         let repaired = self.repaired.map(|repaired| repaired.history);
         repaired.or(self.origin.history).map(History)
@@ -399,6 +399,18 @@ impl Erasure {
             own.end = tail;
         }
         self.restart();
+    }
+
+    /// Begins again if an untrim has put older records before those that the erasure has covered in its origin.
+    pub(crate) fn cover_untrimmed(&mut self, version: &Manifest) {
+        if let Some(own) = self.parts.first_mut()
+            && version.header.is_live()
+            && version.header.incarnation == own.incarnation()
+            && version.first_held() < own.start
+        {
+            own.start = version.first_held();
+            self.restart();
+        }
     }
 
     /// This erasure for another incarnation of its name, which a repair brings back. `None` if it selects nothing there.

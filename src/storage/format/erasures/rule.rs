@@ -13,19 +13,19 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::storage::cas::header::DocumentHeader;
 use crate::storage::format::chunk::{ChunkWriter, read_records};
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::erasure::{Erasure, Extent, Origin, Part};
 use crate::storage::format::subscription::parked_answer::without_answer;
 use crate::storage::format::{index::Ref, manifest::Manifest};
+use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::parked_name;
 use crate::storage::{frame::Damaged, key::DataClass};
 use crate::types::event::History;
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::name::StreamName;
-use crate::types::query::{Query, QueryItem, Source, Terms};
+use crate::types::query::{Query, QueryItem, RecordLayout, Terms};
 use crate::types::record::{Header, SequencedRecord};
 
 /// An erasure, as it applies to one stream.
@@ -33,6 +33,8 @@ use crate::types::record::{Header, SequencedRecord};
 pub(crate) struct Rule {
     /// Name of the origin: the stream for which the erasure was requested.
     name: StreamName,
+    /// Time of the request.
+    pub(crate) started_ms: u64,
     origin: Origin,
     query: Option<Query>,
     positions: BTreeMap<u64, u64>,
@@ -70,6 +72,7 @@ impl Rule {
     pub(crate) fn new(erasure: &Erasure, copies: Option<Part>) -> Self {
         Self {
             name: erasure.own().identity().name,
+            started_ms: erasure.started_ms,
             origin: erasure.origin.clone(),
             query: erasure.query(),
             positions: erasure.positions.clone(),
@@ -84,6 +87,11 @@ impl Rule {
             may_be_renumbered: erasure.repaired.is_some(),
             copies,
         }
+    }
+
+    /// The query of the request; `None` in an erasure by positions.
+    pub(crate) fn query(&self) -> Option<&Query> {
+        self.query.as_ref()
     }
 
     /// Whether a repair has changed what the positions of the rule mean in a version of its incarnation.
@@ -335,7 +343,7 @@ impl Rule {
 /// Whether a record matches by its own terms. In a read, a placeholder matches every query; here it matches none.
 fn matches(query: &Query, record: &SequencedRecord, event: Option<&FeedEvent>) -> bool {
     let stream = event.map(|event| event.stream.as_str().as_bytes());
-    Header::terms(&record.headers, Source::Stream).is_some_and(|terms| {
+    Header::terms(&record.headers, RecordLayout::Stream).is_some_and(|terms| {
         let has_content = !terms.is_lost || !record.body.is_empty();
         has_content
             && query.matches(&Terms {

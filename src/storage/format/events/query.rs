@@ -1,7 +1,7 @@
 //! The stored form of a query, in subscriptions and access tokens (*pure*).
 //!
 //! A query selects events by type, tag and stream. Tolerances belong to append conditions only, and are not stored
-//! here. A new field needs care: an earlier release would ignore it, and let a token or subscription match more events.
+//! here. A new field needs care: the last release would ignore it, and let a token or subscription match more events.
 
 use prost::Message;
 

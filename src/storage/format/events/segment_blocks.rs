@@ -9,8 +9,7 @@
 //! blocks    := (hash-delta positions)*                     the terms, as a whole segment has them
 //! ```
 //! The directory lies under the key of the segment, and the blocks are one further object. Numbers are protobuf varints. The
-//! directory has the checksum of each block, so blocks that were written again never mix with an earlier directory. An earlier
-//! release takes a directory for a damaged segment, and builds a whole one.
+//! directory has the checksum of each block, so blocks that were written again never mix with an earlier directory.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -326,7 +325,7 @@ mod tests {
         assert!(StoredSegment::decode(&divided.directory, index.renewed(), id).is_err());
         assert!(
             Segment::decode(&divided.directory, index, id).is_err(),
-            "as an earlier release reads it"
+            "a directory is no whole segment"
         );
         for at in 0..divided.directory.len() {
             assert!(StoredSegment::decode(&flipped(&divided.directory, at), index, id).is_err());

@@ -5,8 +5,7 @@
 //! exist, because a merge can stop halfway.
 //!
 //! Segments with the most positions, from `whole_level` on, are in the folder `large`. So they can be listed without the many
-//! `small` ones that wait for their removal. Earlier releases cannot parse the keys of fine segments and of blocks, and leave
-//! those objects alone.
+//! `small` ones that wait for their removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -108,7 +107,7 @@ impl SegmentKeys {
 pub(crate) struct SegmentSet {
     index: EventIndex,
     written_ms: BTreeMap<SegmentId, u64>,
-    /// The segments that are too large, because an earlier release has not divided them.
+    /// The segments that are too large and not divided. Only data of 0.1.3 has them.
     pub(crate) oversized: BTreeSet<SegmentId>,
 }
 

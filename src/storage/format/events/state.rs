@@ -8,8 +8,7 @@
 //! ```text
 //! index/<hh>/<incarnation>/events/<FOLDER_ID>/<first edition>-<hash of the name, the query and the caller's limit>
 //! ```
-//! The first edition is the one since which only erasures have changed the stream. To release 0.1.3, a state is a segment of a
-//! former index. So its sweeps and erasures remove states, too.
+//! The first edition is the one since which only erasures have changed the stream.
 
 use bytes::Bytes;
 use prost::Message;
@@ -56,8 +55,6 @@ pub(crate) struct StateKeys {
     pub(crate) oldest: u64,
     /// Key prefix with the first edition, since which only erasures have changed the stream.
     prefix: String,
-    /// Key prefix with the current edition. Release 0.1.5 saves its states there.
-    prefix_of_earlier_release: String,
     /// Whether anything was erased since the first edition.
     has_erasures: bool,
 }
@@ -73,13 +70,11 @@ impl StateKeys {
     pub(crate) fn new(version: &Manifest, oldest: u64) -> Option<Self> {
         let list = version.marks().erasure_list()?;
         let first_mark = list.mark_of_states();
-        let edition = edition(version, oldest)?;
-        let prefix_of = |edition: Edition| format!("{}{edition}-", Self::folder(version));
+        let first_edition = edition_at(version, first_mark, oldest)?;
         Some(Self {
-            edition,
+            edition: edition(version, oldest)?,
             oldest,
-            prefix: prefix_of(edition_at(version, first_mark, oldest)?),
-            prefix_of_earlier_release: prefix_of(edition),
+            prefix: format!("{}{first_edition}-", Self::folder(version)),
             has_erasures: list.since(first_mark).is_none_or(|all| !all.is_empty()),
         })
     }
@@ -98,9 +93,9 @@ impl StateKeys {
         key.ends_with(NOTE)
     }
 
-    /// Whether a process of any release may look for this key.
+    /// Whether a state with this key can still be found.
     pub(crate) fn is_in_use(&self, key: &str) -> bool {
-        key.starts_with(&self.prefix) || key.starts_with(&self.prefix_of_earlier_release)
+        key.starts_with(&self.prefix)
     }
 
     /// Whether the state with this key can be older than an erasure.
@@ -122,8 +117,7 @@ pub(crate) struct StoredState {
     /// Id of the event index at the time of the save.
     pub(crate) index: ObjectId,
     pub(crate) state: SavedState,
-    /// Data for testing the state against later erasures. `None` if release 0.1.5 or an earlier one has saved the
-    /// state, which is then valid only in its edition.
+    /// Data for testing the state against later erasures. Absent in data up to 0.1.5, whose states are valid only in their edition.
     pub(crate) basis: Option<Basis>,
 }
 

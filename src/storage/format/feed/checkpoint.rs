@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto};
+use crate::storage::cas::header::Document;
 use crate::storage::frame::{self, Damaged};
+use crate::storage::header::{DocumentFeatures, DocumentHeader, DocumentHeaderProto};
 use crate::storage::key;
 use crate::storage::ranges::check_numbers;
 use crate::types::id::{Incarnation, StreamHash};
@@ -32,7 +33,7 @@ pub(crate) struct CollectionProgress {
     pub(crate) positions: BTreeMap<StreamName, Position>,
     /// For each journal, an entry number. Streams whose newest entry is an earlier one have no changes left there.
     pub(crate) journals: BTreeMap<Incarnation, u64>,
-    /// More exact progress for some of the `journals`. Earlier releases ignore this field, and drop it when they write.
+    /// More exact progress for some of the `journals`. Absent in data of 0.1.2.
     pub(crate) journal_ends: BTreeMap<Incarnation, JournalEnd>,
 }
 
@@ -96,6 +97,7 @@ struct PositionProto {
 impl Document for Checkpoint {
     type Id = Incarnation;
     type Limits = ();
+    type Features = DocumentFeatures;
 
     fn key(feed: &Incarnation) -> String {
         format!("{}{feed}", key::FEEDS)

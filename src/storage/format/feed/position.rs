@@ -203,7 +203,10 @@ pub(crate) fn deletion(live: &Manifest, due: String) -> Manifest {
         };
         next.header.state = State::Deleting;
         if member.saved < end(&next) {
-            return Manifest { due, ..next };
+            return Manifest {
+                due_marker: due,
+                ..next
+            };
         }
     }
     live.tombstone(due)

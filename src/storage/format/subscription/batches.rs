@@ -62,7 +62,7 @@ pub(crate) struct FailedBatch {
     #[prost(bool, tag = "8")]
     pub(crate) is_expired: bool,
     /// Whether the lease of the attempt has expired without an outcome. Only the batch's first event is known then.
-    /// Releases up to 0.1.9 drop this field.
+    /// Absent in data up to 0.1.9.
     #[prost(bool, tag = "9")]
     pub(crate) is_unreported: bool,
 }
@@ -85,11 +85,10 @@ pub(crate) struct ParkedCopy {
     /// Whether a client has asked to resend the event.
     #[prost(bool, tag = "3")]
     pub(crate) is_due: bool,
-    /// If expired events were parked, of which no copy exists, their number. Earlier releases count them as one event.
+    /// If expired events were parked, of which no copy exists, their number.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) expired: Option<u64>,
     /// The history to which the event's position belongs, if the subscription has moved to another history since.
-    /// Earlier releases drop this field.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) history: Option<u64>,
 }
@@ -108,7 +107,7 @@ impl ParkedCopy {
     }
 }
 
-/// What a subscription has learned from the receiver's responses. An earlier release may drop all fields but `parked`.
+/// What a subscription has learned from the receiver's responses.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Batches {
     /// Number of events that the receiver seems to accept in one batch, if a failure has suggested a limit.
@@ -223,7 +222,7 @@ impl Batches {
     }
 
     /// Forgets an answer from before the feed or stream had this collection epoch. That covers the erasures that have not reached
-    /// the subscription: unfinished ones, and those of releases up to 0.1.7.
+    /// the subscription: unfinished ones, and those in data up to 0.1.7.
     pub(crate) fn forget_answer_before(&mut self, collection_epoch: u64) {
         let failed = self.failed.as_ref();
         if failed.is_some_and(|failed| failed.collection_epoch < collection_epoch) {

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `documents/<basin>/<name>` | CAS document. All buckets share their names, under `_` |
 //! | `entries/<kind>-<container>/<name>!<incarnation>` | empty; lists a subscription |
-//! | `entries/<kind>-<container>/<stream hash>/<name>!<incarnation>` | empty; lists a subscription that follows one stream. Earlier releases ignore it |
+//! | `entries/<kind>-<container>/<stream hash>/<name>!<incarnation>` | empty; lists a subscription that follows one stream |
 //! | `changed/<kind>-<container>` | random bytes; replaced when a subscription of the container was created, changed or deleted |
 //! | `revised/<kind>-<container>` | the same, but only when processes must load the documents that they know again |
 //! | `wake-streams/<incarnation>` | this stream gets wake events. It has the key of the entry of a subscription that sends them, or is empty |
@@ -39,9 +39,10 @@ pub(crate) use settings::{Delivery, HANDLER_URL, Settings};
 pub(crate) use timers::{Agenda, Cursor, Step, Timers};
 pub(crate) use warnings::Warnings;
 
-use crate::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto, State};
+use crate::storage::cas::header::{Document, State};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged};
+use crate::storage::header::{DocumentFeatures, DocumentHeader, DocumentHeaderProto};
 use crate::types::event::History;
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
@@ -57,7 +58,7 @@ pub(crate) const PUBLIC_KEYS: &str = "subscriptions/keys";
 pub(crate) const HANDED_OVER: &str = "subscriptions/handed-over";
 
 const KIND: u8 = b'w';
-/// Kind of a subscription of timers in a backup. An earlier release cannot read it, and so cannot restore it without its clock.
+/// Kind that a subscription of timers has in the backups of 0.1.7 to 0.1.15.
 const SAVED_TIMERS_KIND: u8 = b'x';
 const WHAT: &str = "subscription";
 /// How many times larger than their stored form the decoded lists of a subscription can be, such as its query.
@@ -255,8 +256,7 @@ impl Subscription {
         self.header.is_live() && self.header.incarnation == entry.incarnation
     }
 
-    /// The history to which the subscription's position belongs. It is `None` for a feed if an earlier release wrote
-    /// the document.
+    /// The history to which the subscription's position belongs. It is `None` for a feed in data up to 0.1.4, until the next scan.
     pub(crate) fn history(&self) -> Option<History> {
         match self.stream {
             Some(_) => Some(History(self.progress.history)),
@@ -281,7 +281,7 @@ impl Subscription {
 
     /// Whether the subscription's position means the same event in `followed`, a version of its feed or stream.
     pub(crate) fn is_in_history_of(&self, followed: &DocumentHeader) -> bool {
-        // The first releases drop the lineage of a feed, which changes its history but no position.
+        // In data up to 0.1.2, a feed can lack its lineage, which changes its history but no position.
         let is_intact_feed = self.stream.is_none() && followed.is_without_losses();
         is_intact_feed || self.history().is_none_or(|own| own == followed.history())
     }
@@ -310,35 +310,28 @@ impl Subscription {
     pub(crate) fn encode_saved(&self) -> Bytes {
         let mut saved = self.clone();
         saved.progress.batches.forget_answer();
-        saved.encode_as(if self.settings.has_timers {
-            SAVED_TIMERS_KIND
-        } else {
-            KIND
-        })
+        saved.encode()
     }
 
     /// Estimates the heap memory of this document together with an earlier copy of its progress.
     pub(crate) fn estimated_heap_bytes(&self, earlier: &Progress) -> usize {
         let lists =
             self.settings.encoded_len() + self.progress.encoded_len() + earlier.encoded_len();
-        self.encode_as(KIND).len() + lists * DECODED_FACTOR
+        self.encode().len() + lists * DECODED_FACTOR
     }
 
-    fn encode_as(&self, kind: u8) -> Bytes {
-        let proto = SubscriptionProto {
-            header: Some(self.header.to_proto()),
-            container: container_key(&self.container),
-            name: self.name.to_string(),
-            feed: self.feed.as_bytes().to_vec(),
-            stream: self
-                .stream
-                .map(|hash| hash.as_bytes().to_vec())
-                .unwrap_or_default(),
-            created_at_ms: self.created_at_ms,
-            settings: self.settings.clone(),
-            progress: self.progress.clone(),
-        };
-        frame::seal_for(self.writer(), kind, &proto.encode_to_vec())
+    /// The lowest writer version that knows all settings of this document. Every delivery begins with a commit, so a
+    /// process that would ignore a setting cannot deliver.
+    fn writer(&self) -> u8 {
+        if self.settings.has_timers {
+            frame::TIMERS_WRITER
+        } else if self.settings.has_format_or_delay() {
+            frame::DELAYING_WRITER
+        } else if self.settings.is_basic() && self.progress.batches.parked.is_empty() {
+            self.header.writer()
+        } else {
+            frame::INDEXED_WRITER
+        }
     }
 
     /// Decodes a document from the store or from a backup, without checking whose it is.
@@ -369,6 +362,7 @@ impl Subscription {
 impl Document for Subscription {
     type Id = SubscriptionKey;
     type Limits = ();
+    type Features = DocumentFeatures;
 
     fn key(id: &SubscriptionKey) -> String {
         id.0.clone()
@@ -378,24 +372,21 @@ impl Document for Subscription {
         &self.header
     }
 
-    /// The oldest writer version that knows all settings of this document. Every delivery begins with a commit, so a
-    /// release that would ignore a setting cannot deliver.
-    fn writer(&self) -> u8 {
-        let is_plain =
-            self.settings.is_known_to_all_releases() && self.progress.batches.parked.is_empty();
-        if self.settings.has_timers {
-            frame::TIMERS_WRITER
-        } else if self.settings.has_format_or_delay() {
-            frame::DELAYING_WRITER
-        } else if is_plain {
-            self.header.writer()
-        } else {
-            frame::INDEXED_WRITER
-        }
-    }
-
     fn encode(&self) -> Bytes {
-        self.encode_as(KIND)
+        let proto = SubscriptionProto {
+            header: Some(self.header.to_proto()),
+            container: container_key(&self.container),
+            name: self.name.to_string(),
+            feed: self.feed.as_bytes().to_vec(),
+            stream: self
+                .stream
+                .map(|hash| hash.as_bytes().to_vec())
+                .unwrap_or_default(),
+            created_at_ms: self.created_at_ms,
+            settings: self.settings.clone(),
+            progress: self.progress.clone(),
+        };
+        frame::seal_for(self.writer(), KIND, &proto.encode_to_vec())
     }
 
     fn decode(bytes: &Bytes, id: &SubscriptionKey) -> Result<Self, Damaged> {
@@ -457,8 +448,8 @@ mod tests {
         assert_eq!(timers.clock, Cursor::start_of(1_798_624_504));
         assert_eq!(timers.agenda.seconds(), [1_798_624_551, 2_211_624_000]);
         assert_eq!(doc.encode(), frozen[..]);
-        let saved = doc.encode_saved();
-        assert!(saved.starts_with(b"LEATx"));
+        let payload = frame::open_as(KIND, WHAT, &doc.encode()).unwrap().payload;
+        let saved = frame::seal_for(frame::TIMERS_WRITER, SAVED_TIMERS_KIND, &payload);
         assert_eq!(Subscription::decode_any(&saved).unwrap(), doc);
     }
 }

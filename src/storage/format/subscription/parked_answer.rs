@@ -7,8 +7,8 @@
 //! answer. A reaction can read and quote any event, so nobody can tell which erasure concerns an answer. Therefore each erasure in
 //! a basin removes all answers that are older (I-51).
 //!
-//! Each erasure also gives the stream of parked events a new fencing token. Releases up to 0.1.7 did that without removing the
-//! answers, so the form of the token shows whether such an erasure was the last one.
+//! Each erasure also gives the stream of parked events a new fencing token. Erasures in data up to 0.1.7 have left the answers, and
+//! the form of the token shows whether such an erasure was the last one.
 
 use crate::storage::format::manifest::Manifest;
 use crate::types::id::ObjectId;
@@ -52,7 +52,7 @@ pub(crate) fn new_fencing_token() -> FencingToken {
         .expect("an id is short enough")
 }
 
-/// Whether the stream of parked events may have answers from before an erasure, because an earlier release has run that erasure.
+/// Whether the stream of parked events may have answers from before an erasure, as in data up to 0.1.7.
 pub(crate) fn has_overlooked_answers(parked: &Manifest) -> bool {
     let token = parked.log.fencing_token.as_str();
     !token.is_empty() && !token.starts_with(TOKEN_PREFIX)

@@ -122,7 +122,7 @@ pub(crate) struct Wake {
     /// When the tails that this wake reports were taken from the links.
     #[prost(uint64, tag = "6")]
     woken_ms: u64,
-    /// Position of the parked event that the attempt resends. Releases up to 0.1.9 drop this field.
+    /// Position of the parked event that the attempt resends. Absent in data up to 0.1.9.
     #[prost(uint64, optional, tag = "7")]
     resent: Option<u64>,
 }
@@ -160,34 +160,34 @@ pub(crate) struct Progress {
     pub(crate) expired_events: u64,
     #[prost(message, required, tag = "9")]
     pub(crate) batches: Batches,
-    /// History of the followed stream to which the position belongs. Earlier releases demand 0 for a feed.
+    /// History of the followed stream to which the position belongs. It is 0 for a feed.
     #[prost(uint64, tag = "10")]
     pub(crate) history: u64,
     /// How often a client has set the position. A queue must not take the events after a move for duplicates.
     #[prost(uint64, tag = "11")]
     pub(crate) moves: u64,
-    /// History of the followed feed to which the position belongs. Earlier releases drop it, and the next scan takes the current one.
+    /// History of the followed feed to which the position belongs. Absent in data up to 0.1.4; the next scan then takes the current
+    /// one.
     #[prost(uint64, optional, tag = "12")]
     pub(crate) feed_history: Option<u64>,
     /// Tail of the feed or stream when the position was found to lie beyond it.
     #[prost(uint64, optional, tag = "13")]
     pub(crate) lost_from: Option<u64>,
     /// With a delay, the position from which on scans have passed events only because the query excludes them. A new
-    /// query goes back to those of them that are not due yet. Earlier releases drop this field.
+    /// query goes back to those of them that are not due yet.
     #[prost(uint64, optional, tag = "14")]
     pub(crate) scanned_from: Option<u64>,
     #[prost(message, optional, tag = "15")]
     pub(crate) timers: Option<Timers>,
     /// How many erasures in the basin have met an answer of the receiver, or a running call. An answer is kept only while this
-    /// number stays the same. `None` until a process has removed the answers that erasures of releases up to 0.1.7 left in the basin.
-    /// A commit by a release up to 0.1.7 drops this field.
+    /// number stays the same. `None` until a process has removed the answers that erasures have left in data up to 0.1.7.
     #[prost(uint64, optional, tag = "16")]
     pub(crate) erasures: Option<u64>,
-    /// Doubtful deliveries, which the status shows. Releases up to 0.1.7 drop this field.
+    /// Doubtful deliveries, which the status shows.
     #[prost(message, optional, tag = "17")]
     pub(crate) warnings: Option<Warnings>,
     /// Position of the event that a local handler has left to other instances, because its process has not subscribed
-    /// to it. Only the status uses it, and the next lease clears it. Releases up to 0.1.9 drop this field.
+    /// to it. Only the status uses it, and the next lease clears it.
     #[prost(uint64, optional, tag = "18")]
     pub(crate) left_event: Option<u64>,
 }
@@ -225,7 +225,7 @@ impl Progress {
         self.erasures = Some(self.erasures.unwrap_or(0) + 1);
     }
 
-    /// Removes the text of SQS that releases up to 0.1.7 have put into `last_error`, where no erasure reaches it.
+    /// Removes the text of SQS that data up to 0.1.7 has in `last_error`, where no erasure reaches it.
     pub(crate) fn forget_answer_in_error(&mut self) {
         if let Some(error) = &mut self.last_error
             && error.message.starts_with(QUEUE_FAILURE)
@@ -382,7 +382,7 @@ impl Progress {
     /// Continues at `position`, and forgets the batch that is in flight or has failed.
     ///
     /// The wake of a running request becomes void. It keeps its lease, so that no second request overlaps, but loses
-    /// its id, so that no release of Leat counts the response as an acknowledgement.
+    /// its id, so that the response does not count as an acknowledgement.
     fn restart_at(&mut self, position: u64) {
         self.position = position;
         self.scanned_from = None;

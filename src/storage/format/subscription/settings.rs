@@ -10,12 +10,11 @@ use prost::{Enumeration, Message};
 
 use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::types::due::DueTime;
-use crate::types::query::{Query, Source};
+use crate::types::query::{Query, RecordLayout};
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{feed::FeedEvent, feed::is_shown_again, subscription::matches_pattern};
 
-/// The reserved `url` of a subscription whose receiver is a handler inside the delivering process. It needs no writer
-/// version: a release that does not know the scheme refuses it before it takes a lease.
+/// The reserved `url` of a subscription whose receiver is a handler inside the delivering process.
 pub(crate) const HANDLER_URL: &str = "leat:handler";
 
 /// What a subscription sends.
@@ -117,7 +116,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Whether the settings use none of the fields that need writer version 7.
-    pub(super) fn is_known_to_all_releases(&self) -> bool {
+    pub(super) fn is_basic(&self) -> bool {
         self.query.is_empty()
             && self.headers.is_empty()
             && self.secret.is_none()
@@ -180,7 +179,7 @@ impl Settings {
     pub(crate) fn stops_until_ms(&self, record: &SequencedRecord, now_ms: u64) -> Option<u64> {
         let mut types = self.stopping_types().peekable();
         types.peek()?;
-        let terms = Header::terms(&record.headers, Source::Feed)?;
+        let terms = Header::terms(&record.headers, RecordLayout::Feed)?;
         let due_ms = DueTime::in_tags(&terms.tags)?.ms();
         let is_named = |name: &String| terms.event_type == Some(name.as_bytes());
         (due_ms > now_ms && types.any(is_named)).then_some(due_ms)
@@ -210,7 +209,7 @@ impl Settings {
                 && (self.types.is_empty()
                     || self.types.iter().any(|name| name == event.kind.as_str()))
                 && (self.query.is_empty()
-                    || Header::terms(&record.headers, Source::Feed)
+                    || Header::terms(&record.headers, RecordLayout::Feed)
                         .is_some_and(|terms| query.matches(&terms)))
         }
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use prost::{Enumeration, Message};
 
 use crate::types::due::DueTime;
-use crate::types::query::Source;
+use crate::types::query::RecordLayout;
 use crate::types::record::{Header, SequencedRecord};
 
 /// Ranges of placeholders that a subscription remembers. Further ones are reported more than once.
@@ -31,7 +31,7 @@ pub(crate) struct Cursor {
 impl Cursor {
     /// The place of a record in the order of timers, or `None` if the record has no due time.
     pub(crate) fn of(record: &SequencedRecord) -> Option<Self> {
-        let terms = Header::terms(&record.headers, Source::Stream)?;
+        let terms = Header::terms(&record.headers, RecordLayout::Stream)?;
         Some(Self {
             second: DueTime::in_tags(&terms.tags)?.second(),
             position: record.seq_num,

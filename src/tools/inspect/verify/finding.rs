@@ -92,14 +92,14 @@ pub(super) type Subject<'a> = (Option<&'a ContainerName>, Option<&'a StreamName>
 pub struct Problem {
     /// Basin of the stream.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub basin: Option<String>,
+    pub(crate) basin: Option<String>,
     /// Bucket of the stream.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub bucket: Option<String>,
+    pub(crate) bucket: Option<String>,
     /// Stream; `None` if the basin or bucket itself is affected.
     pub stream: Option<String>,
     /// What is wrong, in words for the operator.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 impl fmt::Display for Problem {
@@ -147,14 +147,14 @@ pub struct Verification {
     /// Number of streams read.
     pub streams: u64,
     /// Number of chunks, index pages and other objects read.
-    pub objects: u64,
+    pub(crate) objects: u64,
     /// Number of records read.
     pub records: u64,
     /// Problems found.
     pub problems: Vec<Problem>,
     /// Damage that has no effect on results, and that is repaired without an operator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub notes: Vec<Problem>,
+    pub(crate) notes: Vec<Problem>,
     /// The problems with their causes.
     #[serde(skip)]
     pub(crate) findings: Vec<Finding>,

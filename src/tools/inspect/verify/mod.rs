@@ -50,7 +50,7 @@ use crate::types::name::{ContainerName, StreamName};
 
 impl Inspector {
     /// Reads all records of a stream, of a container if `stream` is `None`, or of the store if both are `None`.
-    pub(crate) async fn verify_with_progress(
+    pub async fn verify(
         &self,
         container: Option<&ContainerName>,
         stream: Option<&StreamName>,

@@ -168,7 +168,7 @@ impl StreamCheck<'_> {
             self.report(damage, [message]);
         }
         if live.doc.has_marker() {
-            self.check_marker(&live.doc.due).await
+            self.check_marker(&live.doc.due_marker).await
         } else {
             Ok(())
         }
@@ -244,7 +244,7 @@ impl StreamCheck<'_> {
             };
             version = current;
         }
-        Err(Error::Overloaded(
+        Err(Error::contended(
             "the stream is being rewritten faster than it can be read",
         ))
     }
@@ -322,7 +322,7 @@ impl StreamCheck<'_> {
             && self
                 .reload()
                 .await?
-                .is_some_and(|current| current.doc.due == due)
+                .is_some_and(|current| current.doc.due_marker == due)
         {
             let message = format!("object `{due}` is missing, so the stream is never swept");
             self.report(Damage::Marker(self.identity.clone()), [message]);

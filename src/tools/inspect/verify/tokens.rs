@@ -9,7 +9,7 @@ use crate::service::walk::{self, STREAMS_AT_ONCE};
 use crate::storage::{Error, format::salvage::SalvageOutcome, key};
 use crate::store::{Listed, Store};
 use crate::tools::inspect::verify::finding::{Damage, Verification};
-use crate::types::{access::IssuedToken, display::printable};
+use crate::types::{access::StoredToken, display::printable};
 
 /// Reads all tokens, with one request for each.
 pub(super) async fn check_all(store: &dyn Store) -> Result<Verification, Error> {
@@ -33,7 +33,7 @@ async fn describe_damage(store: &dyn Store, listed: Listed) -> Result<Option<Str
         return Ok(None);
     };
     let id = printable(id.as_str());
-    let message = match SalvageOutcome::read(&object.bytes, IssuedToken::decode) {
+    let message = match SalvageOutcome::read(&object.bytes, StoredToken::decode) {
         Ok(SalvageOutcome::Intact(_)) => return Ok(None),
         Ok(_) => format!(
             "access token `{id}` is damaged, so its requests fail: revoke it, and issue it again"

@@ -18,6 +18,9 @@ pub(crate) struct Class {
     /// Dollars per million writes or LISTs, and per million GETs.
     prices: (f64, f64),
     uplink: Uplink,
+    /// The bandwidth of a GET of a whole object, in MiB a second, if it is limited.
+    downlink: Option<u32>,
+    has_express_store: bool,
     /// Time that comes on top of each request, in milliseconds.
     added_ms: f64,
     /// The share of a PUT's duration after which the store evaluates it.
@@ -43,6 +46,8 @@ pub(crate) const STANDARD: Class = Class {
     list: (30.0, 100.0),
     prices: (5.0, 0.4),
     uplink: Uplink::Unlimited,
+    downlink: None,
+    has_express_store: false,
     added_ms: 0.0,
     put_evaluated_at: 0.5,
 };
@@ -59,6 +64,7 @@ pub(crate) const EXPRESS: Class = Class {
     get: (4.0, 12.0),
     list: (8.0, 25.0),
     prices: (1.13, 0.03),
+    has_express_store: true,
     ..STANDARD
 };
 
@@ -76,6 +82,19 @@ impl Class {
     /// This class with a limited bandwidth.
     pub(crate) fn with_uplink(self, uplink: Uplink) -> Self {
         Self { uplink, ..self }
+    }
+
+    /// This class with a bandwidth for each connection in both directions, in MiB a second.
+    pub(crate) fn with_bandwidth(self, rate: u32) -> Self {
+        Self {
+            uplink: Uplink::PerConnection(rate),
+            downlink: Some(rate),
+            ..self
+        }
+    }
+
+    pub(crate) fn has_express_store(self) -> bool {
+        self.has_express_store
     }
 
     /// The same with GETs that take this time.
@@ -114,7 +133,7 @@ impl Class {
         key: &str,
         random: impl Fn() -> f64,
     ) -> f64 {
-        let class = if self == EXPRESS && !key.starts_with(key::EXPRESS) {
+        let class = if self.has_express_store && !key.starts_with(key::EXPRESS) {
             STANDARD
         } else {
             self
@@ -180,26 +199,32 @@ impl Latencies {
 
     /// Waits until a body has passed the uplink. Uploads that share it take turns with their pieces.
     pub(super) async fn upload(&self, body: &[u8]) {
-        let time = |bytes: &[u8], rate: u32| Duration::from_secs(bytes.len() as u64) / (rate << 20);
         match self.class.uplink {
             Uplink::Unlimited => {}
-            Uplink::PerConnection(rate) => tokio::time::sleep(time(body, rate)).await,
+            Uplink::PerConnection(rate) => tokio::time::sleep(transfer_time(body, rate)).await,
             Uplink::Shared(rate) => {
                 for piece in body.chunks(256 * 1024) {
                     let _turn = self.sending.lock().await;
-                    tokio::time::sleep(time(piece, rate)).await;
+                    tokio::time::sleep(transfer_time(piece, rate)).await;
                 }
             }
             Uplink::Falling { after_mib, shared } => {
                 for piece in body.chunks(256 * 1024) {
                     if self.sent_bytes.fetch_add(piece.len(), Ordering::Relaxed) < after_mib << 20 {
-                        tokio::time::sleep(time(piece, 80)).await;
+                        tokio::time::sleep(transfer_time(piece, 80)).await;
                     } else {
                         let _turn = self.sending.lock().await;
-                        tokio::time::sleep(time(piece, shared)).await;
+                        tokio::time::sleep(transfer_time(piece, shared)).await;
                     }
                 }
             }
+        }
+    }
+
+    /// Waits until the body of a response has arrived.
+    pub(super) async fn download(&self, body: &[u8]) {
+        if let Some(rate) = self.class.downlink {
+            tokio::time::sleep(transfer_time(body, rate)).await;
         }
     }
 
@@ -221,4 +246,9 @@ impl Latencies {
         tokio::time::sleep(part(1.0 - evaluated_at)).await;
         answer
     }
+}
+
+/// The time that a body takes at this many MiB a second.
+fn transfer_time(body: &[u8], rate: u32) -> Duration {
+    Duration::from_secs(body.len() as u64) / (rate << 20)
 }

@@ -192,6 +192,9 @@ impl Transport for Script {
             Some(latencies) => latencies.around(operation, &key, execution).await?,
             None => execution.await?,
         };
+        if let (Response::Object(Some(object)), Some(latencies)) = (&response, &self.latencies) {
+            latencies.download(&object.bytes).await;
+        }
         if let Some(show_date) = show_date
             && !key.starts_with(EXPRESS)
         {

@@ -182,9 +182,7 @@ impl Run {
 fn code_of(error: &EventError) -> String {
     match error {
         EventError::Store(Error::StreamNotFound(_)) => "stream_not_found".to_owned(),
-        EventError::Store(Error::Invalid(why)) if why.contains("only be read") => {
-            "permission_denied".to_owned()
-        }
+        EventError::Store(error) if error.is_read_only() => "permission_denied".to_owned(),
         EventError::Store(Error::Invalid(_)) => "invalid".to_owned(),
         EventError::OtherSubscription { .. } => "other_subscription".to_owned(),
         other => format!("{other:?}"),

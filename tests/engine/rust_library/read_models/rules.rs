@@ -262,7 +262,7 @@ async fn a_deleted_basin_empties_the_tables(side: Side) {
     let (shop, payments) = three_payments(side, &cluster).await;
     let service = cluster.process().service;
     let basin = BASIN.try_into().unwrap();
-    service.delete_basin(&basin).await.unwrap();
+    service.basin_deletion().delete_basin(&basin).await.unwrap();
     service.finish().await;
     let error = shop.catch_up(&payments).await.unwrap_err();
     assert!(matches!(error, EventError::Store(Error::BasinNotFound(_))));

@@ -4,19 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leat::backup::{Backup, Expired, Mode, Selection};
-use leat::inspect::Inspector;
-use leat::service::{Error, Service, durable};
+use leat::engine::Engine;
+use leat::runtime::progress::Progress;
+use leat::service::{Service, ServiceError as Error};
+use leat::storage::cas::document::load;
 use leat::storage::format::store_record::StoreRecord;
+use leat::storage::format::{basin::BasinRecord, identity::Identity, manifest::Manifest};
+use leat::storage::key::StreamKind;
 use leat::storage::placement::Placement;
 use leat::store::{Store, memory};
+use leat::tools::inspect::Inspector;
 use leat::types::id::Incarnation;
+use leat::types::record::{ReadLimits, SequencedRecord};
 use leat::types::time::{Clock, rfc3339_ms};
 
 use super::BACKUP;
+use crate::helpers::cluster::{self, basin};
 use crate::helpers::erasure::secrets_in;
 use crate::helpers::fake_store::Faulty;
 use crate::simulated_time;
-use crate::simulation::bucket::{get, keys, now, put, read_only};
+use crate::simulation::bucket::{get, keys, now, put, read_only, stored_manifests};
 use crate::simulation::history::{COMMAND, mark, marks_in};
 use crate::simulation::ledger::Marks;
 use crate::simulation::network::Network;
@@ -66,18 +73,18 @@ impl Audit {
     }
 
     async fn read(&self, service: &Service, stream: usize) -> Option<Marks> {
-        use durable::Error::{BucketNotFound, DeletedWithForks, StreamNotFound};
+        use leat::service::DurableError::{BucketNotFound, DeletedWithForks, StreamNotFound};
         let mut records = Vec::new();
         if self.plan.streams[stream].is_durable() {
             let target = crate::simulation::durable::target(&self.plan, stream);
-            let mut reader = match service.snapshot(&target).await {
+            let mut reader = match service.durable().snapshots().snapshot(&target).await {
                 Err(StreamNotFound(_) | BucketNotFound(_) | DeletedWithForks(_)) => {
                     return Some(Marks::new());
                 }
                 found => found.ok()?.1,
             };
             while !reader.is_at_tail() {
-                records.extend(reader.messages(1 << 20).await.ok()?);
+                records.extend(reader.read_messages(1 << 20).await.ok()?);
             }
         } else {
             records = match s2::records(service, &s2::target(&self.plan, stream), 0).await {
@@ -94,11 +101,46 @@ impl Audit {
         )
     }
 
+    /// The records of an S2 stream, or of the feed without those that it has yet to collect; `None` if they cannot be read.
+    pub(super) fn records(&self, name: &str, now_ms: u64) -> Option<Vec<SequencedRecord>> {
+        simulated_time::run(async {
+            let clock = Clock::manual(START_MS + now_ms);
+            let store = Arc::new(Placement::new(self.store.clone()));
+            let engine = Engine::new(store, clock, self.plan.options(Role::Function).engine);
+            let basin = load::<BasinRecord>(&*self.store, &basin()).await.ok()??;
+            let stream = engine.stream(&Identity {
+                kind: StreamKind::S2,
+                container: basin.doc.header.incarnation,
+                name: cluster::name(name),
+            });
+            let version = stream.refresh_live().await.ok()?;
+            let mut records = Vec::new();
+            let mut next = 0;
+            while next < version.doc.log.next_seq_num {
+                let read = stream.read_batch(&version, next, ReadLimits::default(), 1 << 20);
+                let batch = read.await.ok()?;
+                next = batch.next_seq_num;
+                records.extend(batch.records);
+            }
+            Some(records)
+        })
+    }
+
+    /// The incarnation of the live stream with this name.
+    pub(super) fn incarnation(&self, name: &str) -> Option<Incarnation> {
+        let mut live = stored_manifests(&self.store).filter(|manifest| manifest.header.is_live());
+        let has_name = |manifest: &Manifest| {
+            let identity = manifest.identity.as_ref();
+            identity.is_some_and(|identity| identity.name.as_str() == name)
+        };
+        Some(live.find(has_name)?.header.incarnation)
+    }
+
     /// For each problem that `leat inspect --verify` finds, the stream that it names.
     pub(super) fn problems(&self) -> Vec<Option<String>> {
         simulated_time::run(async {
             let verified = inspector(self.store.clone())
-                .verify(None, None)
+                .verify(None, None, Progress::default())
                 .await
                 .expect("in memory");
             verified

@@ -11,7 +11,7 @@ use crate::simulation::site::Site;
 use crate::simulation::workload::Job;
 use crate::simulation::{DAY, SECOND, one_in, pick};
 
-const STREAM: usize = 0;
+pub(super) const STREAM: usize = 0;
 
 /// A manifest is lost. An erasure may meet the loss, before a client takes the name or an operator repairs the store.
 pub(in crate::simulation) fn lose_and_repair(operations: &mut Operations, site: &mut Site) {
@@ -53,7 +53,7 @@ pub(in crate::simulation) fn erase_between_backups(operations: &mut Operations, 
 }
 
 /// Starts a job in any process that is not frozen, and gives it the time that it usually needs.
-fn run(site: &mut Site, job: Job) {
+pub(super) fn run(site: &mut Site, job: Job) {
     let process = site.any_process();
     if site.world.frozen_ms(process) == 0 {
         let client = site.client(process);

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `operations` | starts harms and commands, and checks what they leave |
 //! | `chains` | steps that random calls seldom take in a row |
+//! | `mistakes` | a wrong trim or deletion, and its cure beside sweeps, collections and erasures |
+//! | `returns` | checks the records that such a cure has brought back |
 //! | `operator` | the commands |
 //! | `harm` | objects that vanish or flip a bit |
 //! | `audit` | what the store and the backup really have |
@@ -11,8 +13,10 @@
 mod audit;
 pub(super) mod chains;
 mod harm;
+pub(super) mod mistakes;
 mod operations;
 mod operator;
+mod returns;
 
 pub(super) use self::operations::Operations;
 pub(super) use self::operator::Command;

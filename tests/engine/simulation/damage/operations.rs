@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use futures::FutureExt;
-use leat::backup::Copies;
+use leat::backup::{Copies, FeedUse};
 use leat::types::time::rfc3339_ms;
 use send_wrapper::SendWrapper;
 use tokio::task::JoinHandle;
 
 use super::audit::Audit;
 use super::harm::Harm;
-use super::is_in_backup;
 use super::operator::{Command, Operator, Report};
+use super::{is_in_backup, returns};
 use crate::helpers::fake_store::mount::Mount;
 use crate::simulation::history::Request;
 use crate::simulation::ledger::{Marks, Soundness};
@@ -47,6 +47,8 @@ pub(in crate::simulation) struct Operations {
     removed: Vec<String>,
     /// Whether a running server may still append to a stream whose manifest, basin or bucket was lost.
     has_stale_servers: bool,
+    /// Whether a command has ended without its report, and so without its warnings.
+    has_interrupted_command: bool,
     /// Time until which a request of a pruning may arrive.
     prunes_until_ms: u64,
     /// Whether a repair or a restore has said that it may bring erased records back.
@@ -63,6 +65,7 @@ impl Operations {
             harmed: Vec::new(),
             removed: Vec::new(),
             has_stale_servers: false,
+            has_interrupted_command: false,
             prunes_until_ms: 0,
             has_warned_of_erasures: false,
         }
@@ -149,6 +152,11 @@ impl Operations {
                 stream,
                 with_container: one_in(4),
                 generation,
+                feed_use: pick(&[
+                    FeedUse::Complete,
+                    FeedUse::AcceptDifference,
+                    FeedUse::Ignore,
+                ]),
             },
         );
     }
@@ -240,8 +248,12 @@ impl Operations {
                     "< {:?}: {} {}",
                     running.command, report.is_success, report.text
                 ));
+                self.has_interrupted_command |= report.has_failed;
                 self.check_report(site, &running, &report);
-            } else if matches!(running.command, Command::Repair) && !self.removed.is_empty() {
+                continue;
+            }
+            self.has_interrupted_command = true;
+            if matches!(running.command, Command::Repair) && !self.removed.is_empty() {
                 // The operator has read its plan, which may ask for a restart.
                 self.restart_all(site);
             }
@@ -382,6 +394,8 @@ impl Operations {
         let safe = site.ledger.lock().safe();
         let mut lost = site.left(&safe);
         let ledger = site.ledger.lock();
+        let history = site.history.lock();
+        lost.extend(&ledger.returned_and_left(&site.plan, &history, site.world.now_ms) & &safe);
         lost.retain(|mark| {
             streams[ledger.sent[mark].stream]
                 .as_ref()
@@ -409,6 +423,7 @@ impl Operations {
             "the effect of",
             "no erasure reaches",
             "send its request again",
+            "Send its request again",
             // An erasure names a stream, and these get other names.
             "move its records to the stream lost-",
             "keep all its streams in basin `lost-",
@@ -430,6 +445,24 @@ impl Operations {
             .as_ref()
             .and_then(|name| self.audit.generations().remove(name));
         let is_backup_harmed = self.harmed.iter().any(|key| is_in_backup(key));
+        match running.command {
+            Command::Untrim { stream, .. } => {
+                returns::note_untrim(site, stream, running.began_ms, &report.positions);
+                self.check_store(site);
+                if self.harmed.is_empty() {
+                    returns::check_positions(site, &self.audit, stream);
+                }
+            }
+            Command::Restore {
+                stream,
+                with_container: false,
+                feed_use: FeedUse::Complete,
+                ..
+            } if report.is_success && report.restored_streams == 1 && self.harmed.is_empty() => {
+                returns::check_later_records(site, &self.audit, stream, running.began_ms, report);
+            }
+            _ => {}
+        }
         match (&running.command, generation) {
             (Command::Backup { .. }, Some(generation))
                 if report.is_success && !is_backup_harmed =>
@@ -481,6 +514,17 @@ impl Operations {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Checks that no record has come back after its erasure, and that the feed shows each record once. A loss excuses both.
+    pub(in crate::simulation) fn check_returns(&self, site: &Site, stream: usize) {
+        if self.harmed.is_empty() {
+            returns::check_shown_once(site, &self.audit);
+            self.check_store(site);
+            if !self.has_warned_of_erasures && !self.is_busy() && !self.has_interrupted_command {
+                returns::check_erased(site, &self.audit, stream);
+            }
         }
     }
 

@@ -1,15 +1,17 @@
 //! The commands of an operator. Each has a service of its own, and shares the faults and the fate of a process.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use leat::backup::{Backup, Copies, Expired, Mode, Selection};
-use leat::repair::Repairer;
+use leat::backup::{Backup, Copies, Expired, FeedUse, Gaps, Mode, Selection, Untrim};
+use leat::runtime::progress::Progress;
 use leat::service::Service;
 use leat::store::Store;
+use leat::tools::repair::Repairer;
 use leat::types::time::{Clock, rfc3339_ms};
 
 use super::audit::inspector;
-use crate::helpers::cluster::name;
+use crate::helpers::cluster::{basin, name};
 use crate::helpers::fake_store::mount::{self, Mount};
 use crate::simulation::client::Client;
 use crate::simulation::history::Request;
@@ -32,6 +34,13 @@ pub(in crate::simulation) enum Command {
         stream: usize,
         with_container: bool,
         generation: Option<String>,
+        feed_use: FeedUse,
+    },
+    /// Of an S2 stream.
+    Untrim {
+        stream: usize,
+        position: u64,
+        with_backup: bool,
     },
     Verify,
     Repair,
@@ -63,10 +72,14 @@ impl Command {
 pub(super) struct Report {
     /// Whether the exit code is 0.
     pub(super) is_success: bool,
+    /// Whether the command has ended with an error instead of its report.
+    pub(super) has_failed: bool,
     pub(super) text: String,
     /// The generation that was saved or restored.
     pub(super) generation: Option<String>,
     pub(super) restored_streams: u64,
+    /// The positions that an untrim has brought back, or those that the generation has of a restored stream.
+    pub(super) positions: Range<u64>,
 }
 
 impl Report {
@@ -92,7 +105,10 @@ impl Operator {
     pub(super) async fn run(self, command: Command) -> Report {
         Box::pin(self.try_run(command))
             .await
-            .unwrap_or_else(|error| Report::new(false, &error))
+            .unwrap_or_else(|error| Report {
+                has_failed: true,
+                ..Report::new(false, &error)
+            })
     }
 
     async fn try_run(
@@ -148,6 +164,7 @@ impl Operator {
                 stream,
                 with_container,
                 generation,
+                feed_use,
             } => {
                 let container = client.plan.streams[stream].container();
                 let selection = if with_container {
@@ -157,16 +174,38 @@ impl Operator {
                 };
                 let at_ms = generation.as_deref().and_then(rfc3339_ms);
                 let restore = backup.restore(&service, selection, at_ms).await?;
+                let restore = restore.with_feed_use(feed_use);
                 let restored = restore.run(Expired::Remove, Mode::Apply).await?;
                 let report = Report::new(restored.problems.count == 0, &restored);
                 Report {
                     generation: Some(restored.generation),
                     restored_streams: restored.streams,
+                    positions: restored.saved_records.unwrap_or_default(),
                     ..report
                 }
             }
+            Command::Untrim {
+                stream,
+                position,
+                with_backup,
+            } => {
+                let request = Untrim {
+                    basin: basin(),
+                    stream: name(&format!("s{stream}")),
+                    position,
+                    backup: with_backup.then_some(backup),
+                    gaps: Gaps::Stop,
+                };
+                let untrimmed = Box::pin(request.run(&service, Mode::Apply)).await?;
+                Report {
+                    positions: untrimmed.returned(),
+                    ..Report::new(untrimmed.is_complete(), &untrimmed)
+                }
+            }
             Command::Verify => {
-                let verified = inspector(store).verify(None, None).await?;
+                let verified = inspector(store)
+                    .verify(None, None, Progress::default())
+                    .await?;
                 Report::new(verified.problems.is_empty(), &verified)
             }
             Command::Repair => repair(&Repairer::new(store, clock, options.engine)).await?,
@@ -179,7 +218,7 @@ impl Operator {
 }
 
 /// Like `leat repair --yes`. The text has the plans that were carried out.
-async fn repair(repairer: &Repairer) -> leat::inspect::Result<Report> {
+async fn repair(repairer: &Repairer) -> leat::tools::inspect::Result<Report> {
     let mut text = String::new();
     let mut last = String::new();
     for _ in 0..12 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::{AppendedBatch, Declined, NewEvent};
 
 use super::STREAM;
@@ -82,7 +82,7 @@ async fn store(client: &Client, mut events: Vec<NewEvent>) {
     };
     let target = s2::target(&client.plan, STREAM);
     let service = client.service.events();
-    let answer = Box::pin(service.append_skipping_stored(&target, events)).await;
+    let answer = Box::pin(service.append_new_among(&target, events, None)).await;
     for (index, call) in calls.into_iter().enumerate() {
         let response = match &answer {
             Ok(Ok(batch)) if !batch.skipped.contains(&index) => {

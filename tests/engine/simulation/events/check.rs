@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use leat::service::Error;
+use leat::service::ServiceError as Error;
 use leat::storage::key;
 use leat::store::Store;
 use leat::types::event::EventPage;
@@ -208,6 +208,11 @@ pub(in crate::simulation) fn check(plan: &Plan, observer: &Observer, history: &H
             .filter(|era| era.overlaps(since_ms, page.received_ms));
         let is_right = match &page.page {
             Ok(found) => eras.any(|era| explains_page(era, page, found, since_ms)),
+            // The stream may not have existed yet.
+            Err(Error::OtherHistory) => page
+                .read
+                .history
+                .is_some_and(|history| eras.any(|era| Some(history) != era.history)),
             Err(Error::Invalid(why)) => eras.any(|era| explains_refusal(era, page, why)),
             Err(error) => is_excused(error),
         };
@@ -338,12 +343,6 @@ fn explains_refusal(
     }: &Page,
     why: &str,
 ) -> bool {
-    if why.contains("another `history`") {
-        // The stream may not have existed yet.
-        return read
-            .history
-            .is_some_and(|history| Some(history) != era.history);
-    }
     let Some(after) = read.after else {
         return false;
     };

@@ -1,8 +1,9 @@
 //! Clients that read and append events, and what they have sent and received.
 
 use futures::future::join_all;
-use leat::service::Error;
-use leat::service::s2::{EventReader, StreamRef};
+use leat::service::ServiceError as Error;
+use leat::service::events::EventReader;
+use leat::service::s2::StreamRef;
 use leat::types::event::EventPage;
 use leat::types::record::Header;
 use leat::{Appended, Condition, Declined, Direction, EventRead, NewEvent, Query, QueryItem};
@@ -270,14 +271,14 @@ impl EventJob {
             Self::AdvanceCopy => Box::pin(Copier::new(client).advance_any()).await,
             Self::AdvanceAllCopies => Box::pin(Copier::new(client).advance_all()).await,
             Self::ChangeRelease(release) => Copier::new(client).change_release(release),
-            Self::Index => drop(client.service.events().index(&calls.target).await),
+            Self::Index => drop(client.service.events().build_index(&calls.target).await),
             Self::QueryFeed => {
-                drop(client.service.events().index(&feed).await);
+                drop(client.service.events().build_index(&feed).await);
                 drop(positions(client, &feed, query(plan)).await);
             }
             Self::CompareWithRecords => {
                 compare_with_records(client, &calls.target).await;
-                if plan.feed.is_some() && client.service.events().index(&feed).await.is_ok() {
+                if plan.feed.is_some() && client.service.events().build_index(&feed).await.is_ok() {
                     compare_with_records(client, &feed).await;
                 }
             }
@@ -286,10 +287,14 @@ impl EventJob {
 }
 
 async fn positions(client: &Client, target: &StreamRef, query: Query) -> Result<Vec<u64>, Error> {
-    let mut reader = client.service.events().read(target, query.into()).await?;
+    let mut reader = client
+        .service
+        .events()
+        .open_reader(target, query.into())
+        .await?;
     let mut positions = Vec::new();
     loop {
-        let page = reader.next_page(1_000).await?;
+        let page = reader.read_page(1_000).await?;
         positions.extend(page.events.iter().map(|event| event.position));
         if !page.has_more {
             return Ok(positions);
@@ -458,7 +463,7 @@ impl EventCalls<'_> {
         if condition.as_ref().is_some_and(is_tolerant) && events[0].id.is_none() {
             if one_in(8) {
                 let calls = client.service.events();
-                let answer = calls.append(&self.target, events, condition).await;
+                let answer = calls.append_events(&self.target, events, condition).await;
                 let is_refused = matches!(answer, Err(Error::Invalid(_)));
                 assert!(is_refused, "a tolerant append needs an id: {answer:?}");
                 return None;
@@ -487,7 +492,7 @@ impl EventCalls<'_> {
         let answer = client
             .service
             .events()
-            .append(&self.target, events, condition)
+            .append_events(&self.target, events, condition)
             .await;
         let response = match &answer {
             Ok(Ok(Appended {
@@ -521,7 +526,7 @@ impl EventCalls<'_> {
             .client
             .service
             .events()
-            .read(&self.target, read.clone())
+            .open_reader(&self.target, read.clone())
             .await;
         loop {
             let page = self.page(&mut reader, &read, sent_ms, limit).await?;
@@ -546,7 +551,7 @@ impl EventCalls<'_> {
             .client
             .service
             .events()
-            .read(&self.target, read.clone())
+            .open_reader(&self.target, read.clone())
             .await;
         let Some(page) = self.page(&mut reader, &read, sent_ms, pick(&[1, 2])).await else {
             return;
@@ -570,7 +575,7 @@ impl EventCalls<'_> {
         limit: usize,
     ) -> Option<EventPage> {
         let page = match reader {
-            Ok(reader) => reader.next_page(limit).await,
+            Ok(reader) => reader.read_page(limit).await,
             Err(error) => Err(error.clone()),
         };
         let received_ms = self.client.host.now_ms();
@@ -583,7 +588,7 @@ impl EventCalls<'_> {
         let shown = page.as_ref().map(|page| (positions(page), page.head));
         self.client.trace(format_args!("< {read:?}: {shown:?}"));
         self.answers(|answers| {
-            let is_answered = matches!(page, Ok(_) | Err(Error::Invalid(_)));
+            let is_answered = matches!(page, Ok(_) | Err(Error::Invalid(_) | Error::OtherHistory));
             assert!(
                 is_answered || !answers.must_succeed,
                 "a read fails without faults: {page:?}"

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use leat::repair::Repairer;
 use leat::service::Service;
 use leat::storage::key;
 use leat::storage::placement::Placement;
+use leat::tools::repair::Repairer;
 use leat::types::machine::{Machine, simulate};
 use leat::types::time::{Clock, monotonic};
 use leat::{EventRead, History, SequencedRecord};
@@ -210,13 +210,13 @@ impl Observer {
         let read = async {
             self.scanner
                 .events()
-                .read(&target, EventRead::default())
+                .open_reader(&target, EventRead::default())
                 .await?
-                .next_page(0)
+                .read_page(0)
                 .await
         };
         match self.operate(world, read) {
-            Err(leat::service::Error::StreamNotFound(_)) => None,
+            Err(leat::service::ServiceError::StreamNotFound(_)) => None,
             page => page.expect("readable").history,
         }
     }
@@ -287,6 +287,7 @@ impl Observer {
         let target = s2::target(&world.network.plan, STREAM);
         let session = self
             .scanner
+            .records()
             .read_session(&target, crate::helpers::cluster::from_seq(first.seq_num));
         let incarnation = self
             .operate(world, session)

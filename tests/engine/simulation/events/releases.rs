@@ -1,8 +1,9 @@
 //! Manifests as earlier releases write them, which drop the fields that they do not know.
 
 use bytes::Bytes;
-use leat::storage::cas::header::{Document, DocumentHeader, DocumentHeaderProto};
+use leat::storage::cas::header::Document;
 use leat::storage::format::manifest::Manifest;
+use leat::storage::header::{DocumentHeader, DocumentHeaderProto};
 use prost::Message;
 use prost::encoding::{self, DecodeContext, decode_key, decode_varint, skip_field};
 

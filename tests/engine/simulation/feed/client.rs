@@ -1,8 +1,10 @@
 //! Enables, reads and removes feeds.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use leat::service::durable::{DurableRef, Error, MissingBucket, ReadFrom, Result};
+use leat::service::durable::Precondition;
+use leat::service::durable::{DurableRef, MissingBucket, ReadFrom};
 use leat::service::s2::{ReadEvent, StreamRef};
+use leat::service::{DurableError as Error, DurableResult as Result};
 use leat::types::feed::{EventKind, FeedConfig, FeedEvent, FeedState};
 use leat::types::id::Incarnation;
 use leat::types::name::ContainerName;
@@ -51,7 +53,7 @@ impl FeedJob {
         call.trace(format_args!("> {self:?}"));
         let outcome = match self {
             Self::Enable => Box::pin(call.enable(&container)).await,
-            Self::Remove => Box::pin(client.service.remove_feed(&container))
+            Self::Remove => Box::pin(client.service.feeds().setup().remove_feed(&container))
                 .await
                 .map(drop),
             Self::Read { follow_ms } if is_durable => Box::pin(call.read_durable(follow_ms)).await,
@@ -105,6 +107,8 @@ impl FeedCall<'_> {
         let info = self
             .client
             .service
+            .feeds()
+            .setup()
             .enable_feed(container, self.config)
             .await?;
         assert!(
@@ -145,7 +149,12 @@ impl FeedCall<'_> {
             limits,
             wait_secs: None,
         };
-        let session = self.client.service.read_session(&target, request).await?;
+        let session = self
+            .client
+            .service
+            .records()
+            .read_session(&target, request)
+            .await?;
         let mut session = session.in_batches_of(pick(&[2_000, u64::MAX]));
         let id = session.incarnation();
         let mut note = |event| {
@@ -159,13 +168,13 @@ impl FeedCall<'_> {
             tail.map(|tail| tail.seq_num)
         };
         loop {
-            if let Some(tail) = note(session.next().await.expect("the read has no limit")?) {
+            if let Some(tail) = note(session.next_event().await.expect("the read has no limit")?) {
                 break self.note_end(id, tail, self.began_ms);
             }
         }
         let until = tokio::time::Instant::now() + millis(follow_ms);
         while follow_ms > 0
-            && let Ok(event) = tokio::time::timeout_at(until, session.next()).await
+            && let Ok(event) = tokio::time::timeout_at(until, session.next_event()).await
         {
             note(event.expect("the read has no limit")?);
         }
@@ -184,7 +193,11 @@ impl FeedCall<'_> {
         let mut from = self.start();
         let mut first = from;
         let mut reader = loop {
-            match service.read_durable(&target, ReadFrom::At(first)).await {
+            match service
+                .durable()
+                .read(&target, ReadFrom::At(first), Precondition::NONE)
+                .await
+            {
                 Err(Error::Trimmed { start }) if start > first => first = start,
                 Err(Error::BeyondTail { .. }) if first > 0 => (from, first) = (0, 0),
                 opened => break opened?,
@@ -196,7 +209,7 @@ impl FeedCall<'_> {
         loop {
             while !reader.is_at_tail() {
                 let first = reader.next();
-                match reader.messages(pick(&[2_000, 1_000_000])).await {
+                match reader.read_messages(pick(&[2_000, 1_000_000])).await {
                     // They have expired, and no sweep has removed them yet.
                     Err(Error::Trimmed { start }) if start > first => {
                         self.check_skipped(id, first, start);
@@ -209,7 +222,7 @@ impl FeedCall<'_> {
             let left_ms = until_ms
                 .get_or_insert(host.now_ms() + follow_ms)
                 .saturating_sub(host.now_ms());
-            if left_ms == 0 || !reader.wait(millis(left_ms)).await? {
+            if left_ms == 0 || !reader.wait_for_messages(millis(left_ms)).await? {
                 self.note_followed(id, reader.next(), follow_ms);
                 return Ok(());
             }

@@ -43,12 +43,12 @@ impl Folded {
 pub(in crate::simulation) async fn fold(client: Client) -> Option<Vec<Folded>> {
     let target = StreamRef::new(basin(), client.plan.feed.as_ref()?.name.clone());
     let events = client.service.events();
-    let mut reader = Box::pin(events.read(&target, EventRead::default()))
+    let mut reader = Box::pin(events.open_reader(&target, EventRead::default()))
         .await
         .ok()?;
     let mut folded = Vec::new();
     loop {
-        let page = Box::pin(reader.next_page(1_000)).await.ok()?;
+        let page = Box::pin(reader.read_page(1_000)).await.ok()?;
         if page.history.is_none()
             || page.oldest > 0
             || page.events.iter().any(|event| event.is_lost)
@@ -73,7 +73,13 @@ pub(in crate::simulation) async fn fold(client: Client) -> Option<Vec<Folded>> {
 
 /// The id of the basin's feed, if it has one.
 pub(in crate::simulation) async fn feed_id(client: Client) -> Option<Incarnation> {
-    let feed = client.service.feed(&(&basin()).into()).await.ok()??;
+    let feed = client
+        .service
+        .feeds()
+        .setup()
+        .feed(&(&basin()).into())
+        .await
+        .ok()??;
     Some(feed.incarnation)
 }
 

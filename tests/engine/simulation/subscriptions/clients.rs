@@ -91,12 +91,18 @@ impl Node {
             // The router would set other receivers, and only the first ones count.
             client
                 .service
+                .subscriptions()
                 .set_webhooks(Arc::new(Receiver(node.clone())));
             Self::new(client)
         });
         let Client { service, host, .. } = &node.client;
         if host.role == Role::Server {
-            runtime.spawn(service.clone().run_deliveries(node.stop.subscribe()));
+            runtime.spawn(
+                service
+                    .subscriptions()
+                    .clone()
+                    .run_deliveries(node.stop.subscribe()),
+            );
         }
         node
     }
@@ -189,6 +195,7 @@ impl Node {
                 let remaining = self
                     .client
                     .service
+                    .subscriptions()
                     .deliver(&container, Deadline::after(millis(MINUTE)))
                     .await;
                 match remaining.map(|remaining| remaining.pause(millis(SECOND))) {

@@ -23,7 +23,6 @@ pub(super) const BASIN: &str = "timer-basin";
 pub(super) const STREAM: &str = "streams/timers";
 const SECOND_STREAM: &str = "streams/timers-2";
 const PATH: &str = "basins/timer-basin/subscriptions/timers";
-const PACK_HEADER_BYTES: usize = 12;
 /// The first two are always selected, `added` once the query has changed, and `other` never. The receiver refuses `bad`.
 const TYPES: [&str; 4] = ["good", "bad", "added", "other"];
 
@@ -177,7 +176,7 @@ pub(super) async fn set_up(node: &Node) {
     for key in bucket::keys(store, &format!("subscriptions/documents/{BASIN}/")) {
         assert!(
             bucket::get(store, &key).starts_with(b"LEATw\x01\x09"),
-            "an earlier release would send all timers at once"
+            "a subscription of timers has writer version 9"
         );
     }
 }
@@ -498,16 +497,6 @@ fn check_restore(site: &mut Site) {
     let Some((store, account)) = site.history.lock().deliveries.timers.saved.take() else {
         return;
     };
-    let has_saved_form = |key: &String| {
-        let object = bucket::get(&store, key);
-        let compressed = object.get(PACK_HEADER_BYTES..).unwrap_or_default();
-        let pack = zstd::stream::decode_all(compressed).unwrap_or_default();
-        pack.windows(5).any(|part| part == b"LEATx")
-    };
-    assert!(
-        bucket::keys(&store, "").iter().any(has_saved_form),
-        "an earlier release would restore the subscription without its clock"
-    );
     site.complete(0, async |client| {
         let node = Node::new(client);
         assert_eq!(node.send("DELETE", STREAM, "", Value::Null).await.0, 202);
