@@ -145,7 +145,7 @@ doc:
 site *url:
     site/build {{url}}
 
-# Take the pictures of docs/console.md; needs Node and Chromium
+# Take the pictures of docs/operate/console.md; needs Node and Chromium
 [group('document')]
 console-pictures:
     cargo test --test conformance console_pictures -- --ignored

@@ -1,4 +1,4 @@
-# Leat on AWS Lambda: a function with a URL, a bucket and a root token. docs/deploy-aws.md describes the deployment.
+# Leat on AWS Lambda: a function with a URL, a bucket and a root token. docs/operate/deploy-aws.md describes the deployment.
 AWSTemplateFormatVersion: '2010-09-09'
 Transform: AWS::Serverless-2016-10-31
 Description: Leat, an event store and stream store on a bucket
@@ -1061,7 +1061,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasSubscriptions
     Properties:
-      AlarmDescription: A subscription has lost events before their delivery. See docs/monitor.md#leateventslost
+      AlarmDescription: A subscription has lost events before their delivery. See docs/operate/monitor.md#leateventslost
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: LostEvents
       Statistic: Maximum
@@ -1100,7 +1100,7 @@ Outputs:
     Value: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
   DeliveryQueueArn:
     Condition: HasSubscriptions
-    Description: Queue that ExistingBucket must notify; see docs/deploy-aws.md
+    Description: Queue that ExistingBucket must notify; see docs/operate/deploy-aws.md
     Value: !GetAtt DeliveryQueue.Arn
   FunctionName:
     Description: Parameter of infra/dashboard.yaml

@@ -1,6 +1,6 @@
 # The benchmarks, which docs/design/benchmarks.md describes. The `justfile` imports these recipes, so they run in the root folder.
 
-# Measure the figures of docs/performance.md; needs Linux, Python, Node 22.13, wrk and PostgreSQL
+# Measure the figures of docs/reference/performance.md; needs Linux, Python, Node 22.13, wrk and PostgreSQL
 [group('compare with peers')]
 bench-manual *parts: _event-stores _electric _s2-lite
     cargo build --release

@@ -74,7 +74,7 @@ info:
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
     | 409 | `unknown_mark` | the stream does not know what was erased since the mark in `since`; read all events again |
-    | 409 | `events_gone` | events that the read asks for, or that the condition must check, were trimmed or have expired. Check the stream's retention. If they should have been kept, `leat repair --untrim POSITION BASIN STREAM` can bring them back (see docs/repair.md). A read after `oldest` minus 1 leaves out the missing events |
+    | 409 | `events_gone` | events that the read asks for, or that the condition must check, were trimmed or have expired. Check the stream's retention. If they should have been kept, `leat repair --untrim POSITION BASIN STREAM` can bring them back (see docs/operate/repair.md). A read after `oldest` minus 1 leaves out the missing events |
     | 412 | `condition_failed` | an event matches the condition; read and decide again |
     | 421 | `misdirected_request` | the request is for another host |
     | 422 | `invalid` | a value is outside its limits, or values contradict each other |
@@ -1713,7 +1713,7 @@ paths:
         `link`. It is for clients that cannot send headers, such as `EventSource`. With `query`, it reads only the matching events.
         A link has at most 6,000 bytes.
 
-        A client can also sign a link itself, as docs/access-tokens.md shows. Its claim `exp` is in seconds since 1970, but Leat also
+        A client can also sign a link itself, as docs/streams/access-tokens.md shows. Its claim `exp` is in seconds since 1970, but Leat also
         recognises smaller units. Leat honours `nbf`, with a minute of tolerance, and ignores `aud`, `iat`, `iss`, `jti`, `sub` and `typ`.
         It refuses any unknown claim, because that may be meant as a limit.
       tags: [Access]

@@ -26,7 +26,7 @@ PACKAGED_FUNCTION = """\
 # The samconfig.toml of the checkout may have the stack and the parameters of its owner, which no package should get.
 DEFAULT_SETTINGS = """\
 # The stack and its parameters. A second stack needs an environment of its own, which inherits nothing from `default`:
-# see "A second stack" in Leat's docs/deploy-aws.md.
+# see "A second stack" in Leat's docs/operate/deploy-aws.md.
 version = 0.1
 
 [default.global.parameters]

@@ -482,7 +482,7 @@ def sentences():
     yield "infra/COSTS.md", f"An HTTP API adds ${money(HTTP_API_REQUESTS)} per million requests"
 
     for name, *dollars in choices():
-        yield "docs/deploy-aws.md", f"| Added $ a month: {name} | {' | '.join(map(money, dollars))} |"
+        yield "docs/operate/deploy-aws.md", f"| Added $ a month: {name} | {' | '.join(map(money, dollars))} |"
     yield "infra/web-function.yaml", f"requests * {WEB_REQUESTS / MILLION:.7f} + cpu_ms / 1000 * {WEB_CPU_SECOND:.10f}"
     yield "infra/web-function.yaml", f"/ 1024000 * {WEB_GB_SECOND:.10f}"
     yield "infra/COSTS.md", f"${money(WEB_REQUESTS)} per million requests, ${WEB_CPU_SECOND:.10f} for each second"
@@ -511,7 +511,7 @@ def sentences():
     yield "infra/COSTS.md", f"Every {PAGE_INTERVAL_SECONDS} seconds, that is ${asking:.3f} a day"
     yield "infra/COSTS.md", f"about {PAGE_INTERVAL_SECONDS * 1000 / (GET_MS + OTHER_MS) // 10 * 10:.0f} such clients"
     yield "infra/COSTS.md", f"adds ${money(4 * SECRET + 2 * ALARM + QUEUE_POLLS_MONTH / MILLION * QUEUE_REQUESTS)} for four secrets"
-    yield "docs/performance.md", f"| $ per million | {BUSY_SERVER} |"
+    yield "docs/reference/performance.md", f"| $ per million | {BUSY_SERVER} |"
 
     yield "README.md", f"about ${sum(SHOP.values()):.0f} a month, plus storage and your application"
     yield "README.md", f"about ${function(LONE):.0f} in a series, or ${quiet(RARE_APPEND):.0f} if they are five minutes apart"

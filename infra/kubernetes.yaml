@@ -1,5 +1,5 @@
 # Three servers of Leat and a daily backup, for Kubernetes 1.30 or later.
-# docs/deploy-tools.md shows how to name the image, and how to create the ConfigMap and the Secrets.
+# docs/operate/deploy-tools.md shows how to name the image, and how to create the ConfigMap and the Secrets.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -103,7 +103,7 @@ spec:
             # Leat refuses new requests after SIGTERM, so the pod must leave all load balancers before that signal.
             preStop:
               sleep: { seconds: 10 }
-          # The limit covers --memory-mib and the margin of docs/operate.md. Raise both together.
+          # The limit covers --memory-mib and the margin of docs/operate/storage.md. Raise both together.
           resources:
             requests: { cpu: 250m, memory: 512Mi }
             limits: { memory: 512Mi }

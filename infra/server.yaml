@@ -300,7 +300,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
     Properties:
-      AlarmDescription: Requests fail because of damaged data or a defect. See docs/monitor.md#leatinternalerrors
+      AlarmDescription: Requests fail because of damaged data or a defect. See docs/operate/monitor.md#leatinternalerrors
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: RequestFailures
       Dimensions:
@@ -320,7 +320,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
     Properties:
-      AlarmDescription: Requests fail because the store refuses them, fails or throttles. See docs/monitor.md#leatunavailable
+      AlarmDescription: Requests fail because the store refuses them, fails or throttles. See docs/operate/monitor.md#leatunavailable
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: RequestFailures
       Dimensions:
@@ -339,7 +339,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
     Properties:
-      AlarmDescription: A server refuses requests, because its memory budget is used up. See docs/monitor.md#leatmemoryfull
+      AlarmDescription: A server refuses requests, because its memory budget is used up. See docs/operate/monitor.md#leatmemoryfull
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: RequestFailures
       Dimensions:
@@ -358,7 +358,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
     Properties:
-      AlarmDescription: A client sends an expired access token. See docs/monitor.md#leatexpiredtokeninuse
+      AlarmDescription: A client sends an expired access token. See docs/operate/monitor.md#leatexpiredtokeninuse
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: RequestFailures
       Dimensions:
@@ -389,7 +389,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasAlarms
     Properties:
-      AlarmDescription: A subscription has lost events before their delivery. See docs/monitor.md#leateventslost
+      AlarmDescription: A subscription has lost events before their delivery. See docs/operate/monitor.md#leateventslost
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: LostEvents
       Statistic: Maximum

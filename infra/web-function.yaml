@@ -1,5 +1,5 @@
 # Experimental: the API of Leat as a Lambda Web Function, on the bucket of the main stack. That stack still sweeps, delivers and
-# makes backups. docs/web-functions.md describes the deployment.
+# makes backups. docs/operate/web-functions.md describes the deployment.
 AWSTemplateFormatVersion: '2010-09-09'
 Transform: AWS::Serverless-2016-10-31
 Description: Web Function of Leat (experimental)

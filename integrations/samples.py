@@ -30,9 +30,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-MANUAL = ["README.md", "docs/*.md", "integrations/python/README.md", "integrations/typescript/README.md"]
+MANUAL = [
+    "README.md",
+    "docs/README.md",
+    *(f"docs/{folder}/*.md" for folder in ("streams", "events", "operate", "reference")),
+    "integrations/python/README.md",
+    "integrations/typescript/README.md",
+]
 # tests/conformance/python/migration.py runs its program, with a stand-in for KurrentDB.
-TESTED_ELSEWHERE = {"docs/migrate.md"}
+TESTED_ELSEWHERE = {"docs/events/migrate.md"}
 SUFFIXES = {"ts": ".mts", "js": ".mjs", "python": ".py"}
 # Any other language is an error, so that no sample is missed because it says `py` or `typescript`.
 OTHER_LANGUAGES = {"", "console", "html", "http", "ini", "json", "mermaid", "rust", "sh", "sql", "text", "toml", "yaml"}

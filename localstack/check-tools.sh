@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Deploys the examples of docs/deploy-tools.md to MiniStack, with the real CDK and OpenTofu.
+# Deploys the examples of docs/operate/deploy-tools.md to MiniStack, with the real CDK and OpenTofu.
 #
 # Usage: check-tools.sh LEAT_BINARY
 #

@@ -1,4 +1,4 @@
-"""Adds an entry for each error code of docs/troubleshooting.md to the search index of the built site.
+"""Adds an entry for each error code of docs/reference/troubleshooting.md to the search index of the built site.
 
 The search ranks any match in a title above all matches in a text, and splits a code such as `id_in_use` into common
 words. So it would list dozens of sections before the table that explains the code. An entry has the code as its title,
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pages import PARSER, ROOT
 
-PAGE = "docs/troubleshooting"
+PAGE = "docs/reference/troubleshooting"
 
 
 def codes(section: str) -> Iterator[tuple[str, str]]:

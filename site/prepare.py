@@ -83,7 +83,7 @@ def main(work: Path, url: str) -> None:
     design: Entry = {"Design": menu.entries([ROOT / "ARCHITECTURE.md", *sorted(ROOT.glob("docs/design/*.md"))])}
     examples: Entry = {"Examples": menu.entries(sorted(ROOT.glob("examples/*/README.md"), key=shops_first))}
     manual = menu.manual()
-    unlisted = sorted(set(ROOT.glob("docs/*.md")) - menu.listed)
+    unlisted = sorted(set(ROOT.glob("docs/**/*.md")) - menu.listed)
     references = [menu.reference(work / index) for index in REFERENCES.values()]
     others = [*sorted(ROOT.glob("*.md")), *sorted(page for page in pages.added if page.suffix == ".md")]
     project: Entry = {"Project": menu.entries(others)}
@@ -99,7 +99,7 @@ def main(work: Path, url: str) -> None:
     config["plugins"]["llmstxt"]["sections"] = sections | {"Optional": names(design) + names(project)}
     (work / "mkdocs.yml").write_text(json.dumps(config, indent=2))
 
-    errors = pages.broken_links + [f"docs/README.md: no link leads to {page.name}" for page in unlisted]
+    errors = pages.broken_links + [f"docs/README.md: no link leads to {page.relative_to(ROOT)}" for page in unlisted]
     if errors:
         sys.exit("\n".join(errors))
 

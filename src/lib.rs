@@ -181,9 +181,9 @@ pub mod feed {
 }
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/library.md")]
+#[doc = include_str!("../docs/events/library.md")]
 mod manual {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/read-models.md")]
+#[doc = include_str!("../docs/events/read-models.md")]
 mod manual_of_read_models {}

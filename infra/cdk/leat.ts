@@ -1,4 +1,4 @@
-// Leat as a nested stack of a CDK app. docs/deploy-tools.md shows its use.
+// Leat as a nested stack of a CDK app. docs/operate/deploy-tools.md shows its use.
 
 import { join } from "node:path";
 import { NestedStack } from "aws-cdk-lib";

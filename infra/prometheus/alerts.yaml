@@ -11,7 +11,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Prometheus cannot scrape {{ or $labels.instance $labels.job }}
-          runbook_url: docs/monitor.md#leatdown
+          runbook_url: docs/operate/monitor.md#leatdown
 
       # A restart can be too fast for LeatDown. The second part is for servers that get a new address at each start.
       # It compares those that came and went with the job's largest size, so that scaling in is not taken for crashes.
@@ -23,14 +23,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ or $labels.instance $labels.job }} keeps restarting"
-          runbook_url: docs/monitor.md#leatrestarts
+          runbook_url: docs/operate/monitor.md#leatrestarts
 
       - alert: LeatConnectionsFull
         expr: sum by (job, instance) (increase(leat_connections_full_seconds_total[5m])) > 0
         labels: { severity: critical }
         annotations:
           summary: Server {{ $labels.instance }} lets new clients wait, because all its connections are in use
-          runbook_url: docs/monitor.md#leatconnectionsfull
+          runbook_url: docs/operate/monitor.md#leatconnectionsfull
 
       # The last 14 days, or the last sixth of a short-lived certificate. Automatic renewals come earlier.
       - alert: LeatCertificateExpires
@@ -40,21 +40,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          runbook_url: docs/monitor.md#leatcertificateexpires
+          runbook_url: docs/operate/monitor.md#leatcertificateexpires
 
       - alert: LeatCertificateInvalid
         expr: leat_certificate_expiry_timestamp_seconds <= time() or leat_certificate_start_timestamp_seconds > time()
         labels: { severity: critical }
         annotations:
           summary: The TLS certificate of {{ $labels.instance }} has expired, or is not valid yet
-          runbook_url: docs/monitor.md#leatcertificateinvalid
+          runbook_url: docs/operate/monitor.md#leatcertificateinvalid
 
       - alert: LeatInternalErrors
         expr: sum by (job) (increase(leat_request_failures_total{cause="internal"}[5m])) > 0
         labels: { severity: critical }
         annotations:
           summary: Requests to {{ $labels.job }} fail because of damaged data or a defect
-          runbook_url: docs/monitor.md#leatinternalerrors
+          runbook_url: docs/operate/monitor.md#leatinternalerrors
 
       # Clients retry these requests. `for` is longer than the window, so that one short outage wakes nobody.
       - alert: LeatUnavailable
@@ -63,21 +63,21 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Requests to {{ $labels.job }} keep failing as unavailable
-          runbook_url: docs/monitor.md#leatunavailable
+          runbook_url: docs/operate/monitor.md#leatunavailable
 
       - alert: LeatMemoryFull
         expr: sum by (job, instance) (increase(leat_request_failures_total{cause="memory"}[5m])) > 0
         labels: { severity: warning }
         annotations:
           summary: Server {{ $labels.instance }} refuses or delays requests, because its memory budget is used up
-          runbook_url: docs/monitor.md#leatmemoryfull
+          runbook_url: docs/operate/monitor.md#leatmemoryfull
 
       - alert: LeatExpiredTokenInUse
         expr: sum by (job) (increase(leat_request_failures_total{cause="token_expired"}[5m])) > 0
         labels: { severity: warning }
         annotations:
           summary: A client of {{ $labels.job }} sends an expired access token
-          runbook_url: docs/monitor.md#leatexpiredtokeninuse
+          runbook_url: docs/operate/monitor.md#leatexpiredtokeninuse
 
       # The window spans two sweeps, which may be the only source of deletions.
       - alert: LeatStoreRefuses
@@ -85,7 +85,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The store of {{ $labels.job }} refuses the operation {{ $labels.operation }}
-          runbook_url: docs/monitor.md#leatstorerefuses
+          runbook_url: docs/operate/monitor.md#leatstorerefuses
 
       # Cancelled requests are indefinite, too, so a healthy server has a few.
       - alert: LeatStoreFails
@@ -96,7 +96,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Most requests of {{ $labels.instance }} to the store fail or get no response
-          runbook_url: docs/monitor.md#leatstorefails
+          runbook_url: docs/operate/monitor.md#leatstorefails
 
       # Writes and reads of ranges are left out, because their time depends on their size.
       - alert: LeatStoreSlow
@@ -107,7 +107,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Most {{ $labels.operation }} requests of {{ $labels.instance }} to the store take more than half a second
-          runbook_url: docs/monitor.md#leatstoreslow
+          runbook_url: docs/operate/monitor.md#leatstoreslow
 
       - alert: LeatStoreThrottles
         expr: sum by (job) (increase(leat_store_throttled_total{outcome=~"unsent|over_budget"}[5m])) > 0
@@ -115,14 +115,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The store of {{ $labels.job }} throttles so much that requests fail
-          runbook_url: docs/monitor.md#leatstorethrottles
+          runbook_url: docs/operate/monitor.md#leatstorethrottles
 
       - alert: LeatSweepsFail
         expr: sum by (job, instance) (increase(leat_sweeps_total{outcome!="succeeded"}[30m])) > 0
         labels: { severity: warning }
         annotations:
           summary: A sweep of {{ $labels.instance }} has failed, or could not do all its work
-          runbook_url: docs/monitor.md#leatsweepsfail
+          runbook_url: docs/operate/monitor.md#leatsweepsfail
 
       - alert: LeatSweepsLate
         expr: min by (job) (leat_sweep_lag_seconds) > 21600
@@ -130,14 +130,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The sweeps of {{ $labels.job }} are {{ $value | humanizeDuration }} late
-          runbook_url: docs/monitor.md#leatsweepslate
+          runbook_url: docs/operate/monitor.md#leatsweepslate
 
       - alert: LeatSubscriptionLags
         expr: max by (job, basin, bucket, subscription) (leat_subscription_worst_lag_seconds) > 900
         labels: { severity: critical }
         annotations:
           summary: Subscription {{ $labels.subscription }} of {{ or $labels.basin $labels.bucket }} lags by {{ $value | humanizeDuration }}
-          runbook_url: docs/monitor.md#leatsubscriptionlags
+          runbook_url: docs/operate/monitor.md#leatsubscriptionlags
 
       # The second line finds a loss whose notice was delivered between two sweeps.
       - alert: LeatEventsLost
@@ -149,14 +149,14 @@ groups:
           summary: >-
             {{ if $labels.subscription }}Subscription {{ $labels.subscription }}{{ else }}A subscription{{ end }}
             of {{ or $labels.basin $labels.bucket $labels.job }} has lost events before their delivery
-          runbook_url: docs/monitor.md#leateventslost
+          runbook_url: docs/operate/monitor.md#leateventslost
 
       - alert: LeatEventsParked
         expr: max by (job, basin, bucket, subscription) (leat_subscription_worst_parked_events) > 0
         labels: { severity: warning }
         annotations:
           summary: Subscription {{ $labels.subscription }} of {{ or $labels.basin $labels.bucket }} has parked events
-          runbook_url: docs/monitor.md#leateventsparked
+          runbook_url: docs/operate/monitor.md#leateventsparked
 
       # Only sweeps measure the lag and the parked events. This alert replaces LeatSubscriptionLags and LeatEventsParked where no server sweeps.
       - alert: LeatDeliveriesFail
@@ -170,7 +170,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Subscriptions of {{ $labels.job }} keep failing, or have parked an event
-          runbook_url: docs/monitor.md#leatdeliveriesfail
+          runbook_url: docs/operate/monitor.md#leatdeliveriesfail
 
       # If a target has its own label `container`, as under the Prometheus Operator, ours is renamed to `exported_container`.
       - alert: LeatFeedObstacle
@@ -182,7 +182,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The feed of {{ $labels.container }} cannot read {{ with $labels.stream }}the stream {{ . }}{{ else }}some of its data{{ end }}
-          runbook_url: docs/monitor.md#leatfeedobstacle
+          runbook_url: docs/operate/monitor.md#leatfeedobstacle
 
       # A backlog causes such timeouts, too, so only lasting ones count.
       - alert: LeatFeedBehind
@@ -191,11 +191,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Reads of a feed of {{ $labels.job }} keep failing, because it collects too slowly
-          runbook_url: docs/monitor.md#leatfeedbehind
+          runbook_url: docs/operate/monitor.md#leatfeedbehind
 
       - alert: LeatLogLinesDropped
         expr: sum by (job, instance, kind) (increase(leat_log_lines_dropped_total[5m])) > 0
         labels: { severity: warning }
         annotations:
           summary: Server {{ $labels.instance }} has lost log lines of the kind {{ $labels.kind }}
-          runbook_url: docs/monitor.md#leatloglinesdropped
+          runbook_url: docs/operate/monitor.md#leatloglinesdropped

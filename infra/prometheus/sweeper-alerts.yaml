@@ -11,4 +11,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No server of {{ $labels.job }} sweeps successfully
-          runbook_url: docs/monitor.md#leatnosweep
+          runbook_url: docs/operate/monitor.md#leatnosweep

@@ -1,5 +1,5 @@
 # Leat as a module of Terraform or OpenTofu. It uploads the code of a package, and deploys its template as a stack of
-# CloudFormation. docs/deploy-tools.md shows its use.
+# CloudFormation. docs/operate/deploy-tools.md shows its use.
 
 terraform {
   required_providers {

@@ -40,7 +40,7 @@ function browserTest(name, use) {
 
 browserTest("the search finds the manual and each reference", async (page) => {
   for (const [words, path] of [
-    ["Troubleshooting", "docs/troubleshooting.html"],
+    ["Troubleshooting", "docs/reference/troubleshooting.html"],
     ["startLeat", "reference/typescript/leat-events/testing/functions/startLeat.html"],
     ["AsyncEventStream", "reference/python/leat_events/class-AsyncEventStream.html"],
     ["appendEvents", "reference/http/events/post-appendEvents.html"],
@@ -76,14 +76,14 @@ async function assertFinds(page, path, queries) {
 }
 
 browserTest("the search finds the remedy for each error code", async (page) => {
-  const cells = read("docs/troubleshooting.html").match(/<tr>\s*<td>.*/g);
+  const cells = read("docs/reference/troubleshooting.html").match(/<tr>\s*<td>.*/g);
   const codes = cells.join().match(/(?<=<code>)\w+(?=<\/code>)/g);
   assert.ok(codes.includes("id_in_use"));
-  await assertFinds(page, "docs/troubleshooting.html", codes);
+  await assertFinds(page, "docs/reference/troubleshooting.html", codes);
 });
 
 browserTest("the search finds the terms of other event stores", async (page) => {
-  await assertFinds(page, "docs/terms.html", [
+  await assertFinds(page, "docs/events/terms.html", [
     "CQRS",
     "ConcurrencyException",
     "DLQ",
@@ -139,6 +139,6 @@ test("no page embeds a file of another host", () => {
 test("the links of llms.txt lead to Markdown", () => {
   const links = [...read("llms.txt").matchAll(/\]\(<?([^)>]+)/g)].map((match) => match[1]);
   const published = new URL(".", links[0]).href;
-  assert.ok(links.includes(`${published}docs/erase.md`));
+  assert.ok(links.includes(`${published}docs/events/erase.md`));
   for (const link of links) assert.match(read(link.slice(published.length)), /^# /, link);
 });

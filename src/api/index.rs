@@ -44,14 +44,14 @@ pub(crate) async fn show(State(api): State<Api>, Parts { uri, headers, .. }: Par
          {note}\
          S2 API            {origin}/v1\n\
          \x20 example         curl {origin}/v1/basins{token}\n\
-         \x20 documentation   docs/streams.md and docs/s2-api.md\n\
+         \x20 documentation   docs/streams/basics.md and docs/streams/s2-api.md\n\
          \n\
          Events            {origin}/v1/streams/{{stream}}/events\n\
-         \x20 documentation   docs/events.md\n\
+         \x20 documentation   docs/events/http.md\n\
          \n\
          Durable Streams   {origin}/v1/stream/{{path}} and {origin}/ds/{{bucket}}/{{stream}}\n\
          \x20 example         curl -i -X PUT {origin}/v1/stream/hello -H 'content-type: text/plain'{token}\n\
-         \x20 documentation   docs/durable-streams.md\n\
+         \x20 documentation   docs/streams/durable-streams.md\n\
          \n\
          Health            {origin}/health and {origin}/ready\n\
          Metrics           {origin}/metrics\n\

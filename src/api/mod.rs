@@ -258,7 +258,7 @@ fn unknown_path(uri: &Uri) -> HttpError {
             echo(uri.path())
         ),
         ["ds", _, _, "append-batch" | "attrs" | "retention", ..] => {
-            "Leat lacks this extension of Tonbo; see the differences in docs/durable-streams.md"
+            "Leat lacks this extension of Tonbo; see the differences in docs/streams/durable-streams.md"
         }
         ["ds", _, _, _, ..] => {
             "for a stream with a `/` in its name, use `/v1/stream/{bucket}/{stream}`"

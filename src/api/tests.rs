@@ -105,7 +105,7 @@ async fn the_index_describes_the_server_at_the_address_of_the_client() {
             "curl http://leat.example:8080/v1/basins\n",
             "http://leat.example:8080/v1/stream/{path} and http://leat.example:8080/ds/{bucket}/{stream}\n",
             "http://leat.example:8080/health and http://leat.example:8080/ready\n",
-            "docs/s2-api.md",
+            "docs/streams/s2-api.md",
         ] {
             assert!(answer.body.contains(part), "{part} in {}", answer.body);
         }

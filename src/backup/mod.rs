@@ -37,7 +37,7 @@
 //! | `ownership` | whether a backup belongs to the store that is repaired |
 //! | `comparison` | what a store still lacks after its repair |
 //!
-//! `storage/format/backup.rs` has the format, `docs/backup.md` the manual.
+//! `storage/format/backup.rs` has the format, `docs/operate/backup.md` the manual.
 
 mod archive;
 mod candidates;

@@ -16,14 +16,14 @@ use crate::types::time::rfc3339;
 const DESCRIBED_MAX: usize = 100;
 /// Introduces the damage of a generation.
 pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair --from BACKUP`. \
-    If that does not bring a stream back, follow \"Replace a stream\" in docs/repair.md, with --at for a generation \
+    If that does not bring a stream back, follow \"Replace a stream\" in docs/operate/repair.md, with --at for a generation \
     that is named here. `leat backup --accept-losses` gives the records up";
 /// Introduces the streams that a restore brings back without reading their feed.
 const EXISTING_FEED_ADVICE: &str = "These streams return as they were saved. Their feed keeps any events that they got \
     after the backup, so its views can differ from the streams";
 /// Introduces the streams whose names an earlier stream has had.
 const PREDECESSOR_ADVICE: &str = "The backup also has an earlier stream under each of these names. To get it back, follow \
-    \"A stream that was created again\" in docs/repair.md";
+    \"A stream that was created again\" in docs/operate/repair.md";
 
 /// Things of one kind that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -435,7 +435,7 @@ impl Restored {
             "Expired, so no read returns them, and sweeps remove them after a day; --keep-expired keeps them"
         } else {
             "Expired, so no read returns them, and sweeps remove them after a day; to keep them, follow \
-             \"Replace a stream\" in docs/repair.md with --keep-expired"
+             \"Replace a stream\" in docs/operate/repair.md with --keep-expired"
         };
         self.expired.write_below(f, title)?;
         let title = if self.undoes_erasures {

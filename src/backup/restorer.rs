@@ -398,7 +398,7 @@ impl Restorer {
             |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
         let why = format!(
             "it exists, but {why}: `leat repair --from BACKUP` puts back what it has lost, and keeps its newer records; \
-             if that does not help, see \"Replace a stream\" in docs/repair.md"
+             if that does not help, see \"Replace a stream\" in docs/operate/repair.md"
         );
         let reloaded = stream.reload().await?;
         if reloaded.is_some_and(|now| is_unswept(&now.doc)) {
@@ -668,7 +668,7 @@ fn why_blocked(saved: &Manifest, live: &Manifest) -> Option<String> {
     let end = live.log.next_seq_num;
     if live.created_at_ms != saved.created_at_ms {
         Some(format!(
-            "another stream has its name, created at {}: to get the earlier stream back, see \"A stream that was created again\" in docs/repair.md",
+            "another stream has its name, created at {}: to get the earlier stream back, see \"A stream that was created again\" in docs/operate/repair.md",
             rfc3339(live.created_at_ms)
         ))
     } else if stage(live) > stage(saved) {

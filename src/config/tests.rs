@@ -441,9 +441,9 @@ fn the_endpoint_for_traces_must_be_a_url() {
     }
 }
 
-/// Rows of the tables in `docs/configuration.md`: flag, variable, default and meaning, without markup.
+/// Rows of the tables in `docs/reference/configuration.md`: flag, variable, default and meaning, without markup.
 fn documented_settings() -> Vec<[String; 4]> {
-    let page = include_str!("../../docs/configuration.md");
+    let page = include_str!("../../docs/reference/configuration.md");
     let cells = |line: &str| {
         line.trim_matches('|')
             .split('|')
@@ -525,8 +525,9 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
             .iter()
             .filter(|row| row[0] == *flag && row[3].ends_with(meaning))
             .min_by_key(|row| row[1] != *variable);
-        let row =
-            row.unwrap_or_else(|| panic!("docs/configuration.md does not list {flag}: {meaning}"));
+        let row = row.unwrap_or_else(|| {
+            panic!("docs/reference/configuration.md does not list {flag}: {meaning}")
+        });
         assert_eq!(
             (&row[1], &row[2]),
             (variable, default),
@@ -541,13 +542,13 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
         .collect();
     assert!(
         unknown.is_empty(),
-        "docs/configuration.md lists flags that do not exist: {unknown:?}"
+        "docs/reference/configuration.md lists flags that do not exist: {unknown:?}"
     );
 }
 
 #[test]
 fn the_documentation_lists_every_command_with_its_help_text() {
-    let page = include_str!("../../docs/configuration.md");
+    let page = include_str!("../../docs/reference/configuration.md");
     for command in CommandLine::command().get_subcommands() {
         let (meaning, _) = documented_form(
             &command

@@ -476,7 +476,7 @@ pub(crate) fn why_gone(oldest: u64) -> &'static str {
 pub(crate) fn cure_for_gone(oldest: u64) -> &'static str {
     if oldest < REBUILT_POSITION_MIN {
         "check the retention; if a stream should have kept them, `leat repair --untrim POSITION BASIN STREAM` can bring them back \
-         (see docs/repair.md); "
+         (see docs/operate/repair.md); "
     } else {
         ""
     }

@@ -43,7 +43,7 @@ pub(crate) const REBUILT_POSITION_MIN: u64 = 1 << 50;
 
 /// What the reader of a feed is told whose events a restore or repair could not vouch for.
 pub(crate) const INCOMPLETE_FEED: &str = "after a restore or repair, this feed may lack events or have other times: see \
-    docs/backup.md for a complete restore, or accept the feed as it is with `leat repair BASIN --accept-feed`";
+    docs/operate/backup.md for a complete restore, or accept the feed as it is with `leat repair BASIN --accept-feed`";
 
 /// What the reader of a feed is told by a read-only server. The clients recognise it by `--read-only`.
 pub(crate) const UNCOLLECTED_CHANGES: &str = "this feed may lack the newest changes, because a server with `--read-only` \

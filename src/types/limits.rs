@@ -1,6 +1,6 @@
 //! Limits of names, requests, streams and stored objects.
 //!
-//! Other limits, such as those of feeds and subscriptions, stand beside the code that enforces them. `docs/limits.md`
+//! Other limits, such as those of feeds and subscriptions, stand beside the code that enforces them. `docs/reference/limits.md`
 //! lists the limits that clients can reach.
 //!
 //! Decoders apply some of these limits too, such as those of names, so lowering one can make stored objects unreadable.

@@ -1,4 +1,4 @@
-//! The cures for a wrong deletion, trim, retention or erasure, with the commands that `docs/repair.md` prints.
+//! The cures for a wrong deletion, trim, retention or erasure, with the commands that `docs/operate/repair.md` prints.
 
 use std::path::Path;
 use std::process::Output;
@@ -11,7 +11,7 @@ use crate::support::server::{Server, ServerOptions, without_settings};
 use crate::sweep_and_inspect::text;
 use crate::transfer::Folder;
 
-const MANUAL: &str = include_str!("../../docs/repair.md");
+const MANUAL: &str = include_str!("../../docs/operate/repair.md");
 const RESTORE: &str = "restore --from ./leat-backup demo-basin orders";
 const UNTRIM: &str = "repair --untrim 0 demo-basin orders";
 const EXPORT: &str = "export demo-basin orders";

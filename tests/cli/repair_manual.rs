@@ -1,4 +1,4 @@
-//! Accidents from their cause to their cure, with the commands that `docs/repair.md` and the repair itself print.
+//! Accidents from their cause to their cure, with the commands that `docs/operate/repair.md` and the repair itself print.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::repair_site::{Site, follow_advice};
 use crate::support::client::Client;
 use crate::sweep_and_inspect::files;
 
-const MANUAL: &str = include_str!("../../docs/repair.md");
+const MANUAL: &str = include_str!("../../docs/operate/repair.md");
 const MAILER: &str = "/basins/demo-basin/subscriptions/mailer";
 const FEED: &str = "/basins/demo-basin/feed";
 const CHAT: &str = "/v1/stream/chats/room";

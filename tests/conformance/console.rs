@@ -94,7 +94,7 @@ fn the_console_says_that_a_server_is_read_only() {
 }
 
 #[test]
-#[ignore = "writes the pictures of docs/console.md"]
+#[ignore = "writes the pictures of docs/operate/console.md"]
 fn console_pictures() {
     let (mut script, _closed) = script("pictures.mjs");
     script.env(

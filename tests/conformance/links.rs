@@ -1,4 +1,4 @@
-//! The programs of `docs/access-tokens.md` that sign links.
+//! The programs of `docs/streams/access-tokens.md` that sign links.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ use crate::support::tools;
 
 /// The last program in this language on the page.
 fn program(language: &str) -> String {
-    let page = std::fs::read_to_string("docs/access-tokens.md").expect("the page exists");
+    let page = std::fs::read_to_string("docs/streams/access-tokens.md").expect("the page exists");
     let (_, program) = page
         .rsplit_once(&format!("```{language}\n"))
         .expect("the page has a program");

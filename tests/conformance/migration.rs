@@ -1,4 +1,4 @@
-//! The recipes of `docs/migrate.md` and `docs/export.md`, with PostgreSQL and DuckDB.
+//! The recipes of `docs/events/migrate.md` and `docs/operate/export.md`, with PostgreSQL and DuckDB.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-"""Applies infra/kubernetes.yaml as docs/deploy-tools.md does, and runs its pods on a simulated S3."""
+"""Applies infra/kubernetes.yaml as docs/operate/deploy-tools.md does, and runs its pods on a simulated S3."""
 
 import copy
 import json
@@ -18,7 +18,7 @@ ADDRESSES = ["127.0.0.2", "127.0.0.3", "::1"]
 STREAMS = [f"order-{number}" for number in range(48)]
 TOKEN = secrets.token_hex(24)
 STORE_REGION = "us-east-1"
-# These are in docs/operate.md and docs/run-servers.md.
+# These are in docs/operate/storage.md and docs/operate/run-servers.md.
 MEMORY_MARGIN_MIB = 110
 SHUTDOWN_SECONDS_MAX = 40
 

@@ -172,7 +172,7 @@ async function scan<Read extends Event, Stored extends Event>(
       throw new MissingEventsError(
         `The events of ${name} up to version ${first} have expired or were trimmed. ` +
           "Check the retention of the stream. If they should have been kept, " +
-          '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/repair.md).',
+          '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/operate/repair.md).',
       );
     }
     tail = page.records.length > 0 ? page.tail : first;

@@ -195,7 +195,7 @@ def test_pytest_does_not_import_the_client_for_other_tests(tmp_path):
 
 
 def test_the_examples_of_the_manual_run(tmp_path):
-    pages = [*CHECKOUT.glob("docs/*.md"), *CHECKOUT.glob("integrations/*/README.md")]
+    pages = [*CHECKOUT.glob("docs/**/*.md"), *CHECKOUT.glob("integrations/*/README.md")]
     blocks = [block for page in pages for block in re.findall(r"(?ms)^```\w+\n(.*?)^```", page.read_text())]
     programs = [block for block in blocks if "leat-events/testing" in block]
     tests = [block for block in blocks if "(leat_server)" in block]

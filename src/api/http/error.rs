@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn every_code_has_its_name_and_status_and_is_documented() {
         let document = include_str!("../../../docs/openapi.yaml");
-        let page = include_str!("../../../docs/s2-api.md");
+        let page = include_str!("../../../docs/streams/s2-api.md");
         let table = [
             (Code::BadHeader, "bad_header", 400),
             (Code::BadPath, "bad_path", 400),
@@ -296,7 +296,7 @@ mod tests {
                 .find(|line| line.starts_with(&format!("| {status} | `")));
             assert!(
                 row.is_some_and(|row| row.contains(&format!("`{name}`"))),
-                "docs/s2-api.md lacks {name}"
+                "docs/streams/s2-api.md lacks {name}"
             );
         }
     }

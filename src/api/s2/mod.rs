@@ -1,7 +1,7 @@
 //! The S2 API: routes and handlers for basins, streams, records, access tokens and metrics.
 //!
 //! S2 is a hosted stream store, whose official clients must work against Leat unchanged. They depend on its paths,
-//! statuses and error codes. `wire` has the formats, and `docs/s2-api.md` lists the differences.
+//! statuses and error codes. `wire` has the formats, and `docs/streams/s2-api.md` lists the differences.
 //!
 //! A handler checks a request in this order: headers and path, query, combinations of parameters, body. Only then does
 //! it call the service.

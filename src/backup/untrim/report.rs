@@ -169,7 +169,7 @@ impl Untrimmed {
                 if let Some(obstacle) = backup_obstacle {
                     why += &format!(
                         "\nThe backup has older records, but cannot be used, because {obstacle}: \
-                         see \"Replace a stream\" in docs/repair.md."
+                         see \"Replace a stream\" in docs/operate/repair.md."
                     );
                 }
                 if *hides_records {

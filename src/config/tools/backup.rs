@@ -2,7 +2,7 @@
 //!
 //! The backup function takes the same settings from variables. All become a [`BackupConfig`], and only their form is
 //! checked here. `commands/backup.rs` checks whether the backup's location is safe. Doc comments on flags are `--help`
-//! texts, which a test compares with `docs/configuration.md`.
+//! texts, which a test compares with `docs/reference/configuration.md`.
 
 use std::{ops::RangeInclusive, time::Duration};
 

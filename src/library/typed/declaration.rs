@@ -1,6 +1,6 @@
 //! The versions and stored names of one type of event, and the conversion of its data between versions.
 //!
-//! Stored events never change, so each read converts them, one version at a time. See `docs/changes.md`.
+//! Stored events never change, so each read converts them, one version at a time. See `docs/events/changes.md`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

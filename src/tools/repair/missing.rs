@@ -46,7 +46,7 @@ impl Remedy {
             }
             Self::DeleteAndRestore => {
                 "These streams lack saved records, which a repair cannot put back, because newer records may have their positions.\n\
-                 Follow \"Replace a stream\" in docs/repair.md for each (or remove it, if it is a feed), with this restore:"
+                 Follow \"Replace a stream\" in docs/operate/repair.md for each (or remove it, if it is a feed), with this restore:"
             }
             Self::RestoreFeed => {
                 "note: these feeds were built again from their streams. If you need the saved events instead, remove each feed, and restore it:"

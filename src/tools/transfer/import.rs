@@ -431,7 +431,7 @@ impl Import<'_> {
             // Following the usual advice would duplicate the lines, and keep the erased content.
             return Err(format!(
                 "the line is erased, but the record at `seq_num` {seq_num} is not: erase that position, and repeat the import; \
-                 but if `leat restore --undo-erasures` has brought it back, see \"A wrong erasure\" in docs/repair.md"
+                 but if `leat restore --undo-erasures` has brought it back, see \"A wrong erasure\" in docs/operate/repair.md"
             ));
         } else {
             return mismatch("another record");

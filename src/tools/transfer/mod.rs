@@ -5,7 +5,7 @@
 //!
 //! `export` reads the streams, `lines` and `line` format them, and `output` writes the file. For an import, `input` and
 //! `given` parse the lines, `destination` opens the streams, `import` compares the lines that are stored already, and
-//! `appender` appends the others. The manual is `docs/export.md`.
+//! `appender` appends the others. The manual is `docs/operate/export.md`.
 
 mod appender;
 mod destination;

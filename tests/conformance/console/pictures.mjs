@@ -1,4 +1,4 @@
-// Takes the pictures of docs/console.md, of a store with invented data, and writes them to the folder `LEAT_PICTURES`.
+// Takes the pictures of docs/operate/console.md, of a store with invented data, and writes them to the folder `LEAT_PICTURES`.
 
 import { mkdir } from "node:fs/promises"
 import { join } from "node:path"

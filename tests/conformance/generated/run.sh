@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Generates clients from docs/openapi.yaml with the commands of docs/other-languages.md, and runs them against a server.
+# Generates clients from docs/openapi.yaml with the commands of docs/events/other-languages.md, and runs them against a server.
 # It does the same with the commands and programs of the last release, which are in tests/compatibility/generated.
 #
 # Usage: run.sh LEAT_BINARY
@@ -31,7 +31,7 @@ install_tools() {
 
 # Prints the page's block of code in a language.
 sample() {
-    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$root/docs/other-languages.md" | sed '1d;$d'
+    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$root/docs/events/other-languages.md" | sed '1d;$d'
 }
 
 # Puts the commands and programs of this checkout into a folder, in the form in which a release freezes them.

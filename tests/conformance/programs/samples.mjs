@@ -64,7 +64,7 @@ await step("an append session of S2 stores each record once, although its backlo
   assert.equal(created.status, 201)
   intercept = ({ method }) => method === "POST" && sleep(APPEND_DELAY_MS)
 
-  const { s2 } = await runSample("s2-api.md", "appendSession", ["s2"])
+  const { s2 } = await runSample("streams/s2-api.md", "appendSession", ["s2"])
 
   basin = s2.basin("demo-basin")
   const { records } = await basin.stream("order-42").read({ start: { from: { seqNum: 0 } } })
@@ -93,7 +93,7 @@ await step("a follower of S2 outlasts several timeouts of a function on an idle 
 await step("a producer of Durable Streams stores each token once, although an append is throttled", async () => {
   const throttled = throttleNextAppend()
 
-  const { answer, messages } = await runSample("durable-streams.md", "IdempotentProducer", ["answer", "messages"])
+  const { answer, messages } = await runSample("streams/durable-streams.md", "IdempotentProducer", ["answer", "messages"])
 
   await throttled
   assert.deepEqual(
@@ -102,7 +102,7 @@ await step("a producer of Durable Streams stores each token once, although an ap
   )
 })
 
-const { server, doc, provider } = await runSample("durable-streams.md", "YjsProvider", ["server", "doc", "provider"])
+const { server, doc, provider } = await runSample("streams/durable-streams.md", "YjsProvider", ["server", "doc", "provider"])
 const shapes = doc.getArray("shapes")
 
 /** Makes ten edits, and sends each with an append of its own if the provider is connected. */

@@ -1,4 +1,4 @@
-"""Deploys the examples of docs/deploy-tools.md to MiniStack with CDK and OpenTofu, and uses them.
+"""Deploys the examples of docs/operate/deploy-tools.md to MiniStack with CDK and OpenTofu, and uses them.
 
 Usage: deploy_tools.py FOLDER_OF_OPENTOFU
 
@@ -28,7 +28,7 @@ from stack import EDITS, REGION, Failure, Stack, Template, emulator, load, objec
 from steps import STEPS, finish, reported, step
 
 OPENTOFU = Path(sys.argv[1]).resolve()
-PAGE = (ROOT / "docs/deploy-tools.md").read_text().partition("\n## Kubernetes")[0]
+PAGE = (ROOT / "docs/operate/deploy-tools.md").read_text().partition("\n## Kubernetes")[0]
 FUNCTIONS = ("Api", "Sweeper", "Backup")
 
 running = ExitStack()

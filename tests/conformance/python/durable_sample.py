@@ -1,4 +1,4 @@
-"""Runs the follower in docs/durable-streams.md against `LEAT_URL`, on a stream that is closed while it follows."""
+"""Runs the follower in docs/streams/durable-streams.md against `LEAT_URL`, on a stream that is closed while it follows."""
 
 import os
 import subprocess
@@ -22,7 +22,7 @@ def write(method: str, body: bytes, headers: dict[str, str]) -> None:
 @step("the follower gets each message, and ends with its stream")
 def follow() -> None:
     write("PUT", b'{"say":"hello"}', {})
-    sample = block("durable-streams.md", "python", "iter_json").replace(URL_IN_MANUAL, LEAT_URL)
+    sample = block("streams/durable-streams.md", "python", "iter_json").replace(URL_IN_MANUAL, LEAT_URL)
     with subprocess.Popen([sys.executable, "-u", "-c", sample], stdout=subprocess.PIPE, text=True) as follower:
         watchdog = threading.Timer(WATCHDOG_S, follower.kill)
         watchdog.daemon = True

@@ -1,4 +1,4 @@
-"""Follows docs/migrate.md, and reads the imported events with the packages in `integrations`.
+"""Follows docs/events/migrate.md, and reads the imported events with the packages in `integrations`.
 
 It runs inside `pg_virtualenv`, which provides an empty database. NODE_PACKAGES names the installed
 tests/conformance/migration.
@@ -58,9 +58,9 @@ class Bank(Application[UUID]):
 
 class FromPostgres(InEmptyFolder):
     def dump(self, other_table: str = "") -> None:
-        command = block("migrate.md", "sh", "psql")
+        command = block("events/migrate.md", "sh", "psql")
         if other_table:
-            command = command[: command.index("SELECT")] + block("migrate.md", "sql", other_table) + "END\n"
+            command = command[: command.index("SELECT")] + block("events/migrate.md", "sql", other_table) + "END\n"
         run("env", "PGTZ=Asia/Kolkata", "sh", "-ec", command)
 
     def import_dump(self, *arguments: str) -> None:
@@ -186,7 +186,7 @@ class FromKurrent(InEmptyFolder):
                 NotFoundError=NotFoundError, StreamIsDeletedError=StreamIsDeletedError
             ),
         }
-        Path("program.py").write_text(block("migrate.md", "python", "KurrentDBClient"))
+        Path("program.py").write_text(block("events/migrate.md", "python", "KurrentDBClient"))
         with patch.dict(sys.modules, modules):
             runpy.run_path("program.py")
         run(LEAT, "import", "from-kurrent", "--input", "events.jsonl")

@@ -1,4 +1,4 @@
-"""Runs the statements of docs/export.md with DuckDB."""
+"""Runs the statements of docs/operate/export.md with DuckDB."""
 
 import json
 import unittest
@@ -13,7 +13,7 @@ USUAL_LINES = 21_000
 
 def convert(*scope: str) -> None:
     run(LEAT, "export", "demo-basin", *scope, "--events", "--output", "events.jsonl")
-    [statement] = duckdb.extract_statements(block("export.md", "sql", "COPY"))
+    [statement] = duckdb.extract_statements(block("operate/export.md", "sql", "COPY"))
     duckdb.execute(statement)
 
 
@@ -51,7 +51,7 @@ class Parquet(InEmptyFolder):
             if "data" in row:
                 row["data"] = json.loads(row["data"])
             self.assertEqual(row, {name: value for name, value in event.items() if value is not None})
-        self.assertEqual(duckdb.sql(block("export.md", "sql", "SELECT")).fetchall(), [("shop", 2 * USUAL_LINES)])
+        self.assertEqual(duckdb.sql(block("operate/export.md", "sql", "SELECT")).fetchall(), [("shop", 2 * USUAL_LINES)])
 
     def test_files_of_increments_have_the_same_columns_even_without_events(self) -> None:
         run(LEAT, "import", "demo-basin", "shop", given='{"type":"a"}\n{"type":"b","data":1}')

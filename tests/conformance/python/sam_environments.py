@@ -1,4 +1,4 @@
-"""Deploys production and staging to MiniStack, with the settings that docs/deploy-aws.md shows.
+"""Deploys production and staging to MiniStack, with the settings that docs/operate/deploy-aws.md shows.
 
 Usage: sam_environments.py LEAT_BINARY
 
@@ -18,7 +18,7 @@ from sam_project import ROOT, Project, adapt_to_emulator
 from stack import REGION, Emulator, Stack, emulator
 from steps import reported
 
-PARAMETERS, STAGING = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/deploy-aws.md").read_text(), re.DOTALL)
+PARAMETERS, STAGING = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/operate/deploy-aws.md").read_text(), re.DOTALL)
 BUILT_TEMPLATE = ".aws-sam/build/template.yaml"
 BUCKET = "orders-data"
 

@@ -189,7 +189,7 @@ async fn command(process: &Process, stream: &str) {
     assert_eq!(call_path(process, "POST", &path, &append).await.0, 200);
 }
 
-/// The figures of `docs/modelling.md`. Each of the saga's three steps is a delivery, and a command of its receiver.
+/// The figures of `docs/events/modelling.md`. Each of the saga's three steps is a delivery, and a command of its receiver.
 #[apply(simulated_test!)]
 async fn a_saga_waits_for_the_store_as_long_as_the_manual_says() {
     for (stream, aggregates, expected_ms) in [

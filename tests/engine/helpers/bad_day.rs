@@ -136,9 +136,9 @@ pub(crate) async fn deliver_through_failures<E: DomainEvent>(
     panic!("each delivery stores further events");
 }
 
-/// Asserts that the file of a test begins with a sample of `docs/library.md`.
+/// Asserts that the file of a test begins with a sample of `docs/events/library.md`.
 pub(crate) fn assert_is_in_manual(file: &str) {
     let (_, code) = file.split_once("\n\n").expect("a comment");
     let (sample, _) = code.split_once("\n#[cfg(test)]").expect("tests");
-    assert!(include_str!("../../../docs/library.md").contains(sample));
+    assert!(include_str!("../../../docs/events/library.md").contains(sample));
 }

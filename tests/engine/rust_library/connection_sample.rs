@@ -46,5 +46,5 @@ fn the_sample_runs_as_the_manual_shows_it() {
         .split_once("\n\n")
         .unwrap();
     let (sample, _) = code.split_once("\n#[test]").unwrap();
-    assert!(include_str!("../../../docs/library.md").contains(sample));
+    assert!(include_str!("../../../docs/events/library.md").contains(sample));
 }

@@ -1,4 +1,4 @@
-//! Checks that records leave the store within the times that `docs/operate.md` promises.
+//! Checks that records leave the store within the times that `docs/operate/storage.md` promises.
 //!
 //! It looks at the store between the steps of a seed, and gives each object a deadline when it first finds a reason for its removal.
 //! Records also lie in objects that no manifest ever names: spare chunks, and earlier manifests in the express store.

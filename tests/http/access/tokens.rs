@@ -288,7 +288,7 @@ async fn each_request_needs_its_operations() {
 /// Every request on the reference page exists and needs the operations that the page names.
 #[tokio::test]
 async fn the_reference_names_the_operations_of_each_request() {
-    let page = std::fs::read_to_string("docs/s2-api.md").expect("the page exists");
+    let page = std::fs::read_to_string("docs/streams/s2-api.md").expect("the page exists");
     let closed = Closed::start().await;
     let nothing = closed.with_operations(&["list-basins"]).await;
     let mut checked = 0;

@@ -463,7 +463,7 @@ def recovery_advice(stream: str) -> str:
         return "Check the retention of the feed"
     return (
         "Check the retention of the stream. If they should have been kept, "
-        '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/repair.md)'
+        '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/operate/repair.md)'
     )
 
 

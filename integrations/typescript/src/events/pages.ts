@@ -428,7 +428,7 @@ export function recoveryAdvice(stream: string): string {
   if (stream === FEED_NAME) return "Check the retention of the feed";
   return (
     "Check the retention of the stream. If they should have been kept, " +
-    '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/repair.md)'
+    '"leat repair --untrim POSITION BASIN STREAM" can bring them back (see docs/operate/repair.md)'
   );
 }
 

@@ -15,7 +15,7 @@ const { LEAT_URL: url, LEAT_TOKEN: accessToken } = process.env;
 
 test("the view of the manual works with Drizzle, and is refused with public", { timeout: 300_000 }, async (context) => {
   process.chdir(import.meta.dirname);
-  const manual = readFileSync("../../../../docs/views.md", "utf8");
+  const manual = readFileSync("../../../../docs/events/views.md", "utf8");
   context.after(() => ["tickets.sql", "manual.js"].forEach((name) => rmSync(name, { force: true })));
   execSync(/^npx drizzle-kit .*/m.exec(manual)[0]);
   writeFileSync("manual.js", /```js\n(.*?)```/s.exec(manual)[1]);

@@ -11,7 +11,7 @@ use crate::types::query::Query;
 /// So each event is applied exactly once, although processes crash or share the tables.
 ///
 /// Pass the read model to [`select`](crate::typed::EventStream::select), [`catch_up`](crate::typed::EventStream::catch_up)
-/// or [`keep_current`](crate::typed::EventStream::keep_current). `docs/read-models.md` has a complete program, and
+/// or [`keep_current`](crate::typed::EventStream::keep_current). `docs/events/read-models.md` has a complete program, and
 /// `examples/members-rust` uses sqlx.
 pub trait ReadModel {
     /// The enum of the stream's events.
