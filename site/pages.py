@@ -30,6 +30,14 @@ SETTINGS = {
     "docs/design/": "tags: [Design]",
     "": "tags: [Manual]",
 }
+# The blocks of a sample in two languages. GitHub shows only one `<details>` of a name at a time.
+PAIR = [
+    '<details name="{name}" open><summary>TypeScript</summary>',
+    "ts",
+    '</details><details name="{name}"><summary>Python</summary>',
+    "python",
+    "</details>",
+]
 PARSER = MarkdownIt("commonmark").enable("table")
 DIALECT = {
     "parser_extension": [PARSER_EXTENSIONS["tables"], PARSER_EXTENSIONS["mkdocs"]],
@@ -43,7 +51,7 @@ class Pages:
     def __init__(self, work: Path) -> None:
         self.work = work
         self.added: set[Path] = set()
-        self.broken_links: list[str] = []
+        self.errors: list[str] = []
 
     def name(self, file: Path) -> str:
         """Returns the path of a file within the folder."""
@@ -87,8 +95,30 @@ class Pages:
             # Without this copy, the theme would load Mermaid from another host.
             up = "../" * self.name(page).count("/")
             blocks.append(verbatim(f'<script src="{up}mermaid.tiny.js"></script>'))
-        text: str = MDRenderer().render(list(with_tabs(blocks)), DIALECT, {})
+        text: str = MDRenderer().render(list(self._with_tabs(page, blocks)), DIALECT, {})
         return text
+
+    def _with_tabs(self, page: Path, blocks: list[Token]) -> Iterator[Token]:
+        """Makes two tabs of each `PAIR`, and reports the samples that would show both languages at once on GitHub."""
+        rest = [block for block in blocks if not re.fullmatch(r"\s*<!--[^>]*-->\s*", block.content)]
+        names: set[str] = set()
+        while rest:
+            name = pair_name(rest[: len(PAIR)])
+            if name and name not in names:
+                names.add(name)
+                _, typescript, _, python, _, *rest = rest
+                yield from [verbatim("/// tab | TypeScript\n    new: true"), typescript, verbatim("///")]
+                yield from [verbatim("/// tab | Python"), python, verbatim("///")]
+                continue
+            lacks_markup = [block.info for block in rest[:2]] == ["ts", "python"]
+            block = rest.pop(0)
+            has_wrong_markup = block.type == "html_block" and "<summary>TypeScript" in block.content
+            if block.map and (lacks_markup or has_wrong_markup):
+                self.errors.append(
+                    f"{self.name(page)}:{block.map[0] + 1}: put TypeScript and Python into two <details> with a name "
+                    'that is unique on the page, as "The site" in tests/README.md shows'
+                )
+            yield block
 
     def _follow(self, page: Path, link: str) -> str:
         """Adds the target of a link, and returns the link to its copy. The generator checks the anchor."""
@@ -99,7 +129,7 @@ class Pages:
         if file in REFERENCES:
             file = self.work / REFERENCES[file]
         elif not file.is_file() or not file.is_relative_to(ROOT):
-            self.broken_links.append(f"{self.name(page)}: {link} is no file of the repository, or folder with a README")
+            self.errors.append(f"{self.name(page)}: {link} is no file of the repository, or folder with a README")
             return link
         path = os.path.relpath(self.add(file), self.add(page).parent)
         return url._replace(path=quote(path)).geturl()
@@ -110,19 +140,11 @@ def target(page: Path, path: str) -> Path:
     return file / "README.md" if file.is_dir() else file
 
 
-def with_tabs(blocks: list[Token]) -> Iterator[Token]:
-    """Makes two tabs of a block of TypeScript and the block of Python that follows it."""
-    blocks = [block for block in blocks if not re.fullmatch(r"<!--[^>]*-->\s*", block.content)]
-    labels: dict[int, str] = {}
-    for index in range(len(blocks) - 1):
-        if (blocks[index].info, blocks[index + 1].info) == ("ts", "python"):
-            labels[index] = "TypeScript\n    new: true"
-            labels[index + 1] = "Python"
-    for index, block in enumerate(blocks):
-        if index in labels:
-            yield from [verbatim(f"/// tab | {labels[index]}"), block, verbatim("///")]
-        else:
-            yield block
+def pair_name(blocks: list[Token]) -> str | None:
+    """Returns the name of the pair that these blocks form, if they have exactly the markup of `PAIR`."""
+    name = re.search(r'<details name="([^"]+)"', blocks[0].content)
+    outline = [block.info or re.sub(r"\n *", "", block.content.strip()) for block in blocks]
+    return name[1] if name and outline == [part.format(name=name[1]) for part in PAIR] else None
 
 
 def character_references(text: str) -> str:

@@ -45,6 +45,7 @@ class Menu:
         introduction, *parts = CONTENTS.read_text().split("\n## ")
         first = [self.entry(ROOT / "README.md", "Introduction"), self.entry(CONTENTS, "Contents")]
         sections: list[Entry] = [{part.splitlines()[0]: self.linked(part)} for part in parts]
+        # The introduction comes last, so that the pages of its reading paths stay in the sections of their folders.
         return [{"Start": first + self.linked(introduction)}, *sections]
 
     def reference(self, index: Path) -> Entry:
@@ -99,7 +100,7 @@ def main(work: Path, url: str) -> None:
     config["plugins"]["llmstxt"]["sections"] = sections | {"Optional": names(design) + names(project)}
     (work / "mkdocs.yml").write_text(json.dumps(config, indent=2))
 
-    errors = pages.broken_links + [f"docs/README.md: no link leads to {page.relative_to(ROOT)}" for page in unlisted]
+    errors = pages.errors + [f"docs/README.md: no link leads to {page.relative_to(ROOT)}" for page in unlisted]
     if errors:
         sys.exit("\n".join(errors))
 

@@ -136,6 +136,16 @@ test("no page embeds a file of another host", () => {
   assert.deepEqual(pages, []);
 });
 
+test("each folder of the manual has its own section in the menu", () => {
+  // The sections of llms.txt are those of the menu.
+  const sections = read("llms.txt").split("\n## ");
+  const folders = sections.flatMap((section) => {
+    const names = new Set(section.match(/(?<=\/docs\/)(?!design\/)\w+(?=\/)/g));
+    return names.size > 0 ? [[...names].join()] : [];
+  });
+  assert.deepEqual(folders, ["streams", "events", "operate", "reference"]);
+});
+
 test("the links of llms.txt lead to Markdown", () => {
   const links = [...read("llms.txt").matchAll(/\]\(<?([^)>]+)/g)].map((match) => match[1]);
   const published = new URL(".", links[0]).href;
