@@ -9,7 +9,7 @@ Parameters:
     Default: function-url
     Description: >-
       How requests reach the function. Choose http-api in a region without Function URLs. An HTTP API does not stream
-      responses, and stream names must not contain / ? # or %
+      responses, and stream names must not contain / ? # or %. Changing the gateway changes the address
     AllowedValues: [function-url, http-api]
   ExistingBucket:
     Type: String
@@ -48,8 +48,8 @@ Parameters:
     Type: String
     Default: ''
     Description: >-
-      Bucket for the backup in this region, perhaps of another account. Empty creates a bucket. Leat uses the keys under
-      leat-backup/
+      Bucket for the backup in this region, perhaps of another account, whose bucket policy must then admit BackupRole.
+      Empty creates a bucket. Leat uses the keys under leat-backup/
   Subscriptions:
     Type: String
     Default: disabled
@@ -1100,7 +1100,7 @@ Outputs:
     Value: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
   DeliveryQueueArn:
     Condition: HasSubscriptions
-    Description: Queue that ExistingBucket must notify; see docs/operate/deploy-aws.md
+    Description: Queue that ExistingBucket must notify; see infra/README.md
     Value: !GetAtt DeliveryQueue.Arn
   FunctionName:
     Description: Parameter of infra/dashboard.yaml

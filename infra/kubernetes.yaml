@@ -1,5 +1,6 @@
 # Three servers of Leat and a daily backup, for Kubernetes 1.30 or later.
 # docs/operate/deploy-tools.md shows how to name the image, and how to create the ConfigMap and the Secrets.
+# If the namespace has a NetworkPolicy, let the pods reach each other on port 4437.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -101,6 +102,7 @@ spec:
             failureThreshold: 6
           lifecycle:
             # Leat refuses new requests after SIGTERM, so the pod must leave all load balancers before that signal.
+            # If yours needs longer, raise this pause and terminationGracePeriodSeconds together.
             preStop:
               sleep: { seconds: 10 }
           # The limit covers --memory-mib and the margin of docs/operate/storage.md. Raise both together.
@@ -124,6 +126,7 @@ kind: ServiceAccount
 metadata: { name: leat-backup, namespace: leat }
 automountServiceAccountToken: false
 ---
+# Add an alarm for failed jobs, because a backup also reports lost records by failing.
 apiVersion: batch/v1
 kind: CronJob
 metadata: { name: leat-backup, namespace: leat }

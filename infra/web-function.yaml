@@ -1,5 +1,9 @@
 # Experimental: the API of Leat as a Lambda Web Function, on the bucket of the main stack. That stack still sweeps, delivers and
 # makes backups. docs/operate/web-functions.md describes the deployment.
+#
+# SAM keeps the code in a further stack, whose bucket AWS reads at each start. `sam delete` removes both, and no data.
+# It is unknown whether AWS renews the credentials of an environment. If they expire, Leat exits, and AWS starts
+# another environment.
 AWSTemplateFormatVersion: '2010-09-09'
 Transform: AWS::Serverless-2016-10-31
 Description: Web Function of Leat (experimental)

@@ -9,9 +9,17 @@ import { CfnInclude } from "aws-cdk-lib/cloudformation-include";
 import type { Construct } from "constructs";
 
 export interface LeatProps {
-  /** Folder of Leat's package for AWS, which has `template.yaml` and `bootstrap.zip`. */
+  /**
+   * Folder of Leat's package for AWS, which has `template.yaml` and `bootstrap.zip`. The path is relative to the
+   * folder in which you run `cdk`.
+   */
   readonly package: string;
-  /** Parameters of the template. The others have their defaults. */
+  /**
+   * Parameters of the template. The others have their defaults.
+   *
+   * If your account requires a permissions boundary, pass `PermissionsBoundary` here. CDK's own setting misses the
+   * roles of the schedules, which SAM adds during the deployment. The parameter covers only Leat's roles.
+   */
   readonly parameters?: Record<string, string>;
 }
 
@@ -34,7 +42,10 @@ export class Leat extends NestedStack {
     this.rootToken = Secret.fromSecretCompleteArn(this, "RootToken", this.output("RootTokenArn"));
   }
 
-  /** An output of the template, such as `BucketName`, for use in the parent stack. */
+  /**
+   * An output of the template, such as `BucketName`, for use in the parent stack. The outputs for backups,
+   * subscriptions and an express store exist only if a parameter enables that feature.
+   */
   output(name: string): string {
     return this.nestedStackResource!.getAtt(`Outputs.${name}`).toString();
   }

@@ -1,8 +1,10 @@
 # Alerts for servers of Leat. Scrape the servers of each store in one job, whose name begins with `leat`.
+# To make each runbook_url clickable, replace its path with the address of that page.
 groups:
   - name: leat
     rules:
       # The second line finds a job whose servers have all left the service discovery.
+      # So after you rename or retire a job, silence this alert for a day.
       - alert: LeatDown
         expr: |
           up{job=~"leat.*"} == 0
@@ -15,6 +17,7 @@ groups:
 
       # A restart can be too fast for LeatDown. The second part is for servers that get a new address at each start.
       # It compares those that came and went with the job's largest size, so that scaling in is not taken for crashes.
+      # That misses a single crashing server in a large job, so let your orchestrator report it.
       - alert: LeatRestarts
         expr: |
           changes(leat_start_timestamp_seconds[1h]) > 2
@@ -72,6 +75,7 @@ groups:
           summary: Server {{ $labels.instance }} refuses or delays requests, because its memory budget is used up
           runbook_url: docs/operate/monitor.md#leatmemoryfull
 
+      # Raise the threshold if your application renews its tokens only after a 401.
       - alert: LeatExpiredTokenInUse
         expr: sum by (job) (increase(leat_request_failures_total{cause="token_expired"}[5m])) > 0
         labels: { severity: warning }
@@ -80,6 +84,7 @@ groups:
           runbook_url: docs/operate/monitor.md#leatexpiredtokeninuse
 
       # The window spans two sweeps, which may be the only source of deletions.
+      # Raise the threshold if your rotation of keys causes a few refusals.
       - alert: LeatStoreRefuses
         expr: sum by (job, operation) (increase(leat_store_requests_total{outcome="refused"}[30m])) > 0
         labels: { severity: critical }

@@ -17,7 +17,7 @@ from smoke_checks.client import RECORDS, Client, Failure, RawBody, UnexpectedSta
 BURST_APPENDS = 32
 TEXT = "Köln"
 APPEND_OF_TEXT = json.dumps({"records": [{"body": TEXT}]}, ensure_ascii=False)
-GATEWAYS_PAGE = "docs/operate/deploy-aws.md#choose-a-gateway"
+GATEWAYS_PAGE = "infra/README.md#gateways"
 
 
 class GatewayLimit(Failure):

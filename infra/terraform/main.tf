@@ -1,5 +1,6 @@
 # Leat as a module of Terraform or OpenTofu. It uploads the code of a package, and deploys its template as a stack of
-# CloudFormation. docs/operate/deploy-tools.md shows its use.
+# CloudFormation. So a plan shows that the stack changes, but not which of its resources do.
+# docs/operate/deploy-tools.md shows its use.
 
 terraform {
   required_providers {
@@ -22,7 +23,7 @@ variable "name" {
 }
 
 variable "parameters" {
-  description = "Parameters of the template. The others have their defaults"
+  description = "Parameters of the template. The others have their defaults, including any that you remove"
   type        = map(string)
   default     = {}
 }
@@ -83,6 +84,6 @@ output "root_token_arn" {
 }
 
 output "outputs" {
-  description = "All outputs of the template, such as BucketName"
+  description = "All outputs of the template, such as BucketName. Those of a disabled feature are missing"
   value       = aws_cloudformation_stack.leat.outputs
 }
