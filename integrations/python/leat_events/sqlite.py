@@ -36,11 +36,13 @@ def view(
     `schema` creates the tables, and `apply` changes them for one event. Change `version` whenever you change either.
 
     `erase` gets each erased event once, and must leave the tables as a build would that has never seen its data. If it
-    returns "rebuild", or if there is no such function, an erasure causes a new build.
+    returns "rebuild", or if there is no such function, an erasure causes a new build. Data that `erase` leaves behind
+    stays in the tables and their copies until you call `rebuild`.
 
     Without a `folder`, the tables are temporary, and a new process begins with a copy that Leat keeps.
 
-    With `from_="oldest"`, the view does without events that are gone.
+    With `from_="oldest"`, the view does without events that are gone. It keeps their rows, which no erasure reaches
+    any more, and saves no more copies.
 
     An event at which `apply` fails stops the view. With `bad_events="set-aside"`, or if `apply` raises `BadEventError`,
     the view goes on without it, and `view_status` lists it. An outage of the database never does either. If such

@@ -79,6 +79,9 @@ class EventStream(Handlers):
 
         One attempt may be silent for half of that time.
 
+        One final `/v1` of `url` is dropped, so a stage named `v1` needs `/v1/v1`. A gateway that permits only some
+        routes must include `POST …/events/query`, which long queries and commands use.
+
         `events` are declared types, which the client checks in each new event, and upcasts in each stored one. A stored
         event of another type then fails with `unknown_version`, and a new one is refused, unless you pass
         `undeclared="deliver"`.
@@ -323,6 +326,8 @@ class EventStream(Handlers):
     def drop_states(self) -> None:
         """Drops all saved states of the stream. Running clients drop theirs with their next read.
 
+        The token needs `reconfigure-stream`.
+
         Raises `LeatError` if Leat refuses the request, or does not answer in time.
         """
         finish(self._core.drop_states())
@@ -413,6 +418,9 @@ class EventStream(Handlers):
         yield. So include the caller, unless the id is unique to them. The events keep a hash of the input, so one with
         personal data needs the secret `input_key`.
 
+        A retry returns only the positions of the first call. To get a random value that this call has stored, read its
+        events with `read([], backwards=True, before=last + 1, limit=last - first + 1)`.
+
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.
 
@@ -461,6 +469,8 @@ class EventStream(Handlers):
 
     def rebuild(self, view: "View[Any]") -> None:
         """Drops the tables of a view, and builds them again from the first event. Reads wait for that.
+
+        It does not reach the temporary tables of other processes.
 
         Raises what `select` does.
         """

@@ -192,7 +192,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * const cents = await bank.state(wallet("ann"));
    * const endOfMarch = await bank.state(wallet("ann"), { asOf: new Date("2026-03-31T23:59:59.999Z") });
    * @throws {LeatError} with the codes of {@link read}, or `other_edition` if erasures keep changing its events.
-   * @throws {TypeError} if the model is wrong, or its state does not survive JSON. An error of `apply` passes through.
+   * @throws {TypeError} if the model is wrong, or its state does not survive JSON. An error of `apply` passes through,
+   * and its field `failedAt` names the model and the event.
    */
   async state<State, Given = never>(
     model: ModelFor<State, E, OnErased, Given>,
@@ -239,7 +240,10 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     this.#client.connection.refreshes.request();
   }
 
-  /** Drops all saved states of the stream. Each client then folds its models again, beginning with its next read. */
+  /**
+   * Drops all saved states of the stream. Each client then folds its models again, beginning with its next read. The
+   * token needs `reconfigure-stream`.
+   */
   async dropStates(options: { signal?: AbortSignal } = {}): Promise<void> {
     checkCallOptions(this.#client, "dropStates", options);
     return this.#client.states.drop(options.signal);
@@ -280,7 +284,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Drops the tables of a view, and builds them from the first event.
+   * Drops the tables of a view, and builds them from the first event. Reads wait meanwhile. It does not reach the
+   * temporary tables of other processes.
    *
    * @throws {LeatError} with the codes of {@link select}.
    */
@@ -466,7 +471,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * Lets Leat send the events that match to a URL or queue, at least once.
    *
    * Call it at each start. An existing subscription keeps its position, and gets a changed receiver, delay or limit. If
-   * it is paused, as after a restore, it stays so, and the call logs a warning.
+   * it is paused, as after a restore, it stays so, and the call logs a warning. The last call wins, even if it comes
+   * from an older release. Limits that a call leaves out stay as they are.
    *
    * @example
    * await shop.subscribe("mails", { url: "https://example.com/hook", query: [{ types: ["paid"] }] });

@@ -47,6 +47,7 @@ class Model(Generic[S]):
 
         With a `version`, or in a client with a `code_version`, the state is saved in Leat, and other processes continue
         from it. Change the version with all code that `apply` calls. Other states are only cached in the process.
+        So is a state that is too large to save, or whose client has a token without `append`.
 
         As a safety net, models share a state only if they also have the same name, query, initial state and functions.
         To compare functions, the client hashes your code, and the values of the variables that it uses. Your code is
@@ -55,7 +56,8 @@ class Model(Generic[S]):
         and a collection of more than 1,000 elements, are hashed only at their first use in a process, so the client
         does not notice later changes of them.
 
-        Only events that match `conflicts` fail a decision. By default, that is the query.
+        Only events that match `conflicts` fail a decision. By default, that is the query. With a narrower one, the new
+        events must not contain anything that the other events change, such as a balance.
 
         Each event that matches `uses` takes one unit of a resource, of which a state has `left`. Commands that take
         units then do not fail each other as long as there are enough. `uses` must be an item of the query. A decision

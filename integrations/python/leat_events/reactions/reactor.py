@@ -96,6 +96,9 @@ class WebhookOptions(HandlerOptions, total=False):
     """The most reactions that run at once for one subscription. By default, each stream keeps its order.
 
     Without it, they run one at a time, and those of a blocking client stay in the thread of the request.
+
+    Each batch begins with one reaction at a time, and adds one for each success. Events begin in their order, so an
+    event that waits for its key holds up all later ones. If keys must not delay each other, use a FIFO queue.
     """
     group_by_tag: str | None
     """Each tag that begins with this is a key. Events that share a key keep their order, as do all without a key."""

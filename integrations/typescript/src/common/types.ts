@@ -102,7 +102,8 @@ export type Fold<State, Type extends string, Event> = {
   name: string;
   /**
    * Lets the client save the state in Leat, so that a new process need not fold all events. Change it with whatever
-   * `apply` calls or captures. Without it or the client's `codeVersion`, the state is only cached in the process.
+   * `apply` calls or captures. Without it or the client's `codeVersion`, the state is only cached in the process. So is
+   * a state that is too large to save, or whose client has a token without `append`.
    */
   version?: number | string;
   query: Query<Type>;
@@ -110,8 +111,8 @@ export type Fold<State, Type extends string, Event> = {
   /** Returns the state after the event. It may change its argument, and must depend on nothing else. */
   apply: (state: State, event: Event) => State;
   /**
-   * Only events that match this query fail a decision. A withdrawal need not fail because of a deposit.
-   * Default: `query`.
+   * Only events that match this query fail a decision. A withdrawal need not fail because of a deposit. The new events
+   * must then not contain the balance, or anything else that a deposit changes. Default: `query`.
    */
   conflictsWith?: Query<Type>;
   /**
@@ -239,12 +240,17 @@ export type DecideOptions = {
   /**
    * Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. Without an
    * equal `input`, a retry must decide the same events.
+   *
+   * A retry returns only the positions of the first call. To get a random value that this call has stored, read its
+   * events with `read([], { backwards: true, before: last + 1, limit: last - first + 1 })`.
    */
   commandId?: string;
   /**
    * What the caller has asked for, as JSON. A call with the same `commandId`, `commandName` and `input` is a retry, and
    * gets the first result. Its decision runs only if it reads a tag such as `account:bob`, and the stored events have
    * only other `account:` tags, which it must then yield. So include the caller, unless the id is unique to them.
+   *
+   * Once all events of the first call are erased, its input is unknown, and the client compares the events instead.
    */
   input?: unknown;
   /** The kind of command, such as "order". `input` needs it. */
@@ -260,7 +266,10 @@ export type DecideOptions = {
 
 /** The options of `new EventStream(…)`. */
 export type Options<OnErased extends "deliver" = never> = {
-  /** Address of a server or function. One final `/v1` is dropped, so a stage named `v1` needs `/v1/v1`. */
+  /**
+   * Address of a server or function. One final `/v1` is dropped, so a stage named `v1` needs `/v1/v1`. A gateway that
+   * permits only some routes must include `POST …/events/query`, which long queries and commands use.
+   */
   url: string;
   basin: string;
   stream: string;
@@ -324,7 +333,10 @@ export type EraseOptions = {
   dryRun?: boolean;
   /** Must be true for a query that matches every event. */
   confirmAll?: boolean;
-  /** Must be true for a feed, where an erasure removes only the copies, and the streams keep the data. */
+  /**
+   * Must be true for a feed, where an erasure removes only the copies, and the streams keep the data. The copies return
+   * if the feed is built again from the streams.
+   */
   copiesOnly?: boolean;
   signal?: AbortSignal;
 };

@@ -89,7 +89,7 @@ export class MemoryStore {
    * Sends signed requests for all subscriptions with a URL, until no event is due. That includes the events which the
    * handler appends. The calls come in the order of their times, and what they append is dated to those times.
    *
-   * An event that the handler refuses as bad is parked.
+   * An event that the handler refuses as bad is parked. An event comes again only after a failure.
    *
    * @throws {Error} if no subscription has a URL, or at any other failure. The next call begins with the failed event.
    */

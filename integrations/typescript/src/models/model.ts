@@ -20,6 +20,8 @@ type Capacity<Type extends string> = Fold<number, Type, unknown>;
  * A model of a resource with a fixed number of units, such as the seats of a show. Each event that matches `uses` takes
  * one unit. The state is the number of units that are left. A decision may only ask whether that is enough.
  *
+ * The state is saved without a `version`. An erased event still takes its unit, unless the client skips erased events.
+ *
  * @example
  * const seats = capacity({ types: ["booked"], tags: ["show:1"] }, 200);
  * @throws {TypeError} unless `units` is a whole number of at least 0.

@@ -74,7 +74,12 @@ type ContentOptions = {
 
 /** The options of a webhook. */
 export type HandlerOptions = ContentOptions & {
-  /** The most reactions that run at once for one subscription. Default: 1. */
+  /**
+   * The most reactions that run at once for one subscription. Default: 1.
+   *
+   * Each batch begins with one reaction at a time, and adds one for each success. Events begin in their order, so an
+   * event that waits for its key holds up all later ones. If keys must not delay each other, use a FIFO queue.
+   */
   concurrency?: number;
   /**
    * Each tag that begins with this is a key. Events that share a key keep their order, and so do all events without

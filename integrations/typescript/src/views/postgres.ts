@@ -20,6 +20,8 @@ export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> =
 /**
  * Defines a view. It opens nothing before a client uses it. For all types of `pg`, pass `PoolClient` as `Handle`.
  *
+ * A backup of PostgreSQL locks the tables. Until it ends, a view that must be built again fails its reads.
+ *
  * @throws {TypeError} if a field is missing, wrong or unknown.
  */
 export function view<E extends AnyEvent = AnyEvent, Handle extends { query: unknown } = Db>(

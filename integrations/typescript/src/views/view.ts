@@ -15,24 +15,36 @@ export type ViewDefinition<E extends AnyEvent, Db> = {
   query: Query<E["type"]>;
   /** The statements that create the tables. */
   schema: string;
-  /** Changes the tables for an event, and must have no other effect. If it returns a promise, that is awaited. */
+  /**
+   * Changes the tables for an event, and must have no other effect. If it returns a promise, that is awaited. An
+   * `UnavailableError` only fails the current read, as an outage of the database does.
+   */
   apply(db: Db, event: StoredEvent<E>): unknown;
   /**
    * Leaves the tables as a new build would, which calls this function in place of `apply`. It can run long after later
    * events. It returns `"rebuild"` if it cannot undo the event. Without it, each erasure builds the view again.
+   *
+   * Data that this function leaves behind stays in the tables and their copies until you call `rebuild`.
    */
   erase?(db: Db, event: ErasedEvent<E>): unknown;
-  /** With `oldest`, the view goes on when events expire or are trimmed. Default: `start`, which fails. */
+  /**
+   * With `oldest`, the view goes on when events expire or are trimmed. It keeps their rows, which no erasure reaches
+   * any more, and saves no more copies. Default: `start`, which fails.
+   */
   from?: "start" | "oldest";
   /**
    * With `set-aside`, the view goes on without an event at which `apply` fails, and `viewStatus` lists it. A
    * `BadEventError` sets its event aside in any view. Default: `stop`, which fails all reads.
    *
    * If such an event is erased, it leaves that list, and `erase` is not called. A commit in `apply`, or a write outside
-   * the schema, stops any view. A deferred constraint must hold after each event.
+   * the schema, stops any view. A deferred constraint must hold after each event. An event with an unknown version is
+   * never set aside.
    */
   badEvents?: "stop" | "set-aside";
-  /** With `false`, other code of `apply`, `erase` or upcasters builds no new tables, unless `version` changes, too. */
+  /**
+   * With `false`, other code of `apply`, `erase` or upcasters builds no new tables, unless `version` changes, too. That
+   * keeps a large view when only the bundler changes. Raise `version` yourself then, also for a new optional field.
+   */
   hashCode?: boolean;
   /**
    * Limits each wait for the database. Default: 30,000, or `timeoutMs` of the client if that is longer.

@@ -13,9 +13,9 @@ import { tickets } from "./tables.js";
 
 const { LEAT_URL: url, LEAT_TOKEN: accessToken } = process.env;
 
-test("the view of the manual works with Drizzle, and is refused with public", { timeout: 300_000 }, async (context) => {
+test("the view of the README works with Drizzle, and is refused with public", { timeout: 300_000 }, async (context) => {
   process.chdir(import.meta.dirname);
-  const manual = readFileSync("../../../../docs/events/views.md", "utf8");
+  const manual = readFileSync("../../README.md", "utf8").split("## Views with Drizzle")[1];
   context.after(() => ["tickets.sql", "manual.js"].forEach((name) => rmSync(name, { force: true })));
   execSync(/^npx drizzle-kit .*/m.exec(manual)[0]);
   writeFileSync("manual.js", /```js\n(.*?)```/s.exec(manual)[1]);
