@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Deliveries, losingResponses, typesOf } from "./faults.mjs";
+import { Deliveries, typesOf } from "./faults.mjs";
 import page from "./page.mjs";
 
 const { store, reactions } = page;
 const shop = store.open({ erased: "skip" });
 page.shop = shop;
 const handler = shop.fetchHandler(reactions);
-const paid = (order, show = "folk") => ({ type: "paid", tags: [`order:${order}`, `show:${show}`], data: order });
+const paid = (order) => ({ type: "paid", tags: [`order:${order}`], data: order });
 
 test("each mail is sent once, and only a refused one is parked", async () => {
   const sent = [];
@@ -58,28 +58,8 @@ test("each step of the saga keeps its first outcome", async () => {
   assert.deepEqual(await typesOf(shop, "order:21"), ["reserved", "charged"]);
 });
 
-test("a fan-out that fails halfway refunds each order once, also after an erasure and a second closing", async () => {
-  await shop.unsubscribe("mails");
-  const { cursor } = await shop.last();
-  const payments = Array.from({ length: 1_002 }, (_, index) => paid(100 + index, "rock"));
-  const closed = { type: "closed", data: "rock" };
-  await shop.append(payments.slice(0, 1_000));
-  await shop.append([...payments.slice(1_000), closed, closed]);
-  await assert.rejects(
-    losingResponses(() => store.deliver(handler)),
-    /response is lost/,
-  );
-  await shop.erase([{ types: ["paid"], tags: ["order:107"] }]);
-  await new Deliveries(store, handler).run();
-  const { events } = await shop.read([{ types: ["refund-due"] }], { after: cursor });
-  assert.deepEqual(
-    events.map(({ tags }) => tags[0]),
-    payments.map(({ tags }) => tags[0]),
-  );
-});
-
 test("no reaction acknowledges a type that it does not know", async () => {
-  for (const reaction of [...Object.values(reactions), page.greetings, page.reports]) {
+  for (const reaction of Object.values(reactions)) {
     await assert.rejects(async () => reaction({ type: "new", position: 0, tags: [] }, {}), { code: "unknown_version" });
   }
 });

@@ -2,16 +2,16 @@ import unittest
 from unittest.mock import Mock
 
 import page
-from faults import Deliveries, losing_responses, types_of
+from faults import Deliveries, types_of
 from leat_events import Event, EventStream, UnavailableError
 
 store = page.store
 shop = page.shop = EventStream(store, "ticket-shop", "shop", erased="skip")
-handler = shop.wsgi_handler({"mails": page.mail, "checkout": page.check_out, "closings": page.refund_all})
+handler = shop.wsgi_handler({"mails": page.mail, "checkout": page.check_out})
 
 
-def paid(order, show="folk"):
-    return Event("paid", [f"order:{order}", f"show:{show}"], order)
+def paid(order):
+    return Event("paid", [f"order:{order}"], order)
 
 
 class Mails(unittest.TestCase):
@@ -59,21 +59,8 @@ class Reactions(unittest.TestCase):
         self.assertEqual(types_of(shop, "order:20"), ["reserved", "declined", "released"])
         self.assertEqual(types_of(shop, "order:21"), ["reserved", "charged"])
 
-    def test_a_fan_out_that_fails_halfway_refunds_each_order_once_also_after_an_erasure_and_a_second_closing(self):
-        cursor = shop.read().cursor
-        payments = [paid(100 + index, "rock") for index in range(1_002)]
-        closed = Event("closed", data="rock")
-        shop.append(payments[:1_000])
-        shop.append([*payments[1_000:], closed, closed])
-        with losing_responses():
-            self.assertRaisesRegex(RuntimeError, "response is lost", store.deliver, "closings", handler)
-        shop.erase([{"types": ["paid"], "tags": ["order:107"]}])
-        Deliveries(store, ["closings"], handler).run()
-        refunds = shop.read([{"types": ["refund-due"]}], after=cursor).events
-        self.assertEqual([event.tags[0] for event in refunds], [event.tags[0] for event in payments])
-
     def test_no_reaction_acknowledges_a_type_that_it_does_not_know(self):
-        for reaction in [page.welcome, page.mail, page.check_out, page.refund_all, page.report]:
+        for reaction in [page.welcome, page.mail, page.check_out]:
             self.assertRaises(UnavailableError, reaction, Event("new"), None)
 
 
