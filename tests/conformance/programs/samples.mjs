@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict"
 import { readFile, rm, writeFile } from "node:fs/promises"
+import { mock } from "node:test"
 import { setTimeout as sleep } from "node:timers/promises"
 import { AppendInput, AppendRecord } from "@s2-dev/streamstore"
 import { YjsProvider } from "@durable-streams/y-durable-streams"
@@ -15,6 +16,8 @@ const WAIT_MS = 120_000
 const APPEND_DELAY_MS = 600
 /** The default of `retry.maxAttempts` in the SDK of S2. */
 const DEFAULT_ATTEMPTS = 3
+/** A trim takes effect after ten seconds. */
+const TRIM_POLL_MS = 1_000
 const leat = process.env.LEAT_URL
 watchdog(600_000)
 
@@ -100,6 +103,27 @@ await step("a producer of Durable Streams stores each token once, although an ap
     messages.map(({ text }) => text),
     answer,
   )
+})
+
+await step("the log of a run gets its settings, refuses a former writer, and is followed and trimmed", async () => {
+  const printed = mock.method(console, "log", () => {})
+
+  const { log, start } = await runSample("streams/s2-api.md", "streamConfig", ["log", "start"])
+
+  printed.mock.restore()
+  assert.deepEqual(
+    printed.mock.calls.map((call) => call.arguments[0]),
+    ["started", "summary", "done"],
+  )
+  const config = await basin.streams.getConfig({ stream: log.name })
+  assert.deepEqual(config.retentionPolicy, { ageSecs: 86_400 })
+  assert.deepEqual(config.deleteOnEmpty, { minAgeSecs: 300 })
+  const isTrimmed = async () => {
+    await sleep(TRIM_POLL_MS)
+    const { records } = await basin.stream(log.name).read({ start: { from: { seqNum: 0 } } })
+    return records[0].seqNum === start.seqNum
+  }
+  await until("the log begins with the summary", isTrimmed, WAIT_MS)
 })
 
 const { server, doc, provider } = await runSample("streams/durable-streams.md", "YjsProvider", ["server", "doc", "provider"])
