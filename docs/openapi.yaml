@@ -39,6 +39,9 @@ info:
     A Lambda function with streamed responses sends no empty body. An empty read gets a compressed body or the status 204, and other
     empty responses get a line break.
 
+    Generated clients write only JSON to Durable Streams, which have SDKs of their own. The Java client sends a missing body as the message
+    `null`, so create such a stream with an empty list. It also leaves out fields that are `null`, so reset a setting by sending its default.
+
     ## Errors
 
     Errors are JSON with `code` and `message`. Decide by the status and the code, not by the message. An operation lists the
@@ -712,6 +715,9 @@ paths:
         - With `max_age_ms`, a read that uses the index still asks the store every ten seconds, to notice trims.
         - Behind a gateway with small responses, such as a load balancer, reads return only states of up to about 380 KiB.
         - Bytes of a type, tag or id that are not UTF-8 appear as U+FFFD.
+        - A `trim` or `fence` record takes up a position, but is not an event.
+        - An encrypted stream hides the types and tags of its records, so it gets 422.
+        - In a feed, `type` is the type that the writer has set. The feed's own type is `leat-type` in `metadata`.
         - If a token covers only some streams, each item of its query for a feed should name one of them in `stream`. Otherwise the feed
           is scanned.
       tags: [Events]
@@ -731,7 +737,9 @@ paths:
           schema: { type: string }
         - name: query
           in: query
-          description: An `EventQuery` in JSON, which can have several items, instead of `tag`, `type` and `stream`
+          description: >-
+            An `EventQuery` as a string of JSON, which can have several items, instead of `tag`, `type` and `stream`. Gateways reject
+            URLs longer than about 8 KiB, so send a long query to `POST …/events/query`
           schema:
             type: string
             contentSchema: { $ref: '#/components/schemas/EventQuery' }
@@ -768,7 +776,8 @@ paths:
           in: query
           description: >-
             Begin after the saved state with this name and the query of this read, if there is a valid one. It cannot be combined with
-            `before`, `backwards`, `wait`, server-sent events, or an `after` other than -1
+            `before`, `backwards`, `wait`, server-sent events, or an `after` other than -1, so read the further pages without it.
+            If the state is missing, damaged or slow to load, the page has no `state`, and begins at the first event
           schema: { type: string }
         - name: since
           in: query
@@ -778,7 +787,7 @@ paths:
           schema: { type: string }
         - name: backwards
           in: query
-          description: Newest first. `1` is true as well
+          description: Newest first. `1` is true as well. For a condition, use the `head` of the first page
           schema: { type: boolean }
         - name: limit
           in: query
@@ -824,17 +833,20 @@ paths:
         the others are stored atomically, in the order of the request.
 
         The first append gives the stream an index, and infinite retention unless somebody has chosen one. From then on, a `PUT` of the
-        stream without a `retention_policy` keeps the retention. A condition needs the permission to read.
+        stream without a `retention_policy` keeps the retention. A condition needs the permission to read, because its outcome reveals
+        which events exist.
 
-        - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON. The data of an erased event
-          cannot be compared. A request with only a part of the earlier events is a repeat, too, because all of its events are stored.
+        - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON, but `5.0` differs from `5`.
+          The `metadata` and the condition may differ, and the stored `metadata` is kept. An erased event is compared only by its id,
+          type and tags. A request with only a part of the earlier events is a repeat, too, because all of its events are stored.
         - A repeat keeps the stored `due_at`. While the timer waits, the new time must lie from a minute before the stored time, to a
           minute plus the age of the stored event after it, as the same computation from a later clock does. Any other difference gets
           409 `id_in_use`. Once the timer has fired, another time only gets a `warning`.
         - With `skip_stored`, an event is compared in the same way with the oldest event that has its id. Only the events that the stream
           still keeps count, and for a token with `only_events` only those of that query. The limits of size include the skipped events.
         - For `tolerate`, an event counts once for each item that it matches, and the placeholder of a lost event for every item. The
-          412 names the first event that is one too many.
+          412 names the first event that is one too many. A tolerance also suits amounts with a known maximum: if a withdrawal leaves
+          a balance of 900, and no withdrawal exceeds 200, it can tolerate 4 others.
         - The names in `metadata` must not be `type`, `tag` or `id`, or begin with `leat-`.
         - This request cannot send timestamps, so it cannot append to a stream whose timestamping mode is `client-require`.
 
@@ -949,7 +961,11 @@ paths:
       operationId: saveState
       summary: Save the result of a fold, so that later reads can begin after it
       description: |
-        It replaces the state with this name and query. It needs the permissions to read and to append.
+        It replaces the state with this name and query. It needs the permissions to read and to append, because a wrong state misleads
+        other readers as a wrong event would.
+
+        Any change of the `edition` other than by an erasure drops all states, so they rarely help on a stream whose events keep
+        expiring. A request with an earlier `edition` gets 409 `other_edition`, and the caller can continue without saving.
 
         A caller that sees only a part of a feed neither gets nor saves its states.
 
@@ -2597,6 +2613,7 @@ components:
       in: query
       description: |
         The read may miss what other processes have appended within this time, and then saves a request to the bucket.
+        A read at the end of a feed still collects all changes, so it saves little.
         Without it, and in Durable Streams, reads miss nothing
       schema: { type: integer, format: int64, minimum: 0 }
     FeedPrefix:
@@ -3380,7 +3397,9 @@ components:
           items: { $ref: '#/components/schemas/Number' }
         skipped:
           type: array
-          description: Only with `skip_stored`. The indexes of the events that this request has not stored, in ascending order
+          description: >-
+            Only with `skip_stored`. The indexes of the events that this request has not stored, in ascending order. After a retry, it
+            also lists those that the first attempt has stored
           items: { type: integer, format: int64 }
         warning: { type: string, description: 'Present if the stream deletes events by age, or if a retry has asked for a `due_at` that was not stored' }
         warning_details: { $ref: '#/components/schemas/WarningDetails' }
