@@ -417,6 +417,7 @@ paths:
 
         `delete_on_empty` deletes a stream that has been empty and unused for the given time, or up to a quarter longer, with the next
         sweep. That includes a stream that was never written, whatever its retention is.
+        If its records must expire first, the delay can also reach a quarter of the retention.
       tags: [Streams]
       parameters:
         - $ref: '#/components/parameters/RequestToken'
@@ -545,6 +546,7 @@ paths:
         Without `seq_num`, `timestamp` and `tail_offset`, a read starts at the tail. Such a follower gets all records that are appended
         after its first `ping`. With `count`, `bytes` or `until`, a read waits only if it has `wait`. If the store does not answer at the
         end of a `wait`, the read fails with `unavailable`.
+        Each reconnect restarts the `wait`. On Lambda, keep it below the timeout of the function, or the read never ends.
       tags: [Records]
       security: [{ token: [] }, { link: [] }]
       parameters: &read_parameters
@@ -835,6 +837,7 @@ paths:
         The first append gives the stream an index, and infinite retention unless somebody has chosen one. From then on, a `PUT` of the
         stream without a `retention_policy` keeps the retention. A condition needs the permission to read, because its outcome reveals
         which events exist.
+        A stream that this request creates has infinite retention even if its basin has another default. `s2-stream-config` overrides that.
 
         - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON, but `5.0` differs from `5`.
           The `metadata` and the condition may differ, and the stored `metadata` is kept. An erased event is compared only by its id,
@@ -1035,6 +1038,16 @@ paths:
 
         Records that are erased already are not counted, so the retry of a finished erasure reports 0.
 
+        The last bytes leave the store with the sweeps 26 to 29 hours later, except in these cases:
+
+        - A damaged stream or journal keeps them until its repair. If the erasure fails for that reason, they stay readable.
+        - A process that was frozen for over a day can upload old bytes, which leave with the next search for unused objects.
+        - If a repair has set aside chunks of an earlier stream with the same name, delete them from `meta/damaged/` yourself.
+        - If an express stream is deleted, and the record of that deletion is lost before the next sweep, delete its newest records
+          from the express store yourself.
+
+        Copies that were erased with `copies_only` return if a restore, a repair or the setting `history` builds a new feed.
+
         A dry run that runs out of time has `is_complete` false, and its numbers are lower bounds.
       tags: [Events]
       requestBody: &erase_request
@@ -1176,6 +1189,7 @@ paths:
         is parked without a copy. A resend is retried while the receiver is unavailable. After any other failure, the event stays parked,
         and the log says so. Without `park_after`, no batch without events is sent, so an unclear failure leaves the event parked.
         With `park_after`, it does so after 64 failures in a row, which take about an hour.
+        The required attempts double with each parked event until an event succeeds, so that a broken receiver does not get all events parked.
         The stream `$leat-parked` is outside the feed. An erasure removes the receiver's text from each `reason`, but the status code
         stays unless the parked event itself is erased.
 
@@ -1463,6 +1477,8 @@ paths:
       description: |
         All streams of a pattern must lie in one bucket. Patterns skip feeds and the wake streams of existing subscriptions.
         The request creates a missing bucket and feed. For a feed with other settings, enable it first. Each sweep repeats an unclaimed wake.
+        A subscription tracks up to 1,000 streams, of which 500 can be named, and any others wait. The token needs `append` on the
+        `wake_stream`. `/v1/buckets/{bucket}/subscriptions` lists, pauses and moves subscriptions.
       tags: [Subscriptions]
       requestBody:
         required: true
@@ -1661,7 +1677,20 @@ paths:
     post:
       operationId: issueAccessToken
       summary: Issue an access token
-      description: The response contains the token. It is shown only once.
+      description: |
+        The response contains the token. It is shown only once. Without `expires_at`, it expires when its issuer does.
+
+        The id of an expired token is free again. If it gets 409 `transaction_conflict`, retry for up to five minutes.
+
+        A token needs `erase` to append what looks lost or erased, such as a record with the header `leat-lost` or `leat-erased`.
+
+        These rules apply to a token with `only_events`:
+
+        - Each event that it appends must match. Each item of a query must keep to the permitted tags and types.
+        - An item of a condition may instead have only the tag of a command, such as `command:c-17`. It matches the permitted events with that tag.
+        - It shares saved states only with tokens that have the same `only_events`, in the same order. A link with a query gets none.
+        - It can erase only by `query`, and cannot send `s2-stream-config`.
+        - Its ids of events and commands are its own. For a token without a limit, the ids of all tenants count as in use.
       tags: [Access]
       requestBody:
         required: true
@@ -2444,6 +2473,17 @@ paths:
     description: |
       The same as `/ds/{bucket}/{stream}`, for clients without buckets. The first part of the path is the bucket if it is a valid
       name. Such a bucket is created as needed. Any other path is a stream of the bucket `_default`.
+
+      On both paths, Leat differs from the protocol and from Tonbo's extensions in these details:
+
+      - A producer's retry of a stored `POST` gets 204, even if the stream has since been closed.
+      - On an open stream, a producer's request 0 gets 403 instead of 204 if its epoch began with other content. The official client's
+        `autoClaim` then raises the epoch.
+      - A producer's request gets 409 if an earlier one is missing for about half a second.
+      - Every 409 to a producer includes `Producer-Expected-Seq`, because some clients would otherwise retry forever.
+      - A write with the header `s2-encryption-key` gets 400, because its messages would not be encrypted.
+      - A `PUT` with a lower `Stream-Seq` gets 200 and stores nothing, so that a retried creation succeeds after other appends.
+      - `Stream-Attrs` is not stored.
     parameters:
       - name: path
         in: path
@@ -2534,7 +2574,9 @@ paths:
     get:
       operationId: serverMetrics
       summary: Get the metrics of this server in the text format of Prometheus
-      description: Functions have no such metrics.
+      description: >-
+        Functions have no such metrics. During an outage of the store, this route accepts a known token for up to an hour. To end that
+        at once, send the revocation to this server. It takes effect there even if it fails.
       tags: [Server]
       responses:
         '200':
@@ -3159,7 +3201,9 @@ components:
     TimestampingMode:
       type: [string, 'null']
       enum: [client-prefer, client-require, arrival, null]
-      description: Where the timestamps of records come from
+      description: >-
+        Where the timestamps of records come from. With `client-prefer`, the default, a record without a timestamp gets its arrival time.
+        With `client-require`, its append gets 422. `arrival` ignores the timestamps of clients
     StreamConfig:
       type: object
       properties:

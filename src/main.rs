@@ -12,6 +12,8 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// All threads use the memory that any of them has freed. With more arenas, a process needs far more than its `--memory-mib`.
+///
+/// If threads wait for the one arena on a machine with many cores, `_RJEM_MALLOC_CONF=narenas:8` overrides this setting.
 #[cfg(feature = "jemalloc")]
 #[expect(unsafe_code, reason = "jemalloc reads its settings from this symbol")]
 #[unsafe(export_name = "_rjem_malloc_conf")]

@@ -3,7 +3,7 @@
 //! The doc comments of the fields are the output of `--help`. Values stay strings here, and `check.rs` validates them.
 //! Deployments depend on the names of flags and variables, so those must stay.
 //!
-//! `docs/reference/configuration.md` has the same texts; a test in `config/tests.rs` compares them.
+//! `docs/reference/configuration.md` repeats the texts of servers and functions, which `config/tests.rs` checks.
 
 use clap::{Args, Command};
 

@@ -507,24 +507,31 @@ fn flags_of<'a>(
 }
 
 #[test]
-fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() {
+fn every_flag_has_a_help_text() {
+    let program = CommandLine::command();
+    let nested = program
+        .get_subcommands()
+        .flat_map(clap::Command::get_subcommands);
+    for command in program.get_subcommands().chain(nested) {
+        for arg in command.get_arguments() {
+            let Some(flag) = arg.get_long() else { continue };
+            let name = command.get_name();
+            assert!(arg.get_help().is_some(), "--{flag} of {name}");
+        }
+    }
+}
+
+#[test]
+fn the_documentation_lists_every_flag_of_servers_and_functions_with_its_help_text() {
     let documented = documented_settings();
     let command = CommandLine::command();
-    let mut flags = Vec::from_iter(flags_of(command.get_subcommands().chain([&command])));
-    // The commands of `leat events` can give a flag another meaning, which needs another row.
-    for nested in command
-        .get_subcommands()
-        .flat_map(clap::Command::get_subcommands)
-    {
-        flags.extend(flags_of([nested]));
-    }
+    // The page leaves the flags of the tools to `--help`.
+    let services = ["serve", "lambda"].map(|name| command.find_subcommand(name).expect(name));
+    let flags = flags_of(services.into_iter().chain([&command]));
     for (flag, [variable, default, meaning]) in &flags {
-        // A meaning can start with the names of the commands that have the flag.
-        // A flag has two rows if only some of its commands read a variable.
         let row = documented
             .iter()
-            .filter(|row| row[0] == *flag && row[3].ends_with(meaning))
-            .min_by_key(|row| row[1] != *variable);
+            .find(|row| row[0] == *flag && row[3] == *meaning);
         let row = row.unwrap_or_else(|| {
             panic!("docs/reference/configuration.md does not list {flag}: {meaning}")
         });
@@ -534,7 +541,6 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
             "variable and default of {flag}"
         );
     }
-    let flags = BTreeMap::from_iter(flags);
     let documented: BTreeSet<_> = documented.into_iter().map(|[flag, ..]| flag).collect();
     let unknown: Vec<_> = documented
         .iter()
@@ -542,7 +548,7 @@ fn the_documentation_lists_every_flag_with_its_variable_default_and_help_text() 
         .collect();
     assert!(
         unknown.is_empty(),
-        "docs/reference/configuration.md lists flags that do not exist: {unknown:?}"
+        "docs/reference/configuration.md lists flags that no server or function has: {unknown:?}"
     );
 }
 

@@ -12,7 +12,7 @@ const FOLDER: &str = "tests/conformance/programs";
 const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs");
 /// Number of steps in each script, so that a missing step is noticed.
 const STEPS: usize = 3;
-const SAMPLE_STEPS: usize = 5;
+const SAMPLE_STEPS: usize = 6;
 const PYTHON_SAMPLE_STEPS: usize = 1;
 /// Short, because a script waits until the function ends its responses.
 const FUNCTION_TIMEOUT: Duration = Duration::from_secs(8);

@@ -2,7 +2,7 @@
 //!
 //! The backup function takes the same settings from variables. All become a [`BackupConfig`], and only their form is
 //! checked here. `commands/backup.rs` checks whether the backup's location is safe. Doc comments on flags are `--help`
-//! texts, which a test compares with `docs/reference/configuration.md`.
+//! texts.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -165,6 +165,8 @@ pub(crate) struct RestoreArgs {
     keep_expired: bool,
 
     /// Bring back records that were erased after the backup, instead of erasing them again
+    ///
+    /// If a later backup names their stream as damaged, a restore from that backup needs this flag, too.
     #[arg(long)]
     undo_erasures: bool,
     /// Restore a stream even if its feed cannot supply all records that it got after the backup

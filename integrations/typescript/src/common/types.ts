@@ -283,10 +283,15 @@ export type Options<OnErased extends "deliver" = never> = {
    * Gets a link from your backend. It is called before the first request unless `link` is set, when Leat refuses the
    * link, as after its expiry, and when the state in `start` is of no use any more, as after an erasure. All watches of
    * the client share a call. If it throws, that counts as an outage. If it returns `null`, as for a user who has signed
-   * out, the calls that lack a valid link fail with `authn`.
+   * out, the calls that lack a valid link fail with `authn`. Without this option, a watch reads all events again after
+   * an erasure, and fails when its link expires.
    */
   renewLink?: () => Promise<{ link: string; start?: string | null } | null>;
-  /** What `watch` and `follow` do while their tab of a browser is hidden. Default: `pause`. */
+  /**
+   * What `watch` and `follow` do while their tab of a browser is hidden. By default, they `pause`, and catch up when
+   * the tab is shown. If events expire meanwhile, `follow` fails with `events_gone`. With `continue`, a poll can be a
+   * minute late, because browsers slow down the timers of hidden tabs.
+   */
   whileHidden?: "pause" | "continue";
   /**
    * A failing request is repeated for this long, and one attempt may take half of it. The time for which a command has

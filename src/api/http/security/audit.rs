@@ -3,6 +3,19 @@
 //! A handler wraps a destructive operation in an [`Audit`], which logs one line with the token, the resource and the
 //! outcome. A cancelled request is logged with the outcome `unknown`. The line goes to the process's log after the
 //! operation, not to the store, so a crash can lose it.
+//!
+//! Without an access token, a line has `root=true`. These are the values of `action`, and their `detail`:
+//!
+//! | `action` | `detail` |
+//! |---|---|
+//! | `delete-basin`, `delete-bucket`, `delete-stream`, `lift-protection` | |
+//! | `protect` | `allows erasure`, if it does |
+//! | `trim`, also for a snapshot | the first sequence number to keep |
+//! | `reconfigure-basin`, `reconfigure-stream`, `configure-feed` | the new settings, `index`, or `drop states` |
+//! | `remove-feed`, `create-subscription`, `delete-subscription` | its name |
+//! | `change-subscription` | its name, and for a `PATCH` the requested changes, without URLs and secrets |
+//! | `erase` | how many records were erased |
+//! | `issue-access-token`, `revoke-access-token` | its id |
 
 use http::HeaderValue;
 
