@@ -6,8 +6,8 @@
 //! to serve, this one handles the request itself. Once the other may have stored something, it must not.
 //!
 //! A stream with several writers is assigned by rendezvous hashing. A forwarded request is never forwarded again, so
-//! servers that disagree cause no loop. An append session stays on its first server, and nothing is forwarded while an
-//! express store is down. See `docs/design/many-writers.md`.
+//! servers that disagree cause no loop. An append session is assigned once, when it opens.
+//! See `docs/design/many-writers.md`.
 
 mod address;
 mod hints;
