@@ -33,6 +33,8 @@ use crate::types::time::Deadline;
 
 /// Polls of the manifest in the duration of a PUT, for a submission that hurries. Any other one polls once.
 const HURRIED_POLLS_PER_PUT: u32 = 2;
+/// A PUT to a store in memory can take no time, and polls without a pause would then never end in simulated time.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Commits without a closed epoch after which a lone submission asks the active writer to look into the inbox.
 const COMMITS_BEFORE_REQUEST: u64 = 2;
 
@@ -188,6 +190,7 @@ impl<'a> Submission<'a> {
         } else {
             put
         };
+        let interval = interval.max(POLL_INTERVAL_MIN);
         tokio::time::sleep(left.min(interval).min(deadline.remaining())).await;
         // A commit begins with a LIST, beside which it loads the manifest. Without hurry, a GET may save that LIST.
         if left > interval || !self.timer.hurries {
