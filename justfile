@@ -16,18 +16,20 @@ check $suite $filter='':
     #!/usr/bin/env bash
     set -euo pipefail
     if [ "$suite" = lib ]; then
-        target=--lib
+        target=(--package leat-server --lib)
+    elif [ "$suite" = client ]; then
+        target=(--lib)
     elif [ -f "tests/$suite/main.rs" ] || [ -f "tests/$suite.rs" ]; then
-        target=--test=$suite
+        target=(--test "$suite")
     else
-        echo "There is no suite '$suite'. Run 'just check SUITE [FILTER]' with lib, or with a suite in tests/ such as http." >&2
+        echo "There is no suite '$suite'. Run 'just check SUITE [FILTER]' with lib, client, or a suite in tests/ such as http." >&2
         exit 2
     fi
     cargo fmt --all -- --check
     cargo test --quiet --test tidy
     output=$(mktemp)
     trap 'rm "$output"' EXIT
-    cargo test "$target" -- "$filter" | tee "$output"
+    cargo test "${target[@]}" -- "$filter" | tee "$output"
     # Cargo also succeeds if it runs no test.
     if ! grep -q '^test result: ok\. [1-9]' "$output"; then
         echo "No test has run: '$filter' matches none in the suite '$suite', or only ignored ones." >&2
@@ -138,7 +140,7 @@ build-trained:
 # Build and open the documentation of the code, with the modules that src/lib.rs hides
 [group('document')]
 doc:
-    RUSTDOCFLAGS='--cfg clippy' cargo doc --no-deps --document-private-items --open
+    RUSTDOCFLAGS='--cfg clippy' cargo doc --package leat-server --no-deps --document-private-items --open
 
 # Build the site into target/site/html; needs Python and Node
 [group('document')]

@@ -6,7 +6,8 @@
 
 A listing has one fact on each line. An item with several paths is described under one of them, and each other path has
 a `use` line. The crate is listed with the paths of the release, so an item may move if its old
-path remains. A fact that names a type without a documented path is left out.
+path remains. That includes the items of `leat_events` that `leat` offers, too.
+A fact that names a type without a documented path is left out.
 
 A line `exhaustive` names all variants, fields or required trait items where a further one would break programs.
 The values of constants are not compared, nor whether the future of an `async fn` is `Send`.
@@ -20,7 +21,7 @@ import os
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,8 @@ UNSTABLE_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone
 # Stands for a type that programs cannot use. Rustdoc shows a few impls with such types.
 PRIVATE = "(private)"
 KEYWORDS = {"module": "mod", "function": "fn", "constant": "const", "type_alias": "type"}
+# The fields of rustdoc's JSON whose numbers are ids of items.
+ID_FIELDS = {"id", "items", "impls", "implementations", "fields", "variants", "tuple"}
 
 Json = Any
 
@@ -49,6 +52,28 @@ def enclosed(start: str, parts: Iterable[str], end: str) -> str:
 def is_hidden(item: Json) -> bool:
     """Whether the item itself has `#[doc(hidden)]`. Without hidden modules, rustdoc would drop re-exports, too."""
     return {"other": "#[doc(hidden)]"} in item["attrs"]
+
+
+def with_other_ids(value: Json, new_id: Callable[[int], int], field: str = "") -> Json:
+    if isinstance(value, dict):
+        return {name: with_other_ids(inner, new_id, name) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [with_other_ids(inner, new_id, field) for inner in value]
+    return new_id(value) if isinstance(value, int) and field in ID_FIELDS else value
+
+
+def merged(server: Json, client: Json) -> Json:
+    """The document of the server, as if it defined the items of the client, too. Those get negative ids."""
+    client_ids = {
+        (origin["kind"], *origin["path"]): ~int(key)
+        for key, origin in client["paths"].items()
+        if origin["crate_id"] == 0
+    }
+    shared = {int(key): client_ids.get((origin["kind"], *origin["path"])) for key, origin in server["paths"].items()}
+    index = with_other_ids(server["index"], lambda item_id: shared.get(item_id) or item_id)
+    index |= {~int(key): with_other_ids(item, lambda item_id: ~item_id) for key, item in client["index"].items()}
+    paths = server["paths"] | {~int(key): origin for key, origin in client["paths"].items()}
+    return {"root": server["root"], "index": index, "paths": paths}
 
 
 class Crate:
@@ -258,9 +283,10 @@ class Listing(Syntax):
         shape, inner = tagged(tagged(item["inner"])[1]["kind"])
         ids = inner if shape == "tuple" else inner["fields"] if inner else []
         fields = [self.crate.items[field] for field in ids if field is not None]
+        fields = [field for field in fields if not is_hidden(field)]
         for field in fields:
             yield f"field {name}.{field['name']} : {self.type(field['inner']['struct_field'])}"
-        has_private = None in ids or (isinstance(inner, dict) and inner["has_stripped_fields"])
+        has_private = len(fields) < len(ids) or (isinstance(inner, dict) and inner["has_stripped_fields"])
         if not has_private and "non_exhaustive" not in item["attrs"]:
             names = ", ".join(sorted(field["name"] for field in fields))
             body = f"({names})" if shape == "tuple" else f"{{{names}}}"
@@ -353,12 +379,15 @@ def check(crate: Crate, listings: Path) -> bool:
     return found == exceptions
 
 
-def run_rustdoc() -> Path:
-    """Documents the library, and returns the file with its items."""
-    output = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "doc/leat.json"
-    output.unlink(missing_ok=True)
+def run_rustdoc() -> Json:
+    """Documents both libraries, and returns their items."""
+    folder = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "doc"
+    outputs = [folder / "leat.json", folder / "leat_events.json"]
+    for output in outputs:
+        output.unlink(missing_ok=True)
     subprocess.run([ROOT / ".ci/rustdoc", "json"], check=True)
-    return output
+    server, client = (json.loads(output.read_bytes()) for output in outputs)
+    return merged(server, client)
 
 
 def main() -> None:
@@ -367,7 +396,7 @@ def main() -> None:
     parser.add_argument("--listings", type=Path, default=LISTINGS, help="folder with the listing and its exceptions")
     parser.add_argument("command", choices=["check", "freeze"])
     arguments = parser.parse_args()
-    crate = Crate(json.loads((arguments.json or run_rustdoc()).read_bytes()))
+    crate = Crate(json.loads(arguments.json.read_bytes()) if arguments.json else run_rustdoc())
     if arguments.command == "freeze":
         (arguments.listings / "released").write_text(format_listing(Listing(crate, set()).lines()))
     elif not check(crate, arguments.listings):

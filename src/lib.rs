@@ -94,7 +94,8 @@
 //!
 //! **A program that opens the store has all rights to its bucket.** If it may see only some streams or events, run the
 //! server, and [connect](typed::EventStream::connect) with a URL and an access token. The same models and commands work
-//! then. Browsers and programs in other languages need the server, too. Both can share a store.
+//! then, and the program needs only the much smaller crate `leat-events`. Browsers and programs in other languages need
+//! the server, too. Both can share a store.
 //!
 //! # Stability
 //!
@@ -116,7 +117,6 @@
 pub mod api;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod backup;
-mod client;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod commands;
 #[cfg_attr(not(clippy), doc(hidden))]
@@ -145,30 +145,25 @@ pub mod tools;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod types;
 
-pub use library::{
-    AppendError, Basin, Builder, CommandInput, DenialReason, Error, Feed, FeedError, Leat, Matches,
-    Model, OpenError, ReadStream, Records, Result, Stream, reactions, testing, typed,
-};
+use leat_events::client;
+
 #[doc(inline)]
-pub use service::Source;
+pub use leat_events::{
+    AppendAck, AppendError, Appended, AppendedBatch, Cipher, Command, CommandInput, Condition,
+    Declined, DenialReason, Direction, Erase, Erased, Error, EventRead, FencingToken, Header,
+    History, Incarnation, IndexStatus, Invalid, Matches, Model, NewEvent, OpenStore, Query,
+    QueryItem, ReadStream, Record, Records, Result, SequencedRecord, Source, StoredEvent, Stream,
+    StreamPosition, typed,
+};
+pub use library::{Basin, Builder, Feed, FeedError, Leat, OpenError, reactions, testing};
 #[doc(inline)]
 pub use types::{
     config::{
         BasinConfig, RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, Timestamping,
         TimestampingMode,
     },
-    encryption::Cipher,
-    erasure::{Erase, Erased},
-    error::Invalid,
-    event::{
-        Appended, AppendedBatch, Condition, Declined, Direction, EventRead, History, IndexStatus,
-        NewEvent, StoredEvent,
-    },
     feed::{FeedConfig, FeedEvent, FeedFilter, FeedInfo, FeedState},
-    id::Incarnation,
     name::StreamName,
-    query::{Query, QueryItem},
-    record::{AppendAck, Command, FencingToken, Header, Record, SequencedRecord, StreamPosition},
 };
 
 /// The changes that a [`Feed`] reports, such as an appended record or a deleted stream.

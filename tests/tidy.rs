@@ -73,11 +73,13 @@ fn walk(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn sources(folder: &str) -> Vec<Source> {
+/// The sources in a folder of a package. Their paths are relative to the package.
+fn sources(package: &str, folder: &str) -> Vec<Source> {
     let mut sources = Vec::new();
-    for path in walk(Path::new(folder)) {
+    for path in walk(&Path::new(package).join(folder)) {
         if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(root().join(&path)).expect("sources are UTF-8");
+            let path = path.strip_prefix(package).expect("it is in the package");
             sources.push(Source::new(&path.to_string_lossy(), &text));
         }
     }
@@ -101,9 +103,14 @@ fn without_tests(sources: Vec<Source>) -> Vec<Source> {
 
 #[test]
 fn the_source_follows_the_architecture_rules() {
-    let sources = sources("src");
-    assert!(sources.len() > 10, "the source files were not found");
-    let broken = rules::check(&sources);
+    let mut broken = Vec::new();
+    // The client has the same layers as the server, as far as it needs them.
+    for package in ["", "integrations/rust/"] {
+        let sources = sources(package, "src");
+        assert!(sources.len() > 10, "the source files were not found");
+        let violations = rules::check(&sources).into_iter();
+        broken.extend(violations.map(|violation| format!("{package}{violation}")));
+    }
     assert!(
         broken.is_empty(),
         "{} violations:\n{}",
@@ -114,7 +121,7 @@ fn the_source_follows_the_architecture_rules() {
 
 #[test]
 fn the_engine_tests_share_code_only_through_their_helpers() {
-    let sources = sources("tests/engine");
+    let sources = sources("", "tests/engine");
     assert!(sources.len() > 10, "the tests were not found");
     let broken: Vec<_> = sources.iter().flat_map(rules::check_engine_test).collect();
     assert!(broken.is_empty(), "{}", broken.join("\n"));
@@ -222,7 +229,7 @@ fn files_and_functions_in_the_documents_exist() {
                 {
                     let path = name.replace("::", "/");
                     let has = |file: &String| {
-                        ["src", "tests"].iter().any(|top| {
+                        ["src", "tests", "integrations/rust/src"].iter().any(|top| {
                             [".rs", "/mod.rs", "/main.rs"]
                                 .iter()
                                 .any(|end| *file == format!("/{top}/{path}{end}"))

@@ -47,7 +47,10 @@ jobs:
       - uses: actions/checkout@v6
       - uses: Swatinem/rust-cache@v2
       - run: cargo package --locked
-      - run: cargo install --locked --debug --path target/package/leat-server-*/
+      # The registry does not have this version of the client yet.
+      - run: |
+          client=$(echo "$PWD"/target/package/leat-events-*/)
+          cargo install --debug --path target/package/leat-server-*/ --config "patch.crates-io.leat-events.path='$client'"
       - run: leat --version
 
   packages:

@@ -407,10 +407,6 @@ fn variable(name: &str) -> Option<String> {
     Some(std::env::var_os(name)?.to_string_lossy().into_owned())
 }
 
-fn executable() -> Option<PathBuf> {
-    std::env::current_exe().ok()
-}
-
 fn working_folder() -> PathBuf {
     std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"))
 }

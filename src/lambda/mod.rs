@@ -23,7 +23,6 @@ mod delivery_message;
 mod embedded_metrics;
 mod empty_body;
 mod event;
-pub(crate) mod invocation_time;
 mod runtime;
 #[cfg(test)]
 mod sample_events;
@@ -58,6 +57,7 @@ use crate::lambda::runtime::{Chunks, Handled, Output, diagnostic};
 pub(crate) use crate::lambda::scheduled::run_backups;
 pub(crate) use crate::lambda::scheduled::run_sweeps;
 pub(crate) use crate::lambda::web::WebFunction;
+use crate::runtime::invocation_time::TIME_MAX;
 use crate::runtime::telemetry::traces::Traces;
 use crate::service::Service;
 use crate::types::time::{Clock, Deadline};
@@ -66,8 +66,6 @@ use crate::types::time::{Clock, Deadline};
 const MARGIN_MAX: Duration = Duration::from_secs(1);
 /// A short timeout reserves only this fraction of itself (one tenth), instead of [`MARGIN_MAX`].
 const MARGIN_PART: u32 = 10;
-/// Longest time limit of a function. Also used if an emulator sends no deadline, or one in the past.
-const TIME_MAX: Duration = Duration::from_secs(15 * 60);
 /// Time limit for responses that are sent as a whole. API Gateway stops waiting after 29 or 30 s.
 const WHOLE_TIME_MAX: Duration = Duration::from_secs(26);
 

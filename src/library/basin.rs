@@ -4,9 +4,9 @@
 //! replaces the whole configuration of an existing basin.
 
 use futures::FutureExt;
+use leat_events::{Result, Stream, library::invalid};
 
-use crate::library::error::Result;
-use crate::library::{Feed, Leat, Stream, invalid, of_basin};
+use crate::library::{Feed, Leat, errors::of_basin};
 use crate::service::s2::StreamRef;
 use crate::types::config::BasinConfig;
 use crate::types::feed::{FeedConfig, FeedInfo};
@@ -42,7 +42,7 @@ impl Basin {
     pub fn stream(&self, name: &str) -> Result<Stream> {
         let name = StreamName::try_from(name).map_err(invalid)?;
         let target = StreamRef::new(self.name.clone(), name);
-        Ok(Stream::new(self.leat.clone(), target))
+        Ok(self.leat.stream(target))
     }
 
     /// Enables the feed of the basin, or changes its retention. A new feed needs a `retention_policy`, unless the basin has a default retention.
@@ -88,6 +88,7 @@ impl Basin {
     }
 
     fn feed_of(&self, info: FeedInfo) -> Result<Feed> {
-        Ok(Feed::new(self.stream(info.config.name.as_str())?, info))
+        let stream = self.stream(info.config.name.as_str())?;
+        Ok(Feed::new(self.leat.clone(), stream, info))
     }
 }

@@ -8,16 +8,15 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use leat_events::library::matches::AtEnd;
+use leat_events::{Error, Matches, ReadStream, Records, Result, Stream, typed::EventError};
 
-use crate::library::backend::PageReader;
-use crate::library::error::{Error, Result};
-use crate::library::matches::{AtEnd, Matches};
-use crate::library::{ReadStream, event_error::EventError};
-use crate::library::{Records, Stream, of_basin};
+use crate::library::embedded::{ServicePages, ServiceRecords};
+use crate::library::{Leat, errors::of_basin};
 use crate::types::erasure::{Erase, Erased};
 use crate::types::event::{EventRead, IndexStatus};
 use crate::types::feed::{EventKind, FeedEvent, FeedFilter, FeedInfo, OWN_HEADERS};
-use crate::types::record::{Header, SequencedRecord};
+use crate::types::record::{Header, ReadRequest, SequencedRecord};
 
 /// The changes of all streams of a basin, in one order.
 ///
@@ -39,14 +38,16 @@ use crate::types::record::{Header, SequencedRecord};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Feed {
+    leat: Leat,
     stream: Stream,
     info: FeedInfo,
     filter: FeedFilter,
 }
 
 impl Feed {
-    pub(super) fn new(stream: Stream, info: FeedInfo) -> Self {
+    pub(super) fn new(leat: Leat, stream: Stream, info: FeedInfo) -> Self {
         Self {
+            leat,
             stream,
             info,
             filter: FeedFilter::default(),
@@ -72,21 +73,24 @@ impl Feed {
 
     /// Reads from a position to the [end](Self::end). Position 0 stands for the oldest event that the feed has.
     pub async fn read(&self, position: u64) -> Result<Events> {
-        self.events(self.stream.read(position).await?, position)
+        self.events(ReadRequest::until_tail(position), position)
+            .await
     }
 
     /// Like [`read`](Self::read), but then waits for new events until the store is closed.
     pub async fn follow(&self, position: u64) -> Result<Events> {
-        self.events(self.stream.follow(position).await?, position)
+        self.events(ReadRequest::following(position), position)
+            .await
     }
 
-    fn events(&self, records: Records, position: u64) -> Result<Events> {
-        let role = records.session.reader().manifest().header.feed_role();
+    async fn events(&self, request: ReadRequest, position: u64) -> Result<Events> {
+        let source = ServiceRecords::open(&self.leat, &self.stream.target, request).await?;
+        let role = source.session.reader().manifest().header.feed_role();
         if role.is_none_or(|role| role.feed().id != self.info.incarnation) {
             return Err(replaced());
         }
         Ok(Events {
-            records,
+            records: Records::new(Box::new(source)),
             filter: self.filter.clone(),
             position,
             gap: None,
@@ -139,13 +143,9 @@ impl Feed {
     }
 
     async fn matches(&self, read: EventRead, at_end: AtEnd) -> Result<Matches> {
-        let Stream {
-            backend, target, ..
-        } = &self.stream;
-        let service = backend
-            .service("Feed")?
-            .with_feed_filter(self.filter.clone());
-        let reader = PageReader::of_service(&service, target, read.clone()).await;
+        let service = self.leat.open_service()?;
+        let service = service.with_feed_filter(self.filter.clone());
+        let reader = ServicePages::open(&service, &self.stream.target, read.clone()).await;
         let reader = reader.map_err(EventError::into_untyped)?;
         let opened = Matches::of_reader(&self.stream, reader, read, at_end).await;
         let matches = opened.map_err(EventError::into_untyped)?;
@@ -155,17 +155,9 @@ impl Feed {
     }
 
     async fn check_is_current(&self) -> Result<()> {
-        let Stream {
-            backend, target, ..
-        } = &self.stream;
-        let basin = (&target.basin).into();
-        let current = backend
-            .service("Feed")?
-            .feeds()
-            .setup()
-            .feed(&basin)
-            .boxed()
-            .await;
+        let basin = (&self.stream.target.basin).into();
+        let feeds = self.leat.open_service()?.feeds();
+        let current = feeds.setup().feed(&basin).boxed().await;
         match current.map_err(of_basin)? {
             Some(current) if current.incarnation == self.info.incarnation => Ok(()),
             _ => Err(replaced()),
@@ -228,7 +220,7 @@ impl Events {
                 return Err(FeedError::Gap { resume_at });
             }
             let next = self.records.next_or_pending().await?;
-            let reached = self.records.session.reader().next_seq_num();
+            let reached = self.records.loaded_until();
             let record = match next {
                 Poll::Ready(Some(record)) => record,
                 // The reader has advanced without returning an event, so the last events of the feed are gone.

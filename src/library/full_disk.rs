@@ -3,13 +3,13 @@
 //! Deleting data needs writes of its own, so a full disk could lock a store for good. These tests check that it still
 //! opens and reads, and that a deletion and a sweep make room again.
 
-use crate::library::{Leat, Stream};
 use crate::storage::key;
 use crate::store::{LocalStore, SmallDisk, Store, list_all};
 use crate::sweeper::{Options, Report, Sweeper};
 use crate::types::config::{BasinConfig, StreamConfigLayer};
 use crate::types::name::BasinName;
 use crate::types::record::Record;
+use crate::{Leat, Stream};
 
 const BASIN: &str = "full-disk";
 

@@ -9,47 +9,28 @@
 //! ends the journal. Each step has a timeout, and none is needed for durability. After a crash, other processes release
 //! the journal's streams and send unfinished deliveries again.
 
-mod backend;
 mod basin;
 mod builder;
-mod command;
-mod command_id;
-mod command_input;
-mod command_queues;
-mod copies;
-mod error;
-mod event_error;
+mod embedded;
+mod errors;
 mod feed;
-mod folding;
 #[cfg(test)]
 mod full_disk;
-mod matches;
-mod model;
 pub mod reactions;
-mod read_stream;
-mod stream;
-mod subscription;
-mod subscription_status;
 pub mod testing;
-pub mod typed;
-mod warnings;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::{Extension, Router};
+use leat_events::library::{LocalState, closed, invalid};
+use leat_events::{Error, Result};
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 pub use basin::Basin;
 pub use builder::{Builder, OpenError};
-pub use command_input::CommandInput;
-pub use error::{DenialReason, Error, Result};
 pub use feed::{Event, Events, Feed, FeedError};
-pub use matches::Matches;
-pub use model::Model;
-pub use read_stream::ReadStream;
-pub use stream::{AppendError, Records, Stream};
 
 use crate::api::{
     self, Allowed, ApiOptions, Auth, BrowserAccess, HttpWebhooks, Loopback, Receivers, RootToken,
@@ -59,14 +40,14 @@ use crate::config::library::DeliveryConfig;
 use crate::config::stores::for_stores;
 use crate::engine::JournalOptions;
 use crate::lambda::Queue;
+use crate::library::embedded::HandlerRegistry;
 use crate::runtime::priority::Priority;
 use crate::service::subscriptions::hand_over_deliveries;
-
-use crate::service::{DurableError, Options, Service};
+use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::{BoundedStore, Retrying, Store};
 use crate::sweeper::{self, Sweeper};
-use crate::types::{access::Mode, error::Invalid, name::BasinName, time::Clock};
+use crate::types::{access::Mode, name::BasinName, time::Clock};
 
 /// Time that deletions of basins have to finish when a store is closed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -136,17 +117,9 @@ struct Shared {
     /// Work that can be interrupted at any point. It ends with the last handle.
     tasks: Mutex<JoinSet<()>>,
     local: Arc<LocalState>,
+    handlers: HandlerRegistry,
     /// What a [`Builder`] has set. The program `leat` sets up its deliveries itself.
     deliveries: OnceLock<DeliveryConfig>,
-}
-
-/// What the library keeps in memory above a backend. All streams of a store share it, and so do the clones of a connected
-/// stream. Two connections do not, because their tokens may show them different events.
-#[derive(Debug, Default)]
-struct LocalState {
-    states: folding::StateCache,
-    command_queues: command_queues::CommandQueues,
-    handlers: reactions::HandlerState,
 }
 
 impl Leat {
@@ -234,6 +207,7 @@ impl Leat {
             service,
             process,
             local: Arc::default(),
+            handlers: HandlerRegistry::default(),
             deliveries: OnceLock::new(),
             draining: watch::Sender::new(false),
             stop_deliveries,
@@ -307,7 +281,7 @@ impl Leat {
     /// can still use the store, but must not wait for this call.
     pub async fn close(&self) {
         let was_delivering = !self.0.stop_deliveries.is_closed();
-        self.0.local.handlers.finish(self).await;
+        self.finish_reactions().await;
         self.stop(DELETION_TIMEOUT).await;
         if was_delivering && *self.0.stop_deliveries.borrow() {
             // Deliveries have ended before the last reactions, whose appends are left to the other servers.
@@ -316,6 +290,13 @@ impl Leat {
         }
         self.announce_appends().await;
         self.hand_over(DELIVERY_TIMEOUT_MIN).await;
+    }
+
+    /// Ends all reactions while the store is still open, so that the running ones can record their results.
+    async fn finish_reactions(&self) {
+        let last_deliveries = timeout(DELIVERY_TIMEOUT_MIN, self.finish_deliveries());
+        let routes = self.0.local.handlers.finish_routes(last_deliveries);
+        tokio::join!(self.0.handlers.started_gate.close(), routes);
     }
 
     /// First step of closing: stops the background work.
@@ -420,8 +401,12 @@ impl Leat {
         self.0.process == Process::Function && self.0.deliveries.get().is_some()
     }
 
-    fn now_ms(&self) -> u64 {
-        self.service().engine().clock().now_ms()
+    fn process(&self) -> Process {
+        self.0.process
+    }
+
+    fn handlers(&self) -> &HandlerRegistry {
+        &self.0.handlers
     }
 
     /// The options of the HTTP API that follow from the process.
@@ -462,21 +447,5 @@ impl Leat {
         } else {
             Ok(self.service())
         }
-    }
-}
-
-fn closed() -> Error {
-    Error::Invalid("the store was closed: open it again".to_owned())
-}
-
-fn invalid(Invalid(why): Invalid) -> Error {
-    Error::Invalid(why)
-}
-
-/// Converts the error of an operation that serves both basins and buckets into the error type for basins.
-fn of_basin(error: DurableError) -> Error {
-    match error {
-        DurableError::Other(error) => error.into(),
-        error => Error::Invalid(error.to_string()),
     }
 }

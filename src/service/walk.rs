@@ -31,7 +31,7 @@ use crate::storage::key::{self, CatalogEntry, StreamKind};
 use crate::storage::{self, Error, frame::Damaged, placement::is_lost};
 use crate::storage::{format::subscription::Subscription, subscriptions};
 use crate::store::{self, ListQuery, Listed, Pages, Store};
-use crate::types::id::{Incarnation, StreamHash};
+use crate::types::id::Incarnation;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 use crate::types::name::{BucketName, ContainerName, StreamName, StreamNamePart};
 
@@ -213,7 +213,7 @@ pub(crate) async fn has_streams(
             continue;
         };
         let found = match store
-            .get(&key::manifest(&StreamHash::new(kind, id, name.as_str())))
+            .get(&key::manifest(&key::stream_hash(kind, id, name.as_str())))
             .await
         {
             Err(error) if is_lost(&error) => return Ok(true),

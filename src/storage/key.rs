@@ -62,6 +62,7 @@ use data_encoding::{BASE32HEX_NOPAD, HEXLOWER};
 
 use crate::storage::frame::Place;
 use crate::types::encryption::Cipher;
+use crate::types::hash::short_hash;
 use crate::types::id::{Incarnation, ObjectId, StreamHash, random};
 use crate::types::name::{
     BasinName, BasinNamePart, BucketName, ContainerName, StreamName, StreamNamePart, TokenId,
@@ -74,7 +75,7 @@ pub const MANIFESTS: &str = "manifest/";
 /// Key of the manifest of a stream.
 #[must_use]
 pub fn manifest(hash: &StreamHash) -> String {
-    format!("{MANIFESTS}{}/{hash}", hash.partition())
+    format!("{MANIFESTS}{}/{hash}", partition(hash))
 }
 
 /// Key of a chunk.
@@ -88,14 +89,14 @@ pub fn chunk(
     format!(
         "data/{}/{}/{incarnation}/{id}",
         class.as_str(),
-        hash.partition()
+        partition(hash)
     )
 }
 
 /// Key of an index page.
 #[must_use]
 pub fn page(hash: &StreamHash, incarnation: Incarnation, id: ObjectId) -> String {
-    format!("index/{}/{incarnation}/{id}", hash.partition())
+    format!("index/{}/{incarnation}/{id}", partition(hash))
 }
 
 /// Prefix of due markers.
@@ -111,7 +112,7 @@ pub fn due_stream(at_ms: u64, hash: &StreamHash, incarnation: Incarnation) -> St
     format!(
         "{DUE}{:010}/{}/{hash}-{incarnation}-{nonce}",
         at_ms / DUE_SLOT_MS,
-        hash.partition()
+        partition(hash)
     )
 }
 
@@ -174,24 +175,22 @@ impl From<&ContainerName> for StreamKind {
     }
 }
 
-impl StreamHash {
-    /// Hashes the identity of a stream. `container` is the incarnation of its basin or bucket.
-    #[must_use]
-    pub fn new(kind: StreamKind, container: Incarnation, name: &str) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&[kind as u8]);
-        hasher.update(container.as_bytes());
-        hasher.update(&(name.len() as u64).to_le_bytes());
-        hasher.update(name.as_bytes());
-        let mut bytes = [0; 20];
-        hasher.finalize_xof().fill(&mut bytes);
-        Self::from_bytes(bytes)
-    }
+/// Hashes the identity of a stream. `container` is the incarnation of its basin or bucket.
+#[must_use]
+pub fn stream_hash(kind: StreamKind, container: Incarnation, name: &str) -> StreamHash {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&[kind as u8]);
+    hasher.update(container.as_bytes());
+    hasher.update(&(name.len() as u64).to_le_bytes());
+    hasher.update(name.as_bytes());
+    let mut bytes = [0; 20];
+    hasher.finalize_xof().fill(&mut bytes);
+    StreamHash::from_bytes(bytes)
+}
 
-    fn partition(&self) -> impl fmt::Display {
-        let first = self.as_bytes().first().copied().unwrap_or_default();
-        fmt::from_fn(move |f| write!(f, "{first:02x}"))
-    }
+fn partition(hash: &StreamHash) -> impl fmt::Display {
+    let first = hash.as_bytes().first().copied().unwrap_or_default();
+    fmt::from_fn(move |f| write!(f, "{first:02x}"))
 }
 
 /// Digest by which a retry of a create request is recognised. `config` is the stored form, so that the digest is the
@@ -205,32 +204,6 @@ pub(crate) fn creation_digest(token: &str, config: &[u8]) -> [u8; 16] {
     let mut digest = [0; 16];
     hasher.finalize_xof().fill(&mut digest);
     digest
-}
-
-/// A hash of 64 bits that is the same in every version of the program.
-pub(crate) fn short_hash(parts: &[&[u8]]) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    for part in parts {
-        hasher.update(part);
-    }
-    u64::from_le_bytes(
-        *hasher
-            .finalize()
-            .as_bytes()
-            .first_chunk()
-            .expect("a hash has 32 bytes"),
-    )
-}
-
-/// A collision-resistant hash of 64 hexadecimal digits, for texts that clients choose.
-pub(crate) fn long_hash(text: &[u8]) -> String {
-    blake3::hash(text).to_hex().to_string()
-}
-
-/// Like [`long_hash`], for content that need not fit into memory.
-pub(crate) fn long_hash_of(content: impl std::io::Read) -> std::io::Result<String> {
-    let hash = blake3::Hasher::new().update_reader(content)?.finalize();
-    Ok(hash.to_hex().to_string())
 }
 
 /// Data class of a chunk: a key prefix for which a lifecycle rule of the bucket deletes objects by age.
@@ -553,13 +526,13 @@ pub(crate) fn is_chunk(key: &str) -> bool {
 /// Prefix of the chunks of an incarnation in a data class.
 #[must_use]
 pub fn chunks(class: DataClass, hash: &StreamHash, incarnation: Incarnation) -> String {
-    format!("{}{}/{incarnation}/", self::class(class), hash.partition())
+    format!("{}{}/{incarnation}/", self::class(class), partition(hash))
 }
 
 /// Prefix of the index pages of an incarnation.
 #[must_use]
 pub fn pages(hash: &StreamHash, incarnation: Incarnation) -> String {
-    format!("index/{}/{incarnation}/", hash.partition())
+    format!("index/{}/{incarnation}/", partition(hash))
 }
 
 /// Key of an empty object that reveals the loss of a manifest, also if the stream is too short to have chunks.
@@ -580,7 +553,7 @@ pub(crate) fn deletion_note(hash: &StreamHash, incarnation: Incarnation) -> Stri
 /// Prefix of the inbox of an incarnation.
 #[must_use]
 pub fn inbox(hash: &StreamHash, incarnation: Incarnation) -> String {
-    format!("inbox/{}/{incarnation}/", hash.partition())
+    format!("inbox/{}/{incarnation}/", partition(hash))
 }
 
 /// Prefix of the inbox of a stream in the express store.
@@ -851,7 +824,7 @@ mod tests {
         use crate::store::{Operation, is_harmless_twice};
 
         let (container, listed) = entry("orders");
-        let hash = StreamHash::new(StreamKind::S2, container, "orders");
+        let hash = stream_hash(StreamKind::S2, container, "orders");
         let id = new_restored_incarnation();
         let object = ObjectId::fresh();
         let name = BasinName::try_from("orders-eu").expect("valid");
@@ -913,10 +886,10 @@ mod tests {
         let a = Incarnation::from_bytes([1; 16]);
         let b = Incarnation::from_bytes([2; 16]);
         let hashes = [
-            StreamHash::new(StreamKind::S2, a, "x"),
-            StreamHash::new(StreamKind::S2, b, "x"),
-            StreamHash::new(StreamKind::Durable, a, "x"),
-            StreamHash::new(StreamKind::S2, a, "xx"),
+            stream_hash(StreamKind::S2, a, "x"),
+            stream_hash(StreamKind::S2, b, "x"),
+            stream_hash(StreamKind::Durable, a, "x"),
+            stream_hash(StreamKind::S2, a, "xx"),
         ];
         for (i, one) in hashes.iter().enumerate() {
             assert_eq!(hashes.iter().position(|other| other == one), Some(i));

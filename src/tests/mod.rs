@@ -3,3 +3,4 @@
 mod fuzz;
 mod recovery;
 pub(crate) mod simulated_time;
+pub(crate) mod tls;

@@ -12,11 +12,15 @@ use crate::root;
 pub(crate) const SWITCH: &str = "DELIBERATE_BREAK";
 /// Cargo would store the artefacts of a copy with the same name in the place of those of the original.
 const PACKAGE: &str = "leat-with-breaks";
-/// What the crate and its tests are built from, apart from the files that they include.
-const SOURCES: [&str; 6] = [
+/// The same for the client crate.
+const CLIENT_PACKAGE: &str = "leat-events-with-breaks";
+/// What the crates and their tests are built from, apart from the files that they include.
+const SOURCES: [&str; 8] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
+    "integrations/rust/Cargo.toml",
+    "integrations/rust/src",
     "tests/engine",
     "tests/servers",
     "tests/support",
@@ -48,12 +52,14 @@ pub(crate) fn build(suite: &str, breaks: &[Break], build: Build) -> PathBuf {
         }
     }
     if build == Build::Optimised {
-        let profile = format!("--config=profile.dev.package.{PACKAGE}");
-        cargo
-            .arg(format!("{profile}.opt-level=1"))
-            // One unit takes a quarter of the CPU time of many.
-            .arg(format!("{profile}.codegen-units=1"))
-            .env("CARGO_INCREMENTAL", "0");
+        for package in [PACKAGE, CLIENT_PACKAGE] {
+            let profile = format!("--config=profile.dev.package.{package}");
+            cargo
+                .arg(format!("{profile}.opt-level=1"))
+                // One unit takes a quarter of the CPU time of many.
+                .arg(format!("{profile}.codegen-units=1"));
+        }
+        cargo.env("CARGO_INCREMENTAL", "0");
     }
     let built = cargo
         .args([
@@ -152,32 +158,24 @@ fn with_original_includes(path: &Path, mut text: String) -> String {
     text
 }
 
-/// Renames the package and its binary, adds the switch, and leaves out the engine tests that no break names, which take long to build.
+/// Renames the packages and the binary, adds the switch, and leaves out the engine tests that no break names, which take long to build.
 fn adapt(path: &Path, text: &str, breaks: &[Break]) -> String {
     let text = text.replace("BIN_EXE_leat", &format!("BIN_EXE_{PACKAGE}"));
-    let renamed = || text.replace(env!("CARGO_PKG_NAME"), PACKAGE);
+    let renamed = || {
+        text.replace(env!("CARGO_PKG_NAME"), PACKAGE)
+            .replace("leat-events", CLIENT_PACKAGE)
+    };
     let disable = |text: String, test: &str| text.replace(test, &format!("#[cfg(any())] {test}"));
     match path.to_str() {
         Some("Cargo.lock") => renamed(),
+        // The copy lies inside the original's workspace, so it needs one of its own.
         Some("Cargo.toml") => {
-            let is_needed = |table: &&str| {
-                !table.contains("[[")
-                    && !table.starts_with("[lints")
-                    && !table.starts_with("[workspace")
-            };
-            // The copy lies inside the original's workspace, so it needs one of its own.
-            let workspace = "\n\n[workspace]";
-            let lints = "\n\n[lints.rust]\nwarnings = \"allow\"\n";
-            renamed()
-                .replace("shop.opt-level = 0\n", "")
-                .split("\n\n")
-                .filter(is_needed)
-                .collect::<Vec<_>>()
-                .join("\n\n")
-                + workspace
-                + lints
+            plain_manifest(&renamed().replace("shop.opt-level = 0\n", "")) + "\n[workspace]\n"
         }
-        Some("src/lib.rs") => format!(
+        Some("integrations/rust/Cargo.toml") => {
+            plain_manifest(&renamed()) + "\n[lib]\nname = \"leat_events\"\n"
+        }
+        Some("src/lib.rs" | "integrations/rust/src/lib.rs") => format!(
             "{text}\nfn is_broken(name: &str) -> bool {{\n    use std::sync::LazyLock;\n    \
              static NAME: LazyLock<String> = LazyLock::new(|| std::env::var({SWITCH:?}).unwrap_or_default());\n    \
              *NAME == name\n}}\n"
@@ -189,6 +187,15 @@ fn adapt(path: &Path, text: &str, breaks: &[Break]) -> String {
         }
         _ => text,
     }
+}
+
+/// A manifest without its further targets, its lints and its workspace.
+fn plain_manifest(text: &str) -> String {
+    let is_needed = |table: &&str| {
+        !table.contains("[[") && !table.starts_with("[lints") && !table.starts_with("[workspace")
+    };
+    let tables: Vec<_> = text.split("\n\n").filter(is_needed).collect();
+    tables.join("\n\n") + "\n\n[lints.rust]\nwarnings = \"allow\"\n"
 }
 
 fn has_only_other_tests(path: &Path, breaks: &[Break]) -> bool {

@@ -802,7 +802,7 @@
   invariant: I-32
   description: A process takes the date of each response within two seconds for the exact time of the store.
   edits:
-    - file: src/types/time.rs
+    - file: integrations/rust/src/types/time.rs
       old: self.add_date(date_ms, sent)
       new: if self.read().longest_ms_since(sent) < 2_000 { self.observe_store_ms(date_ms) }
 
@@ -1048,7 +1048,7 @@
   description: A record that stands for lost ones matches like any other.
   test: *events
   edits:
-    - file: src/types/query.rs
+    - file: integrations/rust/src/types/query.rs
       old: 'value == b"true"'
       new: 'false'
 
@@ -1198,8 +1198,8 @@
   test: *events
   edits:
     - file: src/storage/format/events/state.rs
-      old: 'key::long_hash(&text)'
-      new: 'key::long_hash(fold.name.as_str().as_bytes())'
+      old: 'hash::long_hash(&text)'
+      new: 'hash::long_hash(fold.name.as_str().as_bytes())'
 
 - name: state-beyond-tail
   invariant: I-43
@@ -1571,7 +1571,7 @@
   description: A search does not count a placeholder against an item with a tolerance.
   test: *events
   edits:
-    - file: src/types/query.rs
+    - file: integrations/rust/src/types/query.rs
       old: 'terms.is_lost || item.matches(terms)'
       new: 'terms.is_lost && item.tolerate == 0 || item.matches(terms)'
 
@@ -1619,7 +1619,7 @@
     - file: src/api/events/input.rs
       old: 'item.tolerate.is_some()'
       new: 'false'
-    - file: src/types/query.rs
+    - file: integrations/rust/src/types/query.rs
       old: 'self.tolerated() > 0'
       new: 'false'
 

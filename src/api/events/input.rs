@@ -218,15 +218,14 @@ impl TryFrom<GivenRead> for EventRead {
         let invalid = |Invalid(why)| Error::invalid(why);
         let state = given.state.map(StateName::new).transpose();
         let since = given.since.map(|text| text.parse()).transpose();
-        Ok(Self {
-            query: to_query(Some(given.query))?,
-            after: given.after.and_then(After::position),
-            before: given.before,
-            history: to_history(given.history.as_deref())?,
-            state: state.map_err(invalid)?,
-            since: since.map_err(|Invalid(why)| Error::invalid(format!("`since` {why}")))?,
-            ..Self::default()
-        })
+        let mut read = Self::default();
+        read.query = to_query(Some(given.query))?;
+        read.after = given.after.and_then(After::position);
+        read.before = given.before;
+        read.history = to_history(given.history.as_deref())?;
+        read.state = state.map_err(invalid)?;
+        read.since = since.map_err(|Invalid(why)| Error::invalid(format!("`since` {why}")))?;
+        Ok(read)
     }
 }
 
@@ -266,11 +265,10 @@ fn to_query(given: Option<GivenQuery>) -> Result<Query> {
 
 fn to_query_of_condition(given: Option<GivenQuery>) -> Query {
     let GivenQuery(items) = given.unwrap_or_default();
-    let item = |Object(given): Object<GivenItem>| QueryItem {
-        types: given.types,
-        tags: given.tags,
-        stream: given.stream,
-        tolerate: given.tolerate.unwrap_or(0),
+    let item = |Object(given): Object<GivenItem>| {
+        let mut item = QueryItem::new(given.types, given.tags, given.stream);
+        item.tolerate = given.tolerate.unwrap_or(0);
+        item
     };
     items.into_iter().map(item).collect()
 }
@@ -318,11 +316,10 @@ impl TryFrom<GivenCondition> for Condition {
         }: GivenCondition,
     ) -> Result<Self> {
         let history = to_history(history.as_deref())?;
-        Ok(Self {
-            fail_if_events_match: to_query_of_condition(fail_if_events_match),
-            after: after.and_then(After::position),
-            history,
-        })
+        let mut condition = Self::no_match(to_query_of_condition(fail_if_events_match));
+        condition.after = after.and_then(After::position);
+        condition.history = history;
+        Ok(condition)
     }
 }
 
@@ -363,13 +360,11 @@ impl GivenEvent<'_> {
             .into_iter()
             .map(header)
             .collect();
-        Ok(NewEvent {
-            event_type,
-            tags: elements(tags, place, "tags")?,
-            id,
-            metadata,
-            data,
-            due_at: due.map(DueTime::ms),
-        })
+        let mut event = NewEvent::new(event_type, data);
+        event.tags = elements(tags, place, "tags")?;
+        event.id = id;
+        event.metadata = metadata;
+        event.due_at = due.map(DueTime::ms);
+        Ok(event)
     }
 }

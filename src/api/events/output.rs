@@ -314,6 +314,7 @@ pub(super) fn index_status(
         tail,
         is_complete,
         last_bare_reference,
+        ..
     }: IndexStatus,
 ) -> Response {
     #[derive(Serialize)]

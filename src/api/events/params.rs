@@ -91,19 +91,19 @@ impl Params {
         let wait = query
             .u32("wait")?
             .map(|secs| Duration::from_secs(secs.into()));
+        let mut read = EventRead::default();
+        read.query = selection(query)?;
+        read.after = after.and_then(After::position);
+        read.before = before(query)?;
+        read.from_time = time(query, "from_time")?;
+        read.until = time(query, "until")?;
+        read.history = history;
+        read.direction = direction(query)?;
+        read.max_age = max_age(query)?;
+        read.state = state(query)?;
+        read.since = since;
         let params = Self {
-            read: EventRead {
-                query: selection(query)?,
-                after: after.and_then(After::position),
-                before: before(query)?,
-                from_time: time(query, "from_time")?,
-                until: time(query, "until")?,
-                history,
-                direction: direction(query)?,
-                max_age: max_age(query)?,
-                state: state(query)?,
-                since,
-            },
+            read,
             after,
             limit: limit.unwrap_or(BATCH_RECORDS_MAX),
             wait,
@@ -119,10 +119,8 @@ impl Params {
     pub(super) fn of_one(&self, given: GivenRead) -> Result<Self> {
         let after = given.after;
         let limit = given.limit;
-        let read = EventRead {
-            max_age: self.read.max_age,
-            ..EventRead::try_from(given)?
-        };
+        let mut read = EventRead::try_from(given)?;
+        read.max_age = self.read.max_age;
         read.query
             .check()
             .map_err(|Invalid(why)| Error::invalid(why))?;
@@ -205,12 +203,11 @@ impl Params {
 }
 
 fn selection(query: &Query) -> Result<query::Query> {
-    let item = QueryItem {
-        types: names(query, "type")?,
-        tags: names(query, "tag")?,
-        stream: query.text("stream")?,
-        tolerate: 0,
-    };
+    let item = QueryItem::new(
+        names(query, "type")?,
+        names(query, "tag")?,
+        query.text("stream")?,
+    );
     let has_item = item != QueryItem::default();
     match query.text("query")? {
         None if has_item => Ok(item.into()),

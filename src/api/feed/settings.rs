@@ -54,6 +54,7 @@ impl From<&FeedInfo> for Feed {
             config,
             state,
             incarnation,
+            ..
         }: &FeedInfo,
     ) -> Self {
         Self {

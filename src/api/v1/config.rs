@@ -105,13 +105,6 @@ impl Configuration for BasinReconfiguration {
     const PATH: &'static str = "default_stream_config.";
 }
 
-/// Null clears a field, and a value sets it. An absent field has the default, [`Patch::Keep`].
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Patch<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        Option::deserialize(deserializer).map(|given| given.map_or(Self::Clear, Self::Set))
-    }
-}
-
 /// Parses an optional field that must not be null.
 fn not_null<'de, D: Deserializer<'de>>(
     deserializer: D,

@@ -61,24 +61,7 @@ struct DeclinedBody {
 
 impl From<Declined> for DeclinedBody {
     fn from(declined: Declined) -> Self {
-        let (code, numbers) = match declined {
-            Declined::ConditionFailed { position } => {
-                ("condition_failed", [("position", position)].into())
-            }
-            Declined::IdInUse { position } => ("id_in_use", [("position", position)].into()),
-            Declined::IdInUseInBatch { index, position } => {
-                let mut numbers = BTreeMap::from([("index", index as u64)]);
-                numbers.extend(position.map(|position| ("position", position)));
-                ("id_in_use", numbers)
-            }
-            Declined::BeyondEnd { after, events } => {
-                ("beyond_end", [("after", after), ("events", events)].into())
-            }
-            Declined::OtherHistory => ("other_history", BTreeMap::new()),
-            Declined::OtherEdition => ("other_edition", BTreeMap::new()),
-            Declined::UnknownMark => ("unknown_mark", BTreeMap::new()),
-            Declined::EventsGone { oldest } => ("events_gone", [("oldest", oldest)].into()),
-        };
+        let (code, numbers) = declined.code_and_numbers();
         Self {
             code,
             message: declined.to_string(),

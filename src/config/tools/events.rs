@@ -265,11 +265,7 @@ impl QueryArgs {
         if self.tags.is_empty() && self.types.is_empty() {
             return self.query.clone().unwrap_or_default();
         }
-        Query::from(QueryItem {
-            types: self.types.clone(),
-            tags: self.tags.clone(),
-            ..QueryItem::default()
-        })
+        Query::from(QueryItem::new(self.types.clone(), self.tags.clone(), None))
     }
 }
 

@@ -221,11 +221,7 @@ impl ExportArgs {
                 .map_err(|Invalid(why)| checker.problem(why))
                 .ok()
         });
-        let item = QueryItem {
-            types: self.types,
-            tags: self.tags,
-            ..QueryItem::default()
-        };
+        let item = QueryItem::new(self.types, self.tags, None);
         let query = Some(Query::from(item)).filter(|query| !query.is_unrestricted());
         if let Some(Err(Invalid(why))) = query.as_ref().map(Query::check) {
             checker.problem(format!("--tag and --type: {why}"));

@@ -98,7 +98,7 @@ impl<'a> Selection<'a> {
                 Verdict::Stored(position) => Some(position),
                 Verdict::New | Verdict::Twice(_) => None,
             };
-            return Err(Declined::IdInUseInBatch { index, position });
+            return Err(Declined::id_in_use_in_batch(index, position));
         };
         *own = verdict;
         if due_time == DueComparison::Doubtful {
@@ -145,19 +145,11 @@ impl<'a> Selection<'a> {
                 skipped.push(index);
             }
         }
-        let summary = Appended {
-            first: positions.iter().copied().min().unwrap_or(first_new),
-            last: positions.iter().copied().max().unwrap_or(first_new),
-            is_repeat: next_new == first_new,
-            has_other_due_time: self.other_due_time.is_some(),
-            history,
-            retention_secs,
-        };
-        AppendedBatch {
-            positions,
-            skipped,
-            summary,
-            other_due_time: self.other_due_time,
-        }
+        let first = positions.iter().copied().min().unwrap_or(first_new);
+        let last = positions.iter().copied().max().unwrap_or(first_new);
+        let mut summary = Appended::new(first..=last, history, retention_secs);
+        summary.is_repeat = next_new == first_new;
+        summary.has_other_due_time = self.other_due_time.is_some();
+        AppendedBatch::new(positions, skipped, summary, self.other_due_time)
     }
 }

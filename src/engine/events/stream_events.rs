@@ -327,14 +327,11 @@ impl Passed<'_> {
         if let Some(selection) = &self.selection {
             return selection.outcome(positions.start, history, self.retention_secs);
         }
-        AppendedBatch::in_a_row(Appended {
-            first: positions.start,
-            last: positions.end - 1,
-            is_repeat: false,
-            has_other_due_time: false,
+        AppendedBatch::in_a_row(Appended::new(
+            positions.start..=positions.end - 1,
             history,
-            retention_secs: self.retention_secs,
-        })
+            self.retention_secs,
+        ))
     }
 }
 
@@ -607,13 +604,13 @@ impl<'a> Check<'a, '_> {
         if unmatched.next().is_some() {
             return in_use;
         }
-        Ok(CheckOutcome::Repeat(AppendedBatch::in_a_row(Appended {
-            first,
-            last,
-            is_repeat: true,
-            has_other_due_time: due_times == DueComparison::Doubtful,
-            history: Some(self.version.doc.header.history()),
-            retention_secs: self.retention_secs(),
-        })))
+        let mut appended = Appended::new(
+            first..=last,
+            Some(self.version.doc.header.history()),
+            self.retention_secs(),
+        );
+        appended.is_repeat = true;
+        appended.has_other_due_time = due_times == DueComparison::Doubtful;
+        Ok(CheckOutcome::Repeat(AppendedBatch::in_a_row(appended)))
     }
 }

@@ -513,7 +513,7 @@ mod tests {
     use crate::storage::cas::document::load;
     use crate::storage::format::manifest::LogState;
     use crate::storage::frame::Place;
-    use crate::storage::key::StreamKind;
+    use crate::storage::key::{StreamKind, stream_hash};
     use crate::store::memory;
     use crate::types::id::Incarnation;
     use crate::types::time::Clock;
@@ -617,7 +617,7 @@ mod tests {
             // The check of many streams takes time, in which the release of the first one can arrive.
             let basin = Incarnation::fresh();
             let hashes: Vec<_> = (0..300)
-                .map(|stream| StreamHash::new(StreamKind::S2, basin, &stream.to_string()))
+                .map(|stream| stream_hash(StreamKind::S2, basin, &stream.to_string()))
                 .collect();
             let hash = hashes[0];
             let append = async move {

@@ -31,8 +31,8 @@ use crate::storage::format::events::segment_blocks::{
 use crate::storage::format::events::segment_set::{SegmentKeys, SegmentSet};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::header_fields::event_index::{EventIndex, SegmentId, Span};
-use crate::storage::key::short_hash;
 use crate::store::{ListQuery, Listed, Pages};
+use crate::types::hash::short_hash;
 use crate::types::id::ObjectId;
 use crate::types::limits::LIST_PAGE_NAMES_MAX;
 

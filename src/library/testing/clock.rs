@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use leat_events::library::{backend::DirectHandler, subscription::Subscriber};
+use leat_events::reactions::{DeliveryError, Handler, ReactionError};
+use leat_events::{Stream, typed::DomainEvent};
 
-use crate::library::Stream;
-use crate::library::reactions::{DeliveryError, Handler, ReactionError};
-use crate::library::subscription::Subscriber;
 use crate::library::testing::receiver::{Respond, TestReceiver};
-use crate::library::typed::DomainEvent;
+use crate::library::{Leat, embedded::StoredSubscription};
 use crate::service::Service;
 use crate::service::subscriptions::{Status, Topic, Webhooks, deliver_topic};
 use crate::types::time::{Clock, Deadline, wall_ms};
@@ -111,10 +111,10 @@ impl TestClock {
         let own_handler = handler.clone();
         let respond: Arc<Respond> = Arc::new(move |request| {
             let handler = own_handler.clone();
-            async move { handler.respond(request).await }.boxed()
+            async move { handler.handle_webhook(request, None).await }.boxed()
         });
         self.receiver.connect(&respond);
-        let stream = handler.stream().untyped();
+        let stream = handler.stream();
         self.run_until(self.time_after(time), stream, &handler.subscriptions())
             .boxed()
             .await
@@ -127,7 +127,7 @@ impl TestClock {
         stream: &Stream,
         names: &[String],
     ) -> Result<(), ReactionError> {
-        let service = stream.backend.leat("TestClock")?.service();
+        let service = Leat::of_stream(stream, "TestClock")?.service();
         if !service.engine().clock().is_clone_of(&self.clock) {
             return Err(ReactionError::from(
                 "the store of the handler was not opened with this `test_clock`",
@@ -191,19 +191,14 @@ impl Default for TestClock {
 }
 
 async fn statuses_of(stream: &Stream, names: &[String]) -> Result<Vec<Status>, ReactionError> {
-    let manage = stream
-        .backend
-        .leat("TestClock")?
-        .service()
-        .subscriptions()
-        .manage();
+    let leat = Leat::of_stream(stream, "TestClock")?;
     let mut statuses = Vec::new();
     for name in names {
-        let found = Subscriber::new(stream, name)?.find().await?;
-        let found = found.ok_or_else(|| {
+        let subscriber = Subscriber::new(stream, name)?;
+        let status = StoredSubscription::new(leat, &subscriber).status().await?;
+        statuses.push(status.ok_or_else(|| {
             format!("the subscription `{name}` does not exist: call `subscribe` first")
-        })?;
-        statuses.push(Box::pin(manage.subscription_status(found)).await?);
+        })?);
     }
     Ok(statuses)
 }

@@ -4,20 +4,20 @@
 
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::body::to_bytes;
-use axum::{extract::Request, response::Response};
+use axum::extract::Request;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use http::Response;
+use leat_events::reactions::ReactionError;
 use parking_lot::Mutex;
 
-use crate::library::reactions::ReactionError;
+use crate::library::embedded::answer_of;
 use crate::service::subscriptions::{Answer, Call, Webhooks};
 use crate::types::secret::SigningKey;
 
-pub(super) type Respond = dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync;
+pub(super) type Respond = dyn Fn(Request) -> BoxFuture<'static, Response<String>> + Send + Sync;
 
 /// The receiver of all webhooks of a store with a test clock, whatever their URLs are.
 #[derive(Default)]
@@ -74,16 +74,7 @@ impl Webhooks for TestReceiver {
         let request = request
             .body(call.body.into())
             .map_err(|why| why.to_string())?;
-        let (parts, body) = handler(request).await.into_parts();
-        let header = |name| Some(parts.headers.get(name)?.to_str().ok()?.to_owned());
-        let pause_secs = header("retry-after").and_then(|text| text.parse().ok());
-        let answer = Answer {
-            status: parts.status.as_u16(),
-            body: to_bytes(body, usize::MAX).await.unwrap_or_default(),
-            retry_after: pause_secs.map(Duration::from_secs),
-            refused: header("leat-refused"),
-            next: header("leat-next"),
-        };
+        let answer = answer_of(handler(request).await);
         self.outcomes.lock().push(outcome_of(&answer));
         Ok(answer)
     }

@@ -5,11 +5,11 @@
 use std::fmt::Debug;
 
 use futures::{FutureExt, TryStreamExt};
+use leat_events::library::event_error::EventResult;
+use leat_events::typed::{CommandError, DomainEvent, EventDraft, EventStream};
 
 use crate::library::Leat;
-use crate::library::event_error::{CommandError, EventResult};
 use crate::library::testing::clock::TestClock;
-use crate::library::typed::{DomainEvent, EventDraft, EventStream};
 use crate::service::s2::StreamRef;
 use crate::types::{event::EventRead, stream::ListRequest};
 
@@ -181,6 +181,7 @@ impl<E: Debug + PartialEq, T, R: Debug> CommandOutcome<E, T, CommandError<R>> {
             CommandError::Failed(error) => {
                 panic!("the command should be refused, but has failed: {error}")
             }
+            other => panic!("the command should be refused, but has failed: {other:?}"),
         }
     }
 }

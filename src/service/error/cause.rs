@@ -5,11 +5,10 @@
 
 use std::sync::Arc;
 
+pub use leat_events::Source;
+
 use crate::storage;
 use crate::storage::damage::lost_stream::LostStream;
-
-/// The lower-level error that caused an [`Error`](crate::Error).
-pub type Source = Arc<dyn std::error::Error + Send + Sync>;
 
 /// The lower-level error behind an outage, or behind stored data that cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -488,12 +488,12 @@ impl Events {
             } else {
                 None
             };
-            Ok(IndexStatus {
-                indexed_to,
-                tail: version.doc.log.next_seq_num,
-                is_complete,
-                last_bare_reference,
-            })
+            let mut status = IndexStatus::default();
+            status.indexed_to = indexed_to;
+            status.tail = version.doc.log.next_seq_num;
+            status.is_complete = is_complete;
+            status.last_bare_reference = last_bare_reference;
+            Ok(status)
         };
         Box::pin(work)
             .await

@@ -319,14 +319,13 @@ impl ChangeReader<'_> {
             Some(durable) if durable.content_type.is_json() => EventForm::Json,
             Some(_) => EventForm::Base64,
         };
-        let mut event = FeedEvent {
+        let mut event = FeedEvent::new(
             kind,
-            stream: self.stream.identity.name.clone(),
-            incarnation: self.member.shown_as,
-            seq_num: records.start,
-            next_seq_num: records.end,
-            timestamp: source.map_or(self.at_ms, |source| source.timestamp),
-        };
+            self.stream.identity.name.clone(),
+            self.member.shown_as,
+            records.start..records.end,
+            source.map_or(self.at_ms, |source| source.timestamp),
+        );
         // A reference is an event without the record's body. It keeps type, tags and id for queries, unless they are
         // encrypted.
         let is_queryable = form == EventForm::Headers && self.manifest.cipher.is_none();

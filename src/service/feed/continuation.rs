@@ -18,8 +18,8 @@ use crate::storage::format::feed::backlog::{MarkedStream, SavedBacklog};
 use crate::storage::format::feed::position::{end, position_after};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::header_fields::feed_role::{FeedRef, Membership, Repeats};
-use crate::storage::key::short_hash;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
+use crate::types::hash::short_hash;
 use crate::types::id::Incarnation;
 use crate::types::name::StreamName;
 use crate::types::record::Record;
@@ -238,14 +238,13 @@ impl<'a> Continuation<'a> {
             if joined == Some(JoinPoint::AfterEvents) {
                 continue;
             }
-            let event = FeedEvent {
-                kind: EventKind::Deleted,
-                stream: name.clone(),
-                incarnation: self.renewed(last.shown_as),
-                seq_num: last.next_seq_num,
-                next_seq_num: last.next_seq_num,
-                timestamp: last.collected_ms,
-            };
+            let event = FeedEvent::new(
+                EventKind::Deleted,
+                name.clone(),
+                self.renewed(last.shown_as),
+                last.next_seq_num..last.next_seq_num,
+                last.collected_ms,
+            );
             let mut record = event.encode(form, None);
             record.timestamp = Some(event.timestamp);
             // The stream returns with its records, so reads of events must skip this deletion, as they skip the

@@ -85,11 +85,7 @@ impl FeedSetup<'_> {
         if let Some(events) = events.filter(|events| has_events_of(&events.doc, &link.feed)) {
             config.retention_policy = Some(events.doc.config.retention_policy);
         }
-        Ok(Some(FeedInfo {
-            config,
-            state: link.state,
-            incarnation: link.feed.id,
-        }))
+        Ok(Some(FeedInfo::new(config, link.state, link.feed.id)))
     }
 
     /// Enables the feed of a basin or bucket, or changes its retention. If that takes longer than an append may, it fails as

@@ -16,6 +16,7 @@ use crate::service::lifecycle::protection::check_basin_config;
 use crate::storage::basin_catalog::{BasinCatalog, Comparison};
 use crate::storage::cas::header::State;
 use crate::storage::format::basin::BasinRecord;
+use crate::storage::format::config::encode_layer;
 use crate::storage::header::DocumentHeader;
 use crate::storage::key::{self, creation_digest};
 use crate::store::{ListQuery, Pages};
@@ -135,7 +136,7 @@ impl Basins {
                 create_stream_on_append,
                 create_stream_on_read,
             } = config;
-            let mut stored = default_stream_config.encode();
+            let mut stored = encode_layer(&default_stream_config);
             stored.push(u8::from(create_stream_on_append));
             stored.push(u8::from(create_stream_on_read));
             stored.extend(stream_cipher.map(|cipher| cipher as u8));

@@ -27,14 +27,14 @@ use crate::service::s2::encryption::{RecordCipher, work_bytes};
 use crate::service::s2::read_session::ReadSession;
 use crate::service::s2::{CreationRate, Streams};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
-use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer};
+use crate::types::config::{BasinConfig, RetentionPolicy};
 use crate::types::encryption::{Cipher, EncryptionKey};
 use crate::types::error::Invalid;
 use crate::types::id::Incarnation;
-use crate::types::name::{BasinName, StreamName};
 use crate::types::record::{
     AppendAck, AppendInput, ReadRequest, ReadStart, Rejection, StreamPosition,
 };
+pub use crate::types::stream_ref::StreamRef;
 use crate::types::time::Deadline;
 
 /// Attempts of a call whose stream is deleted after it was created for the call.
@@ -72,32 +72,6 @@ impl MissingStream {
         Self {
             basin: Arc::new(basin),
             is_basin_cached: false,
-        }
-    }
-}
-
-/// A stream of a basin, and its configuration if the call creates it.
-#[derive(Clone, Debug)]
-pub struct StreamRef {
-    /// The name of the basin.
-    pub basin: BasinName,
-    /// The name of the stream.
-    pub name: StreamName,
-    /// Configuration of a stream that is created automatically.
-    pub config: StreamConfigLayer,
-    /// Key for the records. A stream without a cipher refuses an append that has a key, and ignores the key of a read.
-    pub key: Option<EncryptionKey>,
-}
-
-impl StreamRef {
-    /// A stream without a key, and with the defaults of its basin.
-    #[must_use]
-    pub fn new(basin: BasinName, name: StreamName) -> Self {
-        Self {
-            basin,
-            name,
-            config: StreamConfigLayer::default(),
-            key: None,
         }
     }
 }

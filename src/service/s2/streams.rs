@@ -19,6 +19,7 @@ use crate::service::lifecycle::protection::{Removal, check_not_feed, check_strea
 use crate::service::s2::expired_chunks::ExpiredChunks;
 use crate::service::s2::settings::{Defaults, Settings};
 use crate::storage::cas::conflict::Attempts;
+use crate::storage::format::config::encode_layer;
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::storage::key::creation_digest;
 use crate::store::Purpose;
@@ -78,7 +79,7 @@ impl Streams {
         config: StreamConfigLayer,
         token: Option<&RequestToken>,
     ) -> Result<(StreamInfo, Provision)> {
-        let digest = token.map(|token| creation_digest(token.as_str(), &config.encode()));
+        let digest = token.map(|token| creation_digest(token.as_str(), &encode_layer(&config)));
         let (found, provision) = self.provision(basin, name, config, digest).await?;
         if provision == Provision::Noop && (digest.is_none() || found.creation_digest != digest) {
             return Err(Error::AlreadyExists {

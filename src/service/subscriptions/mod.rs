@@ -63,12 +63,13 @@ use bytes::Bytes;
 use quick_cache::sync::Cache;
 use tokio::sync::{Semaphore, SetOnce};
 
+pub(crate) use crate::types::secret::PublishedKey;
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
 pub(crate) use place::{PlaceRole, check_is_same_place};
 pub(crate) use receivers::local_handler::{LocalHandler, Reactions};
 pub(crate) use receivers::payload::{listed_streams, woken_streams};
-pub(crate) use receivers::signing::{Keys, PublishedKey, Ticket};
+pub(crate) use receivers::signing::{Keys, Ticket};
 pub use receivers::webhooks::{Answer, Call, CallError, Webhooks};
 pub use sending::scheduler::Remaining;
 pub(crate) use sending::scheduler::deliver_topic;
@@ -96,17 +97,14 @@ use crate::service::subscriptions::sending::idle_scans::IdleScans;
 use crate::service::subscriptions::workers::Workers;
 use crate::service::subscriptions::worst::WorstSubscriptions;
 use crate::storage::format::basin::BasinRecord;
-pub(crate) use crate::storage::format::subscription::{
-    Delivery, HANDLER_URL, Settings, Subscription, Topic,
-};
+pub(crate) use crate::storage::format::subscription::{Delivery, Settings, Subscription, Topic};
 use crate::storage::header_fields::feed_role::parked_name;
 use crate::store::{ETag, SharedWork};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::ContainerName;
+pub(crate) use crate::types::subscription::TIMEOUT_MS_MAX;
 use crate::types::time::Deadline;
 
-/// Largest timeout that a subscription can have for the response of its receiver.
-pub(crate) const TIMEOUT_MS_MAX: u64 = 30_000;
 /// Time that a lease allows for the two commits of an attempt, beyond the timeout of the request.
 const COMMITS_MS: u64 = 2_000;
 

@@ -30,12 +30,10 @@ pub(crate) struct ConfigProto {
     delete_on_empty_min_age_secs: Option<u64>,
 }
 
-impl StreamConfigLayer {
-    /// Stored form.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        ConfigProto::from(self).encode_to_vec()
-    }
+/// The stored form of a layer of configuration.
+#[must_use]
+pub(crate) fn encode_layer(layer: &StreamConfigLayer) -> Vec<u8> {
+    ConfigProto::from(layer).encode_to_vec()
 }
 
 fn class_from_number(number: u32) -> Result<StorageClass, Damaged> {

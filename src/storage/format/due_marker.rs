@@ -15,7 +15,7 @@ use prost::Message;
 use crate::storage::format::identity::Identity;
 use crate::storage::frame::{self, Damaged, Kind};
 use crate::storage::key::{self, StreamKind};
-use crate::types::id::{Incarnation, StreamHash};
+use crate::types::id::Incarnation;
 use crate::types::name::{BasinName, StreamName};
 
 /// A visit that the sweeper has to make.
@@ -96,7 +96,7 @@ impl DueMarker {
                 ..
             } => key::due_stream(
                 at_ms,
-                &StreamHash::new(*kind, *container, name.as_str()),
+                &key::stream_hash(*kind, *container, name.as_str()),
                 *incarnation,
             ),
             Self::Basin { incarnation, .. } => key::due_basin(at_ms, *incarnation),

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use crate::storage::key::stream_hash;
 use crate::storage::{frame::Damaged, key::StreamKind};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::StreamName;
@@ -28,7 +29,7 @@ impl Identity {
     /// Hash that names the manifest.
     #[must_use]
     pub fn hash(&self) -> StreamHash {
-        StreamHash::new(self.kind, self.container, self.name.as_str())
+        stream_hash(self.kind, self.container, self.name.as_str())
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::erasure_list::{Cause, ErasureList};
-use crate::storage::key;
+use crate::types::hash;
 use crate::types::mark::{Mark, Positions};
 
 /// A view of one version of a manifest: its own mark, and the earlier marks that it knows.
@@ -29,7 +29,7 @@ impl<'a> Marks<'a> {
         let history = self.header.history().0.to_le_bytes();
         let index = self.header.event_index()?;
         Some(Mark {
-            index: key::short_hash(&[&history, index.id.as_bytes()]),
+            index: hash::short_hash(&[&history, index.id.as_bytes()]),
             epoch: self.edition_epoch(),
         })
     }

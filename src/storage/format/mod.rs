@@ -12,7 +12,7 @@ pub mod basin;
 pub mod bucket;
 pub(crate) mod catalog_marker;
 pub mod chunk;
-mod config;
+pub(crate) mod config;
 pub(crate) mod draft;
 pub mod due_marker;
 pub mod durable_state;

@@ -18,9 +18,9 @@ use crate::storage::cas::header::{CasHeader, Features};
 use crate::storage::header_fields::erasure_list::ErasureList;
 use crate::storage::header_fields::event_index::EventIndex;
 use crate::storage::header_fields::feed_role::{FeedLink, FeedRole, Membership};
-use crate::storage::key;
 use crate::types::config::Protection;
 use crate::types::event::History;
+use crate::types::hash;
 use crate::types::id::{CommitId, Incarnation, Lineage, random};
 
 /// The header of each of Leat's CAS documents.
@@ -71,7 +71,7 @@ impl DocumentHeader {
             .lineage
             .as_ref()
             .map_or(&[][..], Lineage::as_bytes);
-        History(key::short_hash(&[
+        History(hash::short_hash(&[
             self.incarnation.as_bytes(),
             lineage,
             &self.losses().to_le_bytes(),

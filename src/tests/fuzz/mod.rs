@@ -36,8 +36,8 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 
-use crate::storage::key::short_hash;
 use crate::tests::fuzz::{inputs::Input, scene::Scene};
+use crate::types::hash::short_hash;
 
 const ROUNDS: u64 = 2;
 

@@ -72,12 +72,11 @@ fn is_of_stream(partition: &str, incarnation: &str) -> bool {
 mod tests {
     use super::*;
     use crate::storage::key::{DataClass, StreamKind};
-    use crate::types::id::StreamHash;
 
     #[test]
     fn the_keys_of_a_store_belong_to_no_store_around_it() {
         let incarnation = Incarnation::fresh();
-        let hash = StreamHash::new(StreamKind::S2, incarnation, "orders");
+        let hash = key::stream_hash(StreamKind::S2, incarnation, "orders");
         let inbox = key::inbox(&hash, incarnation);
         for key in [
             key::chunk(DataClass::Days4, &hash, incarnation, ObjectId::fresh()),

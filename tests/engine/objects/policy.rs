@@ -2,7 +2,7 @@
 
 use leat::storage::key::{self, StreamKind};
 use leat::store::Store;
-use leat::types::id::{Incarnation, StreamHash};
+use leat::types::id::Incarnation;
 use leat::types::name::BucketName;
 
 use crate::bucket_policy::protects;
@@ -13,7 +13,7 @@ fn the_bucket_policy_protects_every_document() {
     let id = Incarnation::fresh();
     let documents = [
         key::STORE.to_owned(),
-        key::manifest(&StreamHash::new(StreamKind::S2, id, "s")),
+        key::manifest(&key::stream_hash(StreamKind::S2, id, "s")),
         key::basin(&basin()),
         key::bucket(&BucketName::try_from("some-bucket").expect("valid")),
         key::journal_entry(id, 0),

@@ -265,6 +265,22 @@ async fn no_reaction_begins_in_the_second_half_of_the_time() {
 }
 
 #[apply(simulated_test!)]
+async fn a_webhook_without_axum_keeps_its_deadline_and_checks_its_request() {
+    let receiver = Receiver::new().await;
+    let body = &batch(&["4"; 7]);
+    let handle = async |sent: String, deadline_ms| {
+        let request = receiver.request(body).body(sent).expect("valid");
+        receiver.handler.handle_webhook(request, deadline_ms).await
+    };
+    let deadline_ms = receiver.shop.now_ms() + 10_000;
+    let cut_short = handle(body.clone(), Some(deadline_ms)).await;
+    assert_eq!(cut_short.headers()["leat-next"], "2");
+    assert_eq!(handle(body.clone(), None).await.headers()["leat-next"], "4");
+    assert_eq!(handle(format!("{body} "), None).await.status(), 401);
+    assert_eq!(handle(" ".repeat(9 << 20), None).await.status(), 413);
+}
+
+#[apply(simulated_test!)]
 async fn a_failure_of_the_store_or_an_event_of_a_later_release_is_an_outage() {
     let receiver = Receiver::new().await;
     for (field, value, expected) in [

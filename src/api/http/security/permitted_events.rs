@@ -17,7 +17,7 @@ use crate::types::config::StreamConfigLayer;
 use crate::types::erasure::{Erase, Selector};
 use crate::types::error::Invalid;
 use crate::types::event::{Condition, EventPage, EventRead, NewEvent};
-use crate::types::query::{Query, QueryItem, Terms};
+use crate::types::query::{Query, Terms};
 use crate::types::state::StateName;
 
 type Result<T> = std::result::Result<T, HttpError>;
@@ -195,11 +195,10 @@ fn complete_items(query: &Query, permitted: &Query) -> Result<Query> {
             continue;
         }
         for wider in permitted.items() {
-            completed = completed.or(QueryItem {
-                types: wider.types.clone(),
-                tags: [&wider.tags[..], &item.tags].concat(),
-                ..item.clone()
-            });
+            let mut narrowed = item.clone();
+            narrowed.types = wider.types.clone();
+            narrowed.tags = [&wider.tags[..], &item.tags].concat();
+            completed = completed.or(narrowed);
         }
         completed.check_size().map_err(|Invalid(why)| {
             invalid(Invalid(format!(

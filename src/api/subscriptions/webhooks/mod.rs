@@ -267,8 +267,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::runtime::{crypto::tests::offered_protocols, pool::Pool};
     use crate::tests::simulated_time;
+    use crate::{runtime::pool::Pool, tests::tls::offered_protocols};
 
     fn pool_of(webhooks: &HttpWebhooks) -> Arc<Pool<Client>> {
         let connections = webhooks.connections(Reach::Loopback).unwrap();

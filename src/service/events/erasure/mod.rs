@@ -371,10 +371,7 @@ pub(in crate::service) async fn erase_answers(
     parked: &Stream,
     version: &Manifest,
 ) -> Result<()> {
-    let nothing = QueryItem {
-        types: vec![ANSWERS_ONLY.to_owned()],
-        ..QueryItem::default()
-    };
+    let nothing = QueryItem::of_type(ANSWERS_ONLY);
     let selector = Selector::Query([nothing].into_iter().collect());
     let erasure = plan(context, container, parked, version, &selector);
     // The sweeper continues an unfinished erasure, and reports what stops it.

@@ -133,14 +133,13 @@ impl SourceReader<'_> {
         kind: EventKind,
         mut record: SequencedRecord,
     ) -> (FeedEvent, SequencedRecord) {
-        let event = FeedEvent {
+        let event = FeedEvent::new(
             kind,
-            stream: self.0.stream.identity.name.clone(),
-            incarnation: self.0.id,
-            seq_num: record.seq_num,
-            next_seq_num: record.seq_num + 1,
-            timestamp: record.timestamp,
-        };
+            self.0.stream.identity.name.clone(),
+            self.0.id,
+            record.seq_num..record.seq_num + 1,
+            record.timestamp,
+        );
         let Record { headers, body, .. } = event.encode(EventForm::Headers, None);
         if kind == EventKind::Record {
             // Prepend in place instead of copying the headers, which can be very many. A search never returns trim or

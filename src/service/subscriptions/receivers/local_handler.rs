@@ -14,6 +14,7 @@ use crate::service::lifecycle::container::Containers;
 use crate::service::subscriptions::error::Result;
 use crate::service::subscriptions::receivers::webhooks::Answer;
 use crate::storage::format::subscription::{Entry, Subscription};
+use crate::storage::key::stream_hash;
 use crate::storage::{format::basin::BasinRecord, key::StreamKind};
 use crate::types::id::{Incarnation, StreamHash};
 use crate::types::name::{BasinName, StreamName};
@@ -46,7 +47,7 @@ pub(crate) struct LocalHandler {
 impl LocalHandler {
     /// The hash that the handler's stream has in this incarnation of a basin.
     pub(crate) fn stream_in(&self, basin: Incarnation) -> StreamHash {
-        StreamHash::new(StreamKind::S2, basin, self.stream.as_str())
+        stream_hash(StreamKind::S2, basin, self.stream.as_str())
     }
 
     /// The hash that the handler's stream has now. It changes when the basin is restored or created again.

@@ -92,10 +92,7 @@ impl Event {
         if !matches!(event.kind, EventKind::Record | EventKind::Reference) || fits(&self) {
             return self;
         }
-        let event = FeedEvent {
-            kind: EventKind::Reference,
-            ..event.clone()
-        };
+        let event = event.clone().into_reference();
         let with_headers = |names: &[&str]| {
             let Record {
                 mut headers, body, ..

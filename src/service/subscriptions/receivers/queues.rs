@@ -8,10 +8,10 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::receivers::outcome::Refusal;
 use crate::service::subscriptions::receivers::payload::{Batch, Event};
-use crate::service::subscriptions::receivers::signing::short_id;
 use crate::storage::format::subscription::parked_answer::QUEUE_FAILURE;
 use crate::storage::format::subscription::{Cause, Subscription};
 use crate::store::{QueueClient, QueueMessage, queue_url};
+use crate::types::secret::short_id;
 use crate::types::{due, error::describe, query::TAG, record::SequencedRecord, time::Deadline};
 
 /// Size of a message, and of all messages of a request, that a queue takes unless its owner has set a lower limit.

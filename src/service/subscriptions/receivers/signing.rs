@@ -17,7 +17,6 @@ use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
 use ring::hmac;
 
 use crate::service::context::Context;
@@ -26,6 +25,7 @@ use crate::service::subscriptions::error::{Error, Result};
 use crate::storage::format::subscription::{PUBLIC_KEYS, SIGNING_SEED, Subscription};
 use crate::store::{self, SharedWork};
 use crate::types::id::{Incarnation, random};
+use crate::types::secret::{PublishedKey, short_id};
 use crate::types::{error::describe, secret::SigningKey, subscription::SubscriptionName};
 
 /// Time for which a key stays published after its root token is gone: twice the five minutes in which receivers accept a call.
@@ -52,27 +52,8 @@ impl Ticket {
     }
 }
 
-/// The public part of a key, in base64url, and its id.
-#[derive(Debug)]
-pub(crate) struct PublishedKey {
-    pub(crate) id: String,
-    pub(crate) key: String,
-}
-
 fn public(key: &SigningKey) -> String {
     BASE64.encode(key.public_key().0)
-}
-
-impl From<String> for PublishedKey {
-    fn from(key: String) -> Self {
-        // The thumbprint of RFC 7638.
-        let thumbprint =
-            short_id(format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{key}"}}"#).as_bytes());
-        Self {
-            id: format!("ds_{thumbprint}"),
-            key,
-        }
-    }
 }
 
 /// The signing keys of a store.
@@ -199,11 +180,6 @@ pub(crate) fn sign_standard(
         format!("v1,{}", BASE64_STANDARD.encode(signer.sign())),
         headers,
     )
-}
-
-/// The SHA-256 of some bytes, in base64url.
-pub(crate) fn short_id(bytes: &[u8]) -> String {
-    BASE64.encode(digest(&SHA256, bytes))
 }
 
 /// The random seed of the store's signing keys, which a process loads once.

@@ -22,7 +22,7 @@ use crate::service::subscriptions::receivers::payload::Event;
 use crate::service::subscriptions::timers::search::{Search, tags_of};
 use crate::storage::format::subscription::timer_list::{ListCursor, Method};
 use crate::storage::format::subscription::{Cursor, Subscription, Timers};
-use crate::storage::key::short_hash;
+use crate::types::hash::short_hash;
 use crate::types::limits::BATCH_RECORDS_MAX;
 use crate::types::{event::History, query::Pattern, time::Deadline};
 

@@ -13,9 +13,10 @@ use bytes::Bytes;
 
 use crate::storage::format::{encrypted_record, manifest::Manifest, placeholder::empty_trim};
 use crate::storage::header_fields::feed_role::{is_former_feed, parked_name};
-use crate::storage::key::{StreamKind, short_hash};
+use crate::storage::key::StreamKind;
 use crate::types::erasure::{ERASED, LOST};
 use crate::types::feed::{EventForm, EventKind, FeedEvent, OWN_HEADERS, own_headers};
+use crate::types::hash::short_hash;
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
 use crate::types::name::StreamName;
 use crate::types::query::{ID, TAG, TYPE};
@@ -74,12 +75,7 @@ impl Form {
                 let event = event.filter(|event| event.kind == EventKind::Record)?;
                 (
                     Vec::new(),
-                    FeedEvent {
-                        kind: EventKind::Reference,
-                        ..event
-                    }
-                    .encode(EventForm::Json, None)
-                    .body,
+                    event.into_reference().encode(EventForm::Json, None).body,
                 )
             }
             (_, Some(event)) if event.kind == EventKind::Lost => {

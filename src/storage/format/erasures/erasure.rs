@@ -28,6 +28,7 @@ use crate::storage::key::{self, StreamKind};
 use crate::storage::ranges::{check_numbers, saturating_sum};
 use crate::types::erasure::Erased;
 use crate::types::event::History;
+use crate::types::hash;
 use crate::types::id::Incarnation;
 use crate::types::limits::REQUEST_DELAY_MS_MAX;
 use crate::types::name::{BasinName, BucketName, ContainerName};
@@ -334,7 +335,7 @@ impl Erasure {
             .flat_map(|position| position.to_le_bytes())
             .collect();
         let request =
-            key::short_hash(&[&self.own().incarnation, self.query.as_bytes(), &positions]);
+            hash::short_hash(&[&self.own().incarnation, self.query.as_bytes(), &positions]);
         format!(
             "{}{request:016x}-",
             key::erasures(&self.container(), Some(&self.own().identity().name))
@@ -478,16 +479,16 @@ impl Erasure {
     }
 
     pub(crate) fn progress(&self) -> Erased {
-        Erased {
-            records: self.own().erased,
-            copies: saturating_sum(self.parts.iter().skip(1).map(|part| part.erased)),
-            searched: saturating_sum(
-                self.parts
-                    .iter()
-                    .map(|part| part.next.saturating_sub(part.start)),
-            ),
-            is_complete: self.finished_ms.is_some(),
-        }
+        let mut erased = Erased::default();
+        erased.records = self.own().erased;
+        erased.copies = saturating_sum(self.parts.iter().skip(1).map(|part| part.erased));
+        erased.searched = saturating_sum(
+            self.parts
+                .iter()
+                .map(|part| part.next.saturating_sub(part.start)),
+        );
+        erased.is_complete = self.finished_ms.is_some();
+        erased
     }
 
     pub(crate) fn to_stored(&self) -> Bytes {

@@ -32,11 +32,6 @@ pub(crate) fn to_proto(query: &Query) -> Vec<QueryItemProto> {
 }
 
 pub(crate) fn from_proto(items: &[QueryItemProto]) -> Query {
-    let item = |stored: QueryItemProto| QueryItem {
-        types: stored.types,
-        tags: stored.tags,
-        stream: stored.stream,
-        tolerate: 0,
-    };
+    let item = |stored: QueryItemProto| QueryItem::new(stored.types, stored.tags, stored.stream);
     items.iter().cloned().map(item).collect()
 }

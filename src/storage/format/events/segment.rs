@@ -22,7 +22,7 @@ use roaring::RoaringBitmap;
 use crate::storage::format::record::{take_field, take_varint};
 use crate::storage::frame::{self, Damaged};
 use crate::storage::header_fields::event_index::{EventIndex, HASH_BITS, SegmentId, Span};
-use crate::storage::key::short_hash;
+use crate::types::hash::short_hash;
 use crate::types::limits::EVENT_TAGS_MAX;
 use crate::types::query::Terms;
 

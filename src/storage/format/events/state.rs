@@ -17,6 +17,7 @@ use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::frame::{self, Damaged};
 use crate::storage::key;
+use crate::types::hash;
 use crate::types::id::ObjectId;
 use crate::types::mark::Mark;
 use crate::types::query::Query;
@@ -38,7 +39,7 @@ pub(crate) fn edition(version: &Manifest, oldest: u64) -> Option<Edition> {
 /// The edition that the stream of a version has at a mark.
 fn edition_at(version: &Manifest, mark: Mark, oldest: u64) -> Option<Edition> {
     let index = version.header.event_index()?;
-    Some(Edition(key::short_hash(&[
+    Some(Edition(hash::short_hash(&[
         &version.header.history().0.to_le_bytes(),
         index.id.as_bytes(),
         &mark.epoch.to_le_bytes(),
@@ -109,7 +110,7 @@ fn digest(fold: Fold<'_>) -> String {
     if let Some(limit) = &fold.name.limit {
         serde_json::to_writer(&mut text, limit).expect("a query is JSON");
     }
-    key::long_hash(&text)
+    hash::long_hash(&text)
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -35,7 +35,7 @@ pub(crate) use batches::{Cause, FailedBatch, PARKED_MAX, ParkedCopy};
 pub(crate) use progress::{
     EXPIRED_LEASE, Failure, Link, NAMED_STREAMS_MAX, Phase, Progress, retry_pause_ms,
 };
-pub(crate) use settings::{Delivery, HANDLER_URL, Settings};
+pub(crate) use settings::{Delivery, Settings};
 pub(crate) use timers::{Agenda, Cursor, Step, Timers};
 pub(crate) use warnings::Warnings;
 

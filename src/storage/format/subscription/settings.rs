@@ -12,10 +12,8 @@ use crate::storage::format::events::query::{self, QueryItemProto};
 use crate::types::due::DueTime;
 use crate::types::query::{Query, RecordLayout};
 use crate::types::record::{Header, SequencedRecord};
+use crate::types::subscription::HANDLER_URL;
 use crate::types::{feed::FeedEvent, feed::is_shown_again, subscription::matches_pattern};
-
-/// The reserved `url` of a subscription whose receiver is a handler inside the delivering process.
-pub(crate) const HANDLER_URL: &str = "leat:handler";
 
 /// What a subscription sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]

@@ -1,0 +1,60 @@
+//! Data types and limits that the client and the server share.
+//!
+//! This is the lowest layer, and sends no request. Types with rules check them in their constructors, so input is
+//! validated once, where it enters. Many of these types are public API, and some enum numbers are stored, so neither
+//! may change.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`record`] | records, positions, and the requests and results of appends and reads |
+//! | [`event`], [`query`] | events, their conditions and reads; queries |
+//! | [`sent_event`], [`event_version`] | an event as a server sends it; the schema version of its data |
+//! | [`due`] | due times of timers, and the tags that store them |
+//! | [`feed`] | settings, events and filters of feeds |
+//! | [`subscription`] | names of subscriptions, and the patterns that select their streams |
+//! | [`state`], [`mark`] | saved states and editions; marks of erasures |
+//! | [`erasure`] | requests to erase records |
+//! | [`name`], [`stream_ref`] | names of basins, buckets and streams; the stream that a call names |
+//! | [`config`] | configuration of streams and basins |
+//! | [`secret`] | secrets of access tokens, signatures |
+//! | [`encryption`] | ciphers of streams, and keys of clients |
+//! | [`durable`] | what Durable Streams have in addition: content type, lifetime, producers |
+//! | [`id`], [`hash`] | identifiers and random numbers; hashes that are stored |
+//! | [`time`], [`store_time`] | clocks and deadlines; what responses say about the time of the store |
+//! | [`date`] | the parser of dates, and their spellings in flags and imports |
+//! | [`machine`] | lets the simulation replace the wall clock and the source of randomness |
+//! | [`limits`], [`capped`] | limits of names, requests, streams and stored objects; lists whose parsers enforce them |
+//! | [`error`] | errors that several layers use, formatting of errors |
+//! | [`display`] | formatting of sizes and durations |
+//! | [`same_json`] | compares JSON texts without rounding their numbers |
+//! | [`text`] | JSON and base64 as people write them |
+
+pub mod capped;
+pub mod config;
+pub mod date;
+pub mod display;
+pub mod due;
+pub mod durable;
+pub mod encryption;
+pub mod erasure;
+pub mod error;
+pub mod event;
+pub mod event_version;
+pub mod feed;
+pub mod hash;
+pub mod id;
+pub mod limits;
+pub mod machine;
+pub mod mark;
+pub mod name;
+pub mod query;
+pub mod record;
+pub mod same_json;
+pub mod secret;
+pub mod sent_event;
+pub mod state;
+pub mod store_time;
+pub mod stream_ref;
+pub mod subscription;
+pub mod text;
+pub mod time;
