@@ -49,8 +49,10 @@ jobs:
       - run: cargo package --locked
       # The registry does not have this version of the client yet.
       - run: |
-          client=$(echo "$PWD"/target/package/leat-events-*/)
-          cargo install --debug --path target/package/leat-server-*/ --config "patch.crates-io.leat-events.path='$client'"
+          patch="patch.crates-io.leat-events.path='$(echo "$PWD"/target/package/leat-events-*/)'"
+          cd target/package/leat-server-*/
+          cargo update --config "$patch" leat-events
+          cargo install --locked --debug --config "$patch" --path .
       - run: leat --version
 
   packages:
