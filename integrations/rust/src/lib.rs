@@ -65,6 +65,7 @@
 //! ```
 //!
 //! The program also needs `serde` with the feature `derive`, and `tokio` with `macros` and `rt-multi-thread`.
+//! Install a subscriber for `tracing`, because the client logs warnings and the errors of reactions there.
 //!
 //! # Why the rule holds
 //!

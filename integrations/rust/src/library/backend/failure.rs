@@ -62,6 +62,6 @@ fn is_fault_of_call(failure: &Failure) -> bool {
 pub(super) fn needs_store(call: &str) -> Error {
     Error::Invalid(format!(
         "`{call}` needs the store itself, but this stream is connected over HTTP, which serves only events and webhooks: \
-         open the store with `Leat::open` of the crate `leat-server` for this call"
+         open the store with `Leat::open` of the crate `leat-server`, or for reactions use `Subscription::to_url` with `Handler::handle_webhook`"
     ))
 }

@@ -168,6 +168,7 @@ impl<E: DomainEvent> Handler<E> {
 
     /// Runs the reactions for the request of a webhook, in any framework that uses the crate `http`. It accepts only
     /// requests that Leat has signed within the last five minutes. Send the response unchanged, with its headers.
+    /// Its status is 401 if the signature is missing or invalid, and 403 if the subscription has no reaction here.
     ///
     /// In a Lambda function, `deadline_ms` is the `deadline` in Lambda's context. Elsewhere it is `None`.
     pub async fn handle_webhook(

@@ -81,6 +81,7 @@ impl Options {
 impl Subscription {
     /// Delivers all new events to a handler that runs inside a program, after
     /// [`Handler::start`](crate::reactions::Handler::start). While no such program runs, the events wait.
+    /// A connected stream cannot use it, and needs [`to_url`](Self::to_url) or [`to_queue`](Self::to_queue).
     ///
     /// A subscription can switch from a URL or queue to a handler and back. It keeps its position, its timers and its
     /// parked events, but not its headers or secret.
@@ -91,8 +92,9 @@ impl Subscription {
     /// Delivers all new events to a webhook, at which the application serves
     /// [its handler](crate::reactions::Handler::handle_webhook).
     ///
-    /// The URL must be public and begin with `https://`, unless the store was opened with
-    /// `leat::Builder::deliver_locally` or `leat::Builder::allow_receivers`.
+    /// The URL must be public and begin with `https://`, unless the server allows its host with `--webhook-hosts`. A server
+    /// on loopback without a root token also calls loopback. An embedded store needs `leat::Builder::deliver_locally` or
+    /// `leat::Builder::allow_receivers` instead.
     pub fn to_url(url: impl Into<String>) -> Self {
         Self::new(Options {
             url: Some(url.into()),
@@ -100,8 +102,8 @@ impl Subscription {
         })
     }
 
-    /// Delivers all new events to a queue of Amazon SQS, which is given by its name, URL or ARN. The store must be opened
-    /// with that queue in `leat::Builder::allow_receivers`.
+    /// Delivers all new events to a queue of Amazon SQS, which is given by its name, URL or ARN. The server must allow
+    /// that queue with `--subscription-queues`, or an embedded store with `leat::Builder::allow_receivers`.
     pub fn to_queue(queue: impl Into<String>) -> Self {
         Self::new(Options {
             queue: Some(queue.into()),
