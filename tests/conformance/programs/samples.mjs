@@ -96,7 +96,10 @@ await step("a follower of S2 outlasts several timeouts of a function on an idle 
 await step("a producer of Durable Streams stores each token once, although an append is throttled", async () => {
   const throttled = throttleNextAppend()
 
-  const { answer, messages } = await runSample("streams/durable-streams.md", "IdempotentProducer", ["answer", "messages"])
+  const { answer, messages } = await runSample("streams/durable-streams.md", "IdempotentProducer", [
+    "answer",
+    "messages",
+  ])
 
   await throttled
   assert.deepEqual(
@@ -126,7 +129,11 @@ await step("the log of a run gets its settings, refuses a former writer, and is 
   await until("the log begins with the summary", isTrimmed, WAIT_MS)
 })
 
-const { server, doc, provider } = await runSample("streams/durable-streams.md", "YjsProvider", ["server", "doc", "provider"])
+const { server, doc, provider } = await runSample("streams/durable-streams.md", "YjsProvider", [
+  "server",
+  "doc",
+  "provider",
+])
 const shapes = doc.getArray("shapes")
 
 /** Makes ten edits, and sends each with an append of its own if the provider is connected. */

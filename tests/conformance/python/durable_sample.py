@@ -1,4 +1,4 @@
-"""Runs the follower in docs/streams/durable-streams.md against `LEAT_URL`, on a stream that is closed while it follows."""
+"""Runs the follower in docs/streams/durable-streams.md against `LEAT_URL`, on a stream that is closed meanwhile."""
 
 import os
 import subprocess

@@ -51,7 +51,9 @@ class Parquet(InEmptyFolder):
             if "data" in row:
                 row["data"] = json.loads(row["data"])
             self.assertEqual(row, {name: value for name, value in event.items() if value is not None})
-        self.assertEqual(duckdb.sql(block("operate/export.md", "sql", "SELECT")).fetchall(), [("shop", 2 * USUAL_LINES)])
+        self.assertEqual(
+            duckdb.sql(block("operate/export.md", "sql", "SELECT")).fetchall(), [("shop", 2 * USUAL_LINES)]
+        )
 
     def test_files_of_increments_have_the_same_columns_even_without_events(self) -> None:
         run(LEAT, "import", "demo-basin", "shop", given='{"type":"a"}\n{"type":"b","data":1}')

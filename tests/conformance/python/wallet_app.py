@@ -1,4 +1,4 @@
-"""A wallet with a stream for each account, as docs/events/event-sourcing.md describes it. wallet.py tests it under faults."""
+"""The wallet of docs/events/event-sourcing.md, with a stream for each account. wallet.py tests it under faults."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -12,7 +12,9 @@ const SOURCES = {
   python: [...sourcesIn("examples/shop-python", ".py"), ...sourcesIn("examples/shop-python/tests", ".py")],
   yaml: sourcesIn("examples/shop", ".yaml"),
 }
-const sections = ["docs/events/shop.md", "docs/events/deploy-application.md"].flatMap((page) => read(page).split(/^## /m))
+const sections = ["docs/events/shop.md", "docs/events/deploy-application.md"].flatMap((page) =>
+  read(page).split(/^## /m),
+)
 
 function read(path: string): string {
   return readFileSync(new URL(path, ROOT), "utf8").replaceAll("\r", "")
