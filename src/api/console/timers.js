@@ -4,7 +4,7 @@ import { badge, check, field, h, time } from "./dom.js"
 
 const HINT = "Only for a timer. A subscription for timers sends an event without a due time at once."
 
-/** The two tags that store a due time, with its minute and its second. `integrations/rust/src/types/due.rs` defines them. */
+/** The two tags that store a due time, with its minute and its second. The Rust module `types::due` defines them. */
 const DUE_TAG = "\xffk7Qz2w"
 const DUE_TAGS = new RegExp(`^${DUE_TAG}m(\\d+) ${DUE_TAG}s(\\d{1,10})$`)
 const latin1 = new TextDecoder("latin1")
