@@ -822,9 +822,9 @@
     - file: src/engine/append/tuning/mod.rs
       old: 'Stopwatch::start(&shared.clock)'
       new: |
-        if let Some(known) = versions.known() {
+        if let Some(known) = self.versions.known() {
             let version = ManifestVersion { doc: next.clone(), etag: known.etag.clone() };
-            Indexer::committed(shared, base.log.next_seq_num, std::sync::Arc::new(version), Stopwatch::start(&shared.clock));
+            self.indexer.committed(shared, base.log.next_seq_num, std::sync::Arc::new(version), Stopwatch::start(&shared.clock));
         }
         Stopwatch::start(&shared.clock)
 
