@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use leat::backup::{self, Backup, Expired, Mode, Selection};
+use leat::backup::{self, Backup, Expired, FeedUse, Mode, Selection};
 use leat::service::{Service, ServiceError as Error};
 use leat::store::{Store, memory};
 use leat::types::name::ContainerName;
 use leat::types::time::{Clock, rfc3339_ms};
 
+use super::SECOND;
 use super::client::Client;
 use super::durable;
 use super::history::{COMMAND, Mark, ReadStart, Request, Response, Status};
-use super::plan::{Action, Role};
+use super::plan::{Action, Plan, Role};
 use super::workload::call;
 use crate::helpers::cluster::{basin, name};
 
@@ -169,8 +170,22 @@ pub(super) async fn check_generation(client: &Client, started_at: &str, calls: &
     }
 }
 
+/// The option that a restore needs `pause_ms` after the backup. Once the feed's events have expired, nothing shows that
+/// a stream had no later records, so the operator must accept a difference.
+pub(super) fn feed_use_after(plan: &Plan, pause_ms: u64) -> FeedUse {
+    let retention = plan.feed.as_ref().and_then(|feed| feed.retention_policy);
+    match retention.and_then(|policy| policy.age_secs()) {
+        Some(secs) if secs * SECOND <= pause_ms => FeedUse::AcceptDifference,
+        _ => FeedUse::Complete,
+    }
+}
+
 /// Restores the basin and the bucket.
-pub(super) async fn restore(client: Client, store: Arc<dyn Store>) -> backup::Result<()> {
+pub(super) async fn restore(
+    client: Client,
+    store: Arc<dyn Store>,
+    feed_use: FeedUse,
+) -> backup::Result<()> {
     for (is_durable, name) in [
         (false, ContainerName::Basin(basin())),
         (true, ContainerName::Bucket(durable::bucket())),
@@ -183,7 +198,8 @@ pub(super) async fn restore(client: Client, store: Arc<dyn Store>) -> backup::Re
         {
             let restore = Backup::new(store.clone())
                 .restore(&client.service, Selection::Container(name), None)
-                .await?;
+                .await?
+                .with_feed_use(feed_use);
             let restored = restore.run(Expired::Remove, Mode::Apply).await?;
             assert_eq!(restored.problems.count, 0, "{restored}");
         }

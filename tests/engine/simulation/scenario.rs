@@ -597,11 +597,13 @@ impl Scenario {
         let has_other_feed = current_feed.is_some() && current_feed != saved_feed;
         self.site.set_faults(true);
         let pause_ms = pick(&[MINUTE, 3 * DAY, 40 * DAY]);
+        let feed_use = backup::feed_use_after(&self.plan, pause_ms);
         for _ in 0..3 {
             let process = self.site.any_process();
             let restore = backup::restore(
                 self.site.client(process),
                 self.site.world.processes[process].store.clone(),
+                feed_use,
             );
             self.site.spawn(process, async { drop(restore.await) });
             self.site.advance(fastrand::u64(..800));
@@ -617,7 +619,7 @@ impl Scenario {
         self.end_faults();
         let store = self.site.world.processes[0].store.clone();
         self.site
-            .complete(0, |client| backup::restore(client, store))
+            .complete(0, |client| backup::restore(client, store, feed_use))
             .expect("restored without faults");
         *self.site.history.lock() = History {
             feeds: Feeds::restored(),
