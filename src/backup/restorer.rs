@@ -184,6 +184,11 @@ impl Restorer {
             searched => searched?,
         };
         if let Some(why) = self.why_refused(job, &later) {
+            // Another restore may have created the stream meanwhile. Its events then look like a missing deletion.
+            let reloaded = stream.reload().await?;
+            if reloaded.is_some_and(|now| now.doc.header.is_live()) {
+                return Ok(None);
+            }
             return blocked(&why);
         }
         let mut id = None;

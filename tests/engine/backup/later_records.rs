@@ -258,6 +258,32 @@ async fn a_stream_that_is_deleted_while_the_restore_begins_gets_its_last_records
 }
 
 #[apply(simulated_test!)]
+async fn a_restore_that_another_one_overtakes_reports_no_difference() {
+    for has_tombstone in [false, true] {
+        let cluster = small();
+        let process = saved(&cluster, FeedConfig::default()).await;
+        delete(&process).await;
+        if has_tombstone {
+            events(&process, 0).await;
+            process.service.finish().await;
+        }
+        let operator = cluster.process();
+        let feed = key::manifest(&manifest_of(&cluster, "$all").await.hash);
+        operator.faults.hold(Operation::Get, &feed);
+        let overtake = async {
+            operator.faults.seen(1, Operation::Get, &feed).await;
+            assert_restored(&restore(&process, FeedUse::Complete).await, "1 stream");
+            events(&process, 0).await;
+            operator.faults.release();
+        };
+        let overtaken = run(&operator, one_stream(), FeedUse::Complete, Mode::Apply);
+        let (report, ()) = tokio::join!(overtaken, overtake);
+        assert_eq!((report.streams, report.problems.count), (0, 0), "{report}");
+        assert_eq!(process.bodies("s").await, ["0", "1"]);
+    }
+}
+
+#[apply(simulated_test!)]
 async fn records_that_a_slow_collector_adds_during_the_restore_are_reported() {
     let cluster = small();
     let process = saved(&cluster, FeedConfig::default()).await;
