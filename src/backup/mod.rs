@@ -47,6 +47,7 @@ mod copier;
 mod earlier;
 mod erased_rows;
 mod erasures;
+mod existing_stream;
 mod feed;
 mod feed_backlog;
 mod feed_copies;

@@ -1,8 +1,8 @@
 //! Restores one stream from a backup, unless its name is taken.
 //!
-//! A live stream of that name is never overwritten. It is compared with the saved one, and reported if it lacks
-//! records. If the name is free because a manifest was lost, `takeover.rs` first stops the servers that still append to
-//! the lost stream.
+//! A live stream of that name is never overwritten. `existing_stream.rs` compares it with the saved one, and reports
+//! it if it lacks records. If the name is free because a manifest was lost, `takeover.rs` first stops the servers that
+//! still append to the lost stream.
 //!
 //! The chunks are then uploaded under a new incarnation. On the way, records that were erased after the backup are
 //! erased again (I-38), and records that are damaged in the backup become placeholders, so that later records keep
@@ -24,7 +24,7 @@ use crate::backup::restored_content::{
     Expired, content, describe_expired, has_outlived, with_later_settings,
 };
 use crate::backup::takeover::{Takeover, Vacancy};
-use crate::backup::{Error, Mode, Result, loss::StreamState, loss::flatten};
+use crate::backup::{Error, Mode, Result};
 use crate::engine::{self, ManifestVersion, Stream};
 use crate::runtime::cpu;
 use crate::runtime::progress::Progress;
@@ -34,19 +34,15 @@ use crate::storage::cas::header::State;
 use crate::storage::format::chunk::has_unnamed_records;
 use crate::storage::format::durable_state::{ForkSource, StreamId};
 use crate::storage::format::erasures::rule::{ChunkEraser, RewrittenChunk};
-use crate::storage::format::expiry::Removable;
 use crate::storage::format::placeholder::{RebuiltChunk, move_tail, rebuild, replace_objects};
 use crate::storage::format::{backup, identity::Identity, index::Ref, manifest::Manifest};
 use crate::storage::header_fields::feed_role::FeedCoverage;
 use crate::store::{Trouble, watched};
-use crate::types::{display::records, time::rfc3339};
-use crate::types::{error::describe, id::Incarnation, id::ObjectId};
+use crate::types::{display::records, error::describe, id::Incarnation, id::ObjectId};
 
 const ATTEMPTS_MAX: usize = 4;
 /// Attempts while the store throttles. A catalog entry is never sent twice (I-20), so each 503 for one costs an attempt.
 const THROTTLED_ATTEMPTS_MAX: usize = 32;
-/// Chunks of one existing stream that are checked at the same time.
-const CHECKS_AT_ONCE: usize = 8;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// What takes the place of a chunk that is damaged, or has erased records.
@@ -367,102 +363,6 @@ impl Restorer {
         Ok(vacancy)
     }
 
-    /// Checks whether the live stream under the job's name has all saved records. Returns `None` if a concurrent sweep
-    /// may have made records look lost.
-    async fn compare(
-        &self,
-        job: &Job,
-        stream: &Stream,
-        live: &Manifest,
-    ) -> Result<Option<Outcome>> {
-        if let Some(why) = why_blocked(&job.saved, live) {
-            return Ok(Some(Outcome::Blocked(why)));
-        }
-        let engine = self.target.engine();
-        // Compare under the live name. A feed is restored under the name of a former feed, and the name decides what an
-        // erasure leaves of a record.
-        let saved = Manifest {
-            identity: live.identity.clone(),
-            ..job.saved.clone()
-        };
-        let mut saved = StreamState::saved(&self.archive, saved, &job.chunks);
-        let now_ms = engine.clock().now_ms();
-        let lost = async {
-            let store = &**engine.store();
-            let mut later = StreamState::live(&self.archive, store, live, now_ms).await?;
-            Box::pin(self.check_chunks(job, stream, &later.manifest)).await?;
-            saved.first_lost(&mut later, store, &job.key, now_ms).await
-        };
-        let why = match lost.await {
-            Ok(None) => return Ok(Some(Outcome::Exists(self.link(job, stream, live).await?))),
-            Ok(Some(seq_num)) => format!("record {seq_num} is lost or replaced in it"),
-            Err(error) if error.is_damage() => describe(&error),
-            Err(error) => return Err(error),
-        };
-        let is_unswept =
-            |now: &Manifest| now.header.is_live() && now.maintenance == live.maintenance;
-        let why = format!(
-            "it exists, but {why}: `leat repair --from BACKUP` puts back what it has lost, and keeps its newer records; \
-             if that does not help, see \"Replace a stream\" in docs/operate/repair.md"
-        );
-        let reloaded = stream.reload().await?;
-        if reloaded.is_some_and(|now| is_unswept(&now.doc)) {
-            Ok(Some(Outcome::Blocked(why)))
-        } else {
-            Ok(None)
-        }
-    }
-
-    /// Fails if a live stream cannot deliver a chunk with saved records. A comparison alone trusts the refs that both
-    /// states share. `live` names all its chunks directly.
-    async fn check_chunks(&self, job: &Job, stream: &Stream, live: &Manifest) -> Result<()> {
-        let engine = self.target.engine();
-        let store = &**engine.store();
-        let now_ms = engine.clock().now_ms();
-        let removable = Removable::new(live, now_ms);
-        let with_records = live.refs().copied().filter(|chunk| {
-            chunk.base_seq < job.saved.log.next_seq_num && !removable.contains_all(chunk)
-        });
-        let side_objects = live
-            .side_objects()
-            .filter(|side| job.chunks.contains_key(&side.id));
-        let chunks: Vec<_> = with_records.chain(side_objects).collect();
-        let check = |chunk: Ref| async move {
-            self.check_chunk(live, chunk)
-                .await
-                .map_err(|error| (chunk.id, error))
-        };
-        let checks = stream::iter(chunks).map(check).buffered(CHECKS_AT_ONCE);
-        let Err((id, error)) = checks.try_collect::<()>().await else {
-            return Ok(());
-        };
-        // A merge or an erasure may have replaced the chunk meanwhile.
-        if let Some(now) = stream.reload().await? {
-            let now = flatten(store, &now.doc, now_ms).await?;
-            if backup::chunks(&now).any(|chunk| chunk.id == id) {
-                return Err(error);
-            }
-        }
-        let stream = backup::Subject::describe(&job.key);
-        Err(Error::Refused(format!(
-            "{stream} has changed while it was compared: run the restore again"
-        )))
-    }
-
-    async fn check_chunk(&self, live: &Manifest, chunk: Ref) -> Result<()> {
-        let store = &**self.target.engine().store();
-        let key = live.key_of(&chunk);
-        if self.is_saved_store {
-            let loaded = self
-                .archive
-                .load_chunk(store, &key, chunk, live.header.incarnation);
-            return loaded.await.map(drop);
-        }
-        // An interrupted restore into a new store must not download all that it has uploaded.
-        let found = store.get_range(&key, 0..1).await?;
-        found.map(drop).ok_or_else(|| missing(&key))
-    }
-
     /// Copies a chunk, or what is left of it. `tail` is a chunk that was made of the inline tail.
     async fn copy_chunk(
         &self,
@@ -609,7 +509,12 @@ impl Restorer {
     }
 
     /// Adds a fork to its source, if that exists. Yields the id of the stream.
-    async fn link(&self, job: &Job, stream: &Stream, manifest: &Manifest) -> Result<StreamId> {
+    pub(super) async fn link(
+        &self,
+        job: &Job,
+        stream: &Stream,
+        manifest: &Manifest,
+    ) -> Result<StreamId> {
         let Identity {
             kind,
             container: bucket,
@@ -663,22 +568,5 @@ impl Restorer {
         Err(Error::Refused(format!(
             "{stream} was removed before its forks were back: run the restore again"
         )))
-    }
-}
-
-/// Why a live stream is no substitute for the saved one.
-fn why_blocked(saved: &Manifest, live: &Manifest) -> Option<String> {
-    let stage = |manifest: &Manifest| manifest.log.durable.as_deref().map(|durable| durable.stage);
-    let saved_end = saved.log.next_seq_num;
-    let end = live.log.next_seq_num;
-    if live.created_at_ms != saved.created_at_ms {
-        Some(format!(
-            "another stream has its name, created at {}: to get the earlier stream back, see \"A stream that was created again\" in docs/operate/repair.md",
-            rfc3339(live.created_at_ms)
-        ))
-    } else if stage(live) > stage(saved) {
-        Some("the deleted stream keeps its name while it has forks".to_owned())
-    } else {
-        (end < saved_end).then(|| format!("it exists, with the tail {end} instead of {saved_end}"))
     }
 }
