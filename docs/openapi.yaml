@@ -3477,7 +3477,7 @@ components:
         metadata: { type: object, additionalProperties: { type: string } }
         metadata_base64:
           type: array
-          description: Names and values of the headers that repeat a name in `metadata`, or are not UTF-8
+          description: Names and values of the headers that repeat a name in `metadata`, are not UTF-8, or have the reserved name `$serde_json::private::RawValue`
           items: { type: array, minItems: 2, maxItems: 2, items: { type: string } }
         erased: { type: boolean, description: True if its data and metadata were erased }
         lost: { type: boolean, description: 'True for the placeholder of a repair. It matches every query, because the lost event may have matched' }

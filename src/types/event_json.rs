@@ -14,6 +14,9 @@ use crate::types::event::StoredEvent;
 use crate::types::record::Header;
 use crate::types::text::as_json;
 
+/// serde_json refuses a [`RawValue`] in which an object begins with this name, and lists keep their events as such values.
+const RESERVED_NAME: &str = "$serde_json::private::RawValue";
+
 #[derive(Serialize)]
 pub(crate) struct EventJson<'a> {
     position: u64,
@@ -33,7 +36,7 @@ pub(crate) struct EventJson<'a> {
     due_at: Option<u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<&'a str, &'a str>,
-    /// Headers that an object of strings cannot have: those that repeat a name, or are not UTF-8.
+    /// Headers that an object of strings cannot have: those that repeat a name, have the [`RESERVED_NAME`], or are not UTF-8.
     #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "in_base64")]
     metadata_base64: Vec<&'a Header>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -58,7 +61,7 @@ impl<'a> EventJson<'a> {
         let mut metadata_base64 = Vec::new();
         for header in headers {
             match (str::from_utf8(&header.name), str::from_utf8(&header.value)) {
-                (Ok(name), Ok(value)) if !metadata.contains_key(name) => {
+                (Ok(name), Ok(value)) if name != RESERVED_NAME && !metadata.contains_key(name) => {
                     metadata.insert(name, value);
                 }
                 _ => metadata_base64.push(header),

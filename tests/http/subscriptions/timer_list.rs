@@ -70,6 +70,23 @@ async fn the_list_has_the_unsent_timers_of_the_query_also_during_a_pause() {
 }
 
 #[apply(simulated_test!)]
+async fn a_timer_is_listed_although_serde_json_reserves_the_name_of_its_metadata() {
+    let timers = Timers::subscribed("ok").await;
+    // The name counts only at the start of an object, to which Leat sorts it.
+    let metadata = r#"{"a": "0", "$serde_json::private::RawValue": "1"}"#;
+    let due_at = timers.ms(DAY);
+    let body =
+        format!(r#"{{"events": [{{"type": "t", "due_at": {due_at}, "metadata": {metadata}}}]}}"#);
+    let append = timers.leat.client.post("/streams/a/events");
+    let append = append.header("content-type", "application/json");
+    append.body(body).send().await.is(200);
+
+    let listed = timers.leat.show("s/timers").await;
+    let pair = ["JHNlcmRlX2pzb246OnByaXZhdGU6OlJhd1ZhbHVl", "MQ=="];
+    assert_eq!(listed["timers"][0]["metadata_base64"], json!([pair]));
+}
+
+#[apply(simulated_test!)]
 async fn crowded_seconds_and_long_gaps_are_listed_in_order_on_both_sides_of_the_position() {
     let second_of = |position: i64| match position % 8 {
         0..3 => DAY,
