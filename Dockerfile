@@ -1,7 +1,7 @@
 # Leat as a container, for amd64 and arm64. docs/operate/run-servers.md shows how to run it.
 #
 # A release replaces this stage by a folder with the binaries that it has already built.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG TARGETARCH
 # For `leat --version`.
 ARG LEAT_COMMIT

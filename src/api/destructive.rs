@@ -4,8 +4,6 @@
 //! a filter or a dry run, and ignoring it would destroy more than the client intended. Handlers must call these checks
 //! before they change anything.
 
-use std::convert::Infallible;
-
 use axum::extract::{FromRequest, Request};
 use http::{Uri, request::Parts};
 
@@ -28,9 +26,9 @@ pub(crate) struct Deletion {
 }
 
 impl FromRequest<Api> for Deletion {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request(request: Request, api: &Api) -> Result<Self, Infallible> {
+    async fn from_request(request: Request, api: &Api) -> Result<Self, !> {
         let (parts, body) = request.into_parts();
         let body = body::read(
             &parts.headers,

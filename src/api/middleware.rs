@@ -7,7 +7,6 @@
 //! request, the inner ones are skipped, but the outer ones still process its response. So checks belong inside
 //! `run_with_headers`: a refusal would otherwise lack the CORS headers, and a browser would hide it from the script.
 
-use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -73,7 +72,7 @@ pub(super) fn wrap(routes: Router<Api>, rules: RouteRules, api: Api) -> Router {
             let shared = shared.clone();
             let response = async move {
                 let (middleware, route) = &*shared;
-                Ok::<_, Infallible>(middleware.run_logged(&mut request, route).await)
+                Ok::<_, !>(middleware.run_logged(&mut request, route).await)
             };
             Priority::New.scope(response).boxed()
         })

@@ -37,7 +37,6 @@ use crate::types::error::describe;
 const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command that the arguments and variables of this process select.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Err(why) = environment::clean() {
         return usage(&UsageError::Values(vec![why]));

@@ -113,7 +113,7 @@ fn trimmed(value: &OsStr) -> Result<OsString, String> {
     };
     if let Some(folder) = text
         .split_once("file:")
-        .map(|(_, url)| url.strip_prefix("//").unwrap_or(url))
+        .map(|(_, url)| url.trim_prefix("//"))
         && Path::new(folder).is_dir()
     {
         return Err(format!(

@@ -1,8 +1,9 @@
 //! Tests of flags, variables and their documentation.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::Parser as _;
 
 use super::*;
 use crate::types::config::StorageClass;
@@ -43,7 +44,7 @@ fn the_default_is_a_server_on_a_local_folder() {
     assert_eq!(server.listen, "127.0.0.1:4437");
     assert_eq!(server.tls, None);
     assert_eq!(server.drain_timeout, Duration::from_secs(10));
-    assert!(matches!(server.service.auth, AuthConfig::Open));
+    assert_matches!(server.service.auth, AuthConfig::Open);
     let service::Options {
         default_storage_class,
         usage_interval,
@@ -95,18 +96,15 @@ fn lambda_is_the_default_command_inside_a_lambda_environment() {
         };
         assert_eq!(config.concurrency_max, expected, "{many:?}");
     }
-    assert!(matches!(
-        role(&["lambda"], &[inside, token]),
-        Ok(Command::Lambda(_))
-    ));
+    assert_matches!(role(&["lambda"], &[inside, token]), Ok(Command::Lambda(_)));
     assert!(
         role(&["lambda"], &[token]).is_err_and(|lines| lines[0].contains("AWS_LAMBDA_RUNTIME_API"))
     );
-    assert!(matches!(role(&["serve"], &[inside]), Ok(Command::Serve(_))));
-    assert!(matches!(
+    assert_matches!(role(&["serve"], &[inside]), Ok(Command::Serve(_)));
+    assert_matches!(
         role(&[], &[inside, token, ("LEAT_ROLE", "lambda")]),
         Ok(Command::Lambda(_))
-    ));
+    );
     assert!(
         role(&[], &[inside, token, ("LEAT_ROLE", "cook")])
             .is_err_and(|lines| lines[0].contains("`cook`"))
@@ -144,7 +142,7 @@ fn sweeps_have_a_largest_number_of_streams_and_a_dry_run() {
     }
     let inside = [("AWS_LAMBDA_RUNTIME_API", "x"), ("LEAT_ROLE", "sweep")];
     let role = check(&[], &inside).map(|config| config.command);
-    assert!(matches!(role, Ok(Command::SweepFunction(_))), "{role:?}");
+    assert_matches!(role, Ok(Command::SweepFunction(_)));
     assert_eq!(
         serve(&[], &[]).sweep_interval,
         Some(Duration::from_secs(600))
@@ -241,22 +239,22 @@ fn a_token_is_required_unless_only_this_machine_can_connect() {
             errors[0].contains("LEAT_ROOT_TOKEN") && errors[0].contains("--auth none"),
             "{errors:?}"
         );
-        assert!(matches!(auth(open, &[token]), Ok(AuthConfig::Token(_))));
+        assert_matches!(auth(open, &[token]), Ok(AuthConfig::Token(_)));
         let told: Vec<_> = open.iter().copied().chain(["--auth=none"]).collect();
-        assert!(matches!(auth(&told, &[]), Ok(AuthConfig::Open)));
+        assert_matches!(auth(&told, &[]), Ok(AuthConfig::Open));
         assert!(
             auth(&told, &[token]).is_err(),
             "the settings contradict each other"
         );
     }
-    assert!(matches!(
+    assert_matches!(
         auth(&["--root-token-file=t"], &[]),
         Ok(AuthConfig::TokenFile(_))
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         auth(&["--root-token-secret=t"], &[]),
         Ok(AuthConfig::TokenSecret(_))
-    ));
+    );
     for bad in [
         &["--root-token-file=t", "--root-token-secret=t"][..],
         &["--root-token-file="],

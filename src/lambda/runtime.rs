@@ -5,7 +5,7 @@
 //!
 //! If the runtime API cannot be reached, the process ends.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream, stream::BoxStream};
@@ -133,7 +133,7 @@ fn encode(
             ];
             let frames = stream::iter(head)
                 .chain(chunks)
-                .map(|chunk| Ok::<_, Infallible>(Frame::data(chunk)));
+                .map(|chunk| Ok::<_, !>(Frame::data(chunk)));
             post("response")
                 .header("lambda-runtime-function-response-mode", "streaming")
                 .header(

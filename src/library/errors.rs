@@ -86,6 +86,8 @@ pub(super) fn of_basin(error: DurableError) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::storage;
 
@@ -103,10 +105,7 @@ mod tests {
         let Error::Unavailable { source, .. } = error else {
             panic!("{error:?}");
         };
-        assert!(matches!(
-            source.downcast_ref(),
-            Some(storage::Error::Expired { .. })
-        ));
+        assert_matches!(source.downcast_ref(), Some(storage::Error::Expired { .. }));
     }
 
     #[test]
@@ -120,6 +119,6 @@ mod tests {
     fn another_history_is_an_invalid_request_with_its_message() {
         let expected = ServiceError::OtherHistory.to_string();
         let error = Error::from(ServiceError::OtherHistory);
-        assert!(matches!(error, Error::Invalid(message) if message == expected));
+        assert_matches!(error, Error::Invalid(message) if message == expected);
     }
 }

@@ -4,7 +4,6 @@
 //! process reads at most once a second, and rarely writes. The write is needed because a store on a full disk or in a
 //! read-only folder can still be read.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,7 +59,7 @@ impl Check {
 pub struct Readiness {
     context: Arc<Context>,
     checks: Mutex<Checks>,
-    runs: SharedWork<(), Result<()>, Infallible>,
+    runs: SharedWork<(), Result<()>, !>,
 }
 
 impl Readiness {

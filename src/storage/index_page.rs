@@ -147,6 +147,8 @@ impl<'a> IndexWalk<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::storage::format::identity::Identity;
     use crate::storage::format::index::Target;
@@ -228,13 +230,13 @@ mod tests {
 
         store.put(&key, Bytes::from_static(b"junk")).await.unwrap();
         let damaged = walk().next().await;
-        assert!(matches!(damaged, Err(PageError::Failed(error)) if error.is_damaged()));
+        assert_matches!(damaged, Err(PageError::Failed(error)) if error.is_damaged());
 
         store.delete(&key).await.unwrap();
         let mut repeated = walk();
         for _ in 0..2 {
             let missing = repeated.next().await;
-            assert!(matches!(missing, Err(PageError::Missing(named)) if named == key));
+            assert_matches!(missing, Err(PageError::Missing(named)) if named == key);
         }
 
         let skipped = walk().next_skipping(Ref::is_page).await;

@@ -626,7 +626,7 @@ pub(crate) fn journal(id: Incarnation) -> String {
 /// Parses the id in the key of an object of a journal.
 #[must_use]
 pub fn journal_id(key: &str) -> Option<Incarnation> {
-    let key = key.strip_prefix(EXPRESS).unwrap_or(key);
+    let key = key.trim_prefix(EXPRESS);
     Incarnation::parse(key.strip_prefix(JOURNALS)?.split('/').nth(1)?)
 }
 

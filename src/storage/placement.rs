@@ -439,6 +439,8 @@ impl Store for Placement {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::store::memory;
 
@@ -509,7 +511,7 @@ mod tests {
             .await
             .unwrap();
         let moved = store.replace(KEY, version(Place::Main, "1"), &etag).await;
-        assert!(matches!(moved, Err(Error::Indefinite { .. })), "{moved:?}");
+        assert_matches!(moved, Err(Error::Indefinite { .. }));
     }
 
     #[tokio::test]

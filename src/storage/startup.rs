@@ -397,6 +397,8 @@ fn decode(object: &store::Object) -> Result<StoreRecord, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::store::{Counts, Metered, memory};
 
@@ -607,18 +609,15 @@ mod tests {
             &named(&express, "s3://fast").await,
         )
         .await;
-        assert!(
-            matches!(refused, Err(StartupError::ExpressStoreOfOther { .. })),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(StartupError::ExpressStoreOfOther { .. }));
         // It can after `leat recover` with a new one.
         let new: Arc<dyn Store> = memory();
         let copied = named(&copied, "s3://copy").await;
         let new = named(&new, "s3://new").await;
-        assert!(matches!(
+        assert_matches!(
             check(&copied, &new).await,
             Err(StartupError::OtherExpressStore(_))
-        ));
+        );
         join_express(&copied, &new).await.unwrap();
         check(&named(&copied.store, "s3://copy").await, &new)
             .await

@@ -106,6 +106,7 @@ fn class_of_status(error: &object_store::Error) -> Class {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -398,10 +399,10 @@ mod tests {
         let (store, _) = server(answer("404 Not Found", "NoSuchKey")).await;
         assert!(store.get("k").await.unwrap().is_none());
         let etag = ETag::new("\"e\"".to_owned());
-        assert!(matches!(
+        assert_matches!(
             store.get_if_changed("k", &etag).await.unwrap(),
             Fetched::Absent
-        ));
+        );
         assert!(store.get_range("k", 0..1).await.unwrap().is_none());
         assert_eq!(kind(store.delete("k").await), "ok");
     }

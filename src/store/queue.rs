@@ -8,7 +8,6 @@
 //! TLS handshake each. A reused connection can be dead, and the remedy is a quick duplicate. That is harmless for such a
 //! message, but not for a batch of events, which therefore gets a new connection.
 
-use std::convert::Infallible;
 use std::sync::LazyLock;
 
 use aws_sdk_sqs::error::ProvideErrorMetadata;
@@ -31,10 +30,8 @@ const INVALID_MESSAGE: [&str; 2] = ["InvalidMessageContents", "InvalidParameterV
 const TRACE_HEADER: &str = "x-amzn-trace-id";
 
 /// The connection pool of [`send_message`]. It is replaced after a long freeze, and when a message gets no response.
-static POOL: LazyLock<RenewableClient<SharedHttpClient, Infallible>> = LazyLock::new(|| {
-    let Ok(pool) = RenewableClient::new(Clock::system(), || {
-        Ok::<_, Infallible>(proxied_http_client())
-    });
+static POOL: LazyLock<RenewableClient<SharedHttpClient, !>> = LazyLock::new(|| {
+    let Ok(pool) = RenewableClient::new(Clock::system(), || Ok::<_, !>(proxied_http_client()));
     pool
 });
 

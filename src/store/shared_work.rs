@@ -339,7 +339,7 @@ mod tests {
             async {
                 Trouble::Throttled.note();
                 sleep(ms(100)).await;
-                Priority::of_task().is_background().then_some(()).ok_or(())
+                Priority::of_task().is_background().ok_or(())
             }
             .boxed()
         };

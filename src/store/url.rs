@@ -129,7 +129,7 @@ impl FromStr for StoreUrl {
         }
         if let Some(folder) = url.strip_prefix("file:") {
             // `file:/folder` and `file:///folder` are the same by RFC 8089; with two slashes a host follows.
-            let folder = folder.strip_prefix("//").unwrap_or(folder);
+            let folder = folder.trim_prefix("//");
             if !Path::new(folder).is_absolute() {
                 return Err(Invalid(format!(
                     "`{url}` does not name an absolute folder: write `file:///absolute/folder`, with three slashes"
@@ -167,7 +167,7 @@ impl FromStr for StoreUrl {
                 "`{bucket}` in `{url}` is not a bucket name: 3 to 63 of `a-z A-Z 0-9 . _ -`"
             )));
         }
-        let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
+        let prefix = prefix.trim_suffix('/');
         if prefix.len() > ROOT_PREFIX_BYTES_MAX || !(prefix.is_empty() || is_key(prefix)) {
             return Err(Invalid(format!(
                 "`{prefix}` in `{url}` cannot be a prefix of keys: at most {ROOT_PREFIX_BYTES_MAX} bytes of \

@@ -836,10 +836,10 @@ async fn credentials_come_from_the_credential_process_of_a_profile() {
     assert_eq!(proxy.signers(), ["FROMCOMMAND"]);
 }
 
-/// Credentials of a container or an instance, valid for an hour.
-fn role_credentials(key_id: &str) -> String {
-    let clock = leat::types::time::Clock::system();
-    let expiration = leat::types::time::rfc3339(clock.local_ms() + 3_600_000);
+/// Credentials of a container or an instance, which expire this long from now.
+fn role_credentials(key_id: &str, lifetime_ms: i64) -> String {
+    let now_ms = leat::types::time::Clock::system().local_ms();
+    let expiration = leat::types::time::rfc3339(now_ms.saturating_add_signed(lifetime_ms));
     format!(
         r#"{{"Code":"Success","Type":"AWS-HMAC","AccessKeyId":"{key_id}","SecretAccessKey":"hush","Token":"t",
             "LastUpdated":"2026-11-30T00:00:00Z","Expiration":"{expiration}"}}"#
@@ -847,7 +847,7 @@ fn role_credentials(key_id: &str) -> String {
 }
 
 /// Starts a metadata service for instances and containers. Returns its URL and its number of requests.
-async fn metadata() -> (String, Arc<AtomicUsize>) {
+async fn metadata(lifetime_ms: i64) -> (String, Arc<AtomicUsize>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let counted = asked.clone();
     let answer = move |uri: axum::http::Uri| async move {
@@ -857,9 +857,9 @@ async fn metadata() -> (String, Arc<AtomicUsize>) {
             "/latest/api/token" => Ok((headers, "token".to_owned())),
             "/latest/meta-data/iam/security-credentials/" => Ok((headers, "role".to_owned())),
             "/latest/meta-data/iam/security-credentials/role" => {
-                Ok((headers, role_credentials("FROMINSTANCE")))
+                Ok((headers, role_credentials("FROMINSTANCE", lifetime_ms)))
             }
-            "/container" => Ok((headers, role_credentials("FROMCONTAINER"))),
+            "/container" => Ok((headers, role_credentials("FROMCONTAINER", lifetime_ms))),
             _ => Err(axum::http::StatusCode::NOT_FOUND),
         }
     };
@@ -875,7 +875,7 @@ async fn metadata() -> (String, Arc<AtomicUsize>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_metadata_service_is_the_last_source_of_credentials() {
     let server = S3::shared().await;
-    let (metadata, asked) = metadata().await;
+    let (metadata, asked) = metadata(3_600_000).await;
     let proxy = FaultProxy::before(&server.address).await;
     let machine = variables([
         ("AWS_ENDPOINT_URL", &format!("http://{}", proxy.address)),
@@ -913,6 +913,26 @@ async fn the_metadata_service_is_the_last_source_of_credentials() {
         proxy.signers(),
         ["FROMCONTAINER", "FROMINSTANCE", "FROMVARIABLES"]
     );
+}
+
+/// During an outage, AWS accepts the credentials of an instance past the time at which they expire.
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_credentials_of_an_instance_are_not_renewed_for_each_request() {
+    let server = S3::shared().await;
+    let endpoint = format!("http://{}", server.address);
+    let mut counts = Vec::new();
+    for (store, lifetime_ms) in [("s3://fresh-role", 3_600_000), ("s3://stale-role", -60_000)] {
+        let (metadata, asked) = metadata(lifetime_ms).await;
+        let machine = variables([
+            ("AWS_ENDPOINT_URL", &endpoint),
+            ("AWS_EC2_METADATA_DISABLED", "false"),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata),
+        ]);
+        let ran = setup(store, &[], &machine).await;
+        ran.ends(0, "the store is set up");
+        counts.push(asked.load(Ordering::SeqCst));
+    }
+    assert_eq!(counts[0], counts[1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

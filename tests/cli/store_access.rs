@@ -1,5 +1,7 @@
 //! Stores that deny requests, demand an encryption header or a checksum, or have a certificate from a private authority.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use leat::store::{self, S3Options};
 use serde_json::json;
@@ -103,10 +105,7 @@ async fn every_kind_of_write_gets_a_checksum_once_object_lock_demands_it() {
         .unwrap();
     open().create("created", Bytes::new()).await.unwrap();
     let taken = open().create("created", Bytes::new()).await;
-    assert!(
-        matches!(taken, Err(store::Error::Conflict { .. })),
-        "{taken:?}"
-    );
+    assert_matches!(taken, Err(store::Error::Conflict { .. }));
     for (key, requests) in [("first", 2), ("second", 1)] {
         store.put(key, Bytes::new()).await.unwrap();
         assert_eq!(s3.seen("PUT", key), requests);

@@ -26,7 +26,7 @@ use crate::support::{server, tools};
 /// Replaces `cargo`, because Leat is built already.
 const CARGO: &str = "#!/bin/sh\n[ \"$1\" = run ] || exit 1\nexec leat\n";
 /// `npm install` takes the versions of this day, so that a later release does not break the test.
-const NPM_DATE: &str = "2026-12-18";
+const NPM_DATE: &str = "2027-01-07";
 /// The S3-compatible server in the examples.
 const EXAMPLE_S3: &str = "127.0.0.1:9000";
 /// Selects the pages with this text in their name.
@@ -58,10 +58,7 @@ impl Tour {
             if line == "<!-- run:" {
                 let commands = until("-->");
                 tour.add(number, "sh", &commands, comment.take());
-            } else if let Some(text) = line
-                .strip_prefix("<!-- ")
-                .and_then(|rest| rest.strip_suffix(" -->"))
-            {
+            } else if let Some(text) = line.strip_circumfix("<!-- ", " -->") {
                 comment = Some(text.split_once(": ").unwrap_or((text, "")));
             } else if let Some(language) = line.strip_prefix("```") {
                 let block = until("```");

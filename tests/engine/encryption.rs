@@ -1,5 +1,7 @@
 //! Encrypted streams between several processes: re-creation, the inbox, sweeps without the key, and the longest stream.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use leat::engine::Options;
 use leat::service::ServiceError as Error;
@@ -82,7 +84,7 @@ async fn a_stream_that_is_created_again_gets_no_batches_prepared_for_the_former_
             .expect("created");
         let mut first = append(&a, batch(vec![record(b"x")])).await;
         if cipher.is_none() {
-            assert!(matches!(first, Err(Error::Invalid(_))), "{first:?}");
+            assert_matches!(first, Err(Error::Invalid(_)));
             first = a.append("s", &["x"]).await;
         }
         assert_eq!(first.expect("appended").start.seq_num, 0);
@@ -247,9 +249,9 @@ async fn a_stream_with_aes_256_gcm_has_at_most_four_billion_records() {
     let process = cluster.process();
     let records = |count| batch(vec![record(b"x"); count]);
     let refused = append(&process, records(4)).await;
-    assert!(
-        matches!(&refused, Err(Error::Invalid(why)) if why.contains("at most 4294967296 records")),
-        "{refused:?}"
+    assert_matches!(
+        &refused,
+        Err(Error::Invalid(why)) if why.contains("at most 4294967296 records")
     );
     assert_eq!(
         append(&process, records(3))
@@ -260,5 +262,5 @@ async fn a_stream_with_aes_256_gcm_has_at_most_four_billion_records() {
         1 << 32
     );
     let refused = append(&process, records(1)).await;
-    assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Invalid(_)));
 }

@@ -1,5 +1,6 @@
 //! Streams of class `express`: their manifests are in the express store while they are written.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -393,8 +394,9 @@ async fn a_stream_without_appends_moves_to_the_main_store_after_a_day() {
     process.append("s", &["b"]).await.expect("appended");
     let before = process.faults.log().len();
     process.append("s", &["c"]).await.expect("appended");
-    assert!(
-        matches!(&since(&process, before)[..], [(Operation::Replace, key)] if key.starts_with(IN_EXPRESS))
+    assert_matches!(
+        &since(&process, before)[..],
+        [(Operation::Replace, key)] if key.starts_with(IN_EXPRESS)
     );
     assert_eq!(cluster.process().bodies("s").await, ["a", "b", "c"]);
 }

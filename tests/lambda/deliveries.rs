@@ -1,5 +1,6 @@
 //! The delivery function, with a stand-in for SQS whose messages the test passes on.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
@@ -50,7 +51,7 @@ impl Sqs {
         assert!(!messages.is_empty());
         let event = json!({"Records": messages});
         let answer = function.runtime.invoke(&event, TIMEOUT).piece().await;
-        assert!(matches!(answer, Piece::Whole(_)), "{answer:?}");
+        assert_matches!(answer, Piece::Whole(_));
     }
 
     fn has_event(&self, part: &str) -> bool {

@@ -1,6 +1,6 @@
 //! A connected stream of the library, with a limited token and a function behind each gateway.
 
-use std::convert::Infallible;
+use std::assert_matches;
 
 use futures::TryStreamExt;
 use leat::typed::{DomainEvent, EventError, EventModel, EventStream};
@@ -62,7 +62,7 @@ async fn book_behind(function: &Function, gateway: Gateway) {
         tenant: tenant.clone(),
     };
     let seats = EventModel::capacity(QueryItem::tag(&tenant), 100);
-    let book = |_: &u64| Ok::<_, Infallible>(vec![booked.clone(); 4]);
+    let book = |_: &u64| Ok::<_, !>(vec![booked.clone(); 4]);
     let mut follower = hall.follow(Query::all()).await.unwrap();
     for fault in [
         Fault::DropAfterApply,
@@ -102,9 +102,9 @@ async fn book_behind(function: &Function, gateway: Gateway) {
         .map(drop),
         hall.erase(erase.clone()).await.map(drop),
     ] {
-        assert!(
-            matches!(&denied, Err(EventError::Store(Error::Denied { reason: leat::DenialReason::Permission, message: why, .. })) if why.contains("token")),
-            "{denied:?}"
+        assert_matches!(
+            &denied,
+            Err(EventError::Store(Error::Denied { reason: leat::DenialReason::Permission, message: why, .. })) if why.contains("token")
         );
     }
     assert_eq!(operator.erase(erase).await.unwrap().records, 20);

@@ -1,5 +1,6 @@
 //! Servers that are killed at any moment.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -243,7 +244,7 @@ async fn records_in_a_folder_survive_a_kill() {
     );
     let before = client.read("order-42", "seq_num=0").await.json();
     server.kill_9();
-    assert!(matches!(events.try_next().await, Err(_) | Ok(None)));
+    assert_matches!(events.try_next().await, Err(_) | Ok(None));
     let server = store.server().start();
     let client = Client::on(&server, "demo-basin");
     assert_eq!(client.read("order-42", "seq_num=0").await.json(), before);

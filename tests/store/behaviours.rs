@@ -1,5 +1,6 @@
 //! The behaviour that every store backend must have.
 
+use std::assert_matches;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -54,10 +55,10 @@ pub(crate) async fn an_empty_object_exists(store: &Backend) {
     let etag = store.create("empty", Bytes::new()).await.unwrap();
     let object = content(&**store, "empty").await;
     assert_eq!((object.bytes.len(), &object.etag), (0, &etag));
-    assert!(matches!(
+    assert_matches!(
         store.get_if_changed("empty", &etag).await.unwrap(),
         Fetched::Unchanged
-    ));
+    );
     assert_eq!(
         store.get_range("empty", 0..10).await.unwrap().unwrap(),
         Bytes::new()
@@ -98,10 +99,10 @@ pub(crate) async fn a_large_object_is_read_completely(store: &Backend) {
 
 pub(crate) async fn get_if_changed_distinguishes_unchanged_changed_and_absent(store: &Backend) {
     let first = store.create("k", bytes("one")).await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         store.get_if_changed("k", &first).await.unwrap(),
         Fetched::Unchanged
-    ));
+    );
     let second = store.replace("k", bytes("two"), &first).await.unwrap();
     match store.get_if_changed("k", &first).await.unwrap() {
         Fetched::Changed(object) => {
@@ -110,10 +111,10 @@ pub(crate) async fn get_if_changed_distinguishes_unchanged_changed_and_absent(st
         other => panic!("{other:?}"),
     }
     store.delete("k").await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         store.get_if_changed("k", &second).await.unwrap(),
         Fetched::Absent
-    ));
+    );
 }
 
 pub(crate) async fn ranges_are_clipped_to_the_object(store: &Backend) {

@@ -1,5 +1,6 @@
 //! Objects with consecutive numbers in a local folder, which are written to files that were created in advance.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -57,10 +58,10 @@ async fn links_that_a_power_failure_has_undone_are_back_for_the_first_operation(
             "get" => assert!(store.get(&key(last)).await.unwrap().is_some()),
             "list" => assert_eq!(pages(&store, "", 50).await, all),
             "create" => {
-                assert!(matches!(
+                assert_matches!(
                     store.create(&key(last), "x".into()).await,
                     Err(Error::Conflict { .. })
-                ));
+                );
             }
             _ => drop(store.put("other", "x".into()).await.unwrap()),
         }

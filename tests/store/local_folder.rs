@@ -173,7 +173,7 @@ const KILLED_KEYS: u64 = 4;
 #[tokio::test]
 async fn child_that_writes_until_killed() {
     let Some(store) = child_folder() else { return };
-    for turn in 0.. {
+    for turn in 0..u64::MAX {
         let key = format!("killed/{}", turn % KILLED_KEYS);
         let object = content(&store, &key).await;
         let next = pattern(pattern_number(&object) + 1);

@@ -654,7 +654,7 @@ fn parse_event(text: &str) -> Event {
         let (field, value) = line
             .split_once(':')
             .unwrap_or_else(|| panic!("a line {line:?}"));
-        let value = value.strip_prefix(' ').unwrap_or(value);
+        let value = value.trim_prefix(' ');
         match field {
             // A comment.
             "" => {}

@@ -254,7 +254,7 @@ pub fn node_packages(folder: &str) -> PathBuf {
             .current_dir(home);
         run(
             &mut npm,
-            "the tests need npm (from Node 20 or newer) on PATH and access to a package registry",
+            "the tests need npm (from Node 26 or newer) on PATH and access to a package registry",
         );
     });
     // The scripts may change without the packages.

@@ -155,10 +155,7 @@ impl Tags {
 /// The state in the ETag of a stream, or of messages that reach its tail. Compression makes an ETag weak, but it still names
 /// exactly one state.
 fn parse_state(text: &str) -> Option<StateTag> {
-    let text = text
-        .trim_start_matches("W/")
-        .strip_prefix('"')?
-        .strip_suffix('"')?;
+    let text = text.trim_start_matches("W/").strip_circumfix('"', '"')?;
     let (incarnation, tail, is_closed) = match *text.split(':').collect::<Vec<_>>() {
         [incarnation, tail, "o"] | [incarnation, _, tail, "t"] => (incarnation, tail, false),
         [incarnation, tail, "c"] | [incarnation, _, tail, "c"] => (incarnation, tail, true),

@@ -57,5 +57,5 @@ pub(crate) fn with_type(
 
 /// A value as JSON, for the log.
 pub(crate) fn json_text(value: &impl Serialize) -> String {
-    String::from_utf8_lossy(&to_json(value)).into_owned()
+    String::from_utf8_lossy_owned(to_json(value))
 }

@@ -109,7 +109,6 @@ impl SessionResponse {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::time::Duration;
 
     use tokio::sync::mpsc;
@@ -126,7 +125,7 @@ mod tests {
         fn through(wrap: impl FnOnce(Body) -> Body) -> Self {
             let (sender, mut receiver) = mpsc::unbounded_channel();
             let pieces = stream::poll_fn(move |context| receiver.poll_recv(context));
-            let body = Body::from_stream(pieces.map(Ok::<Bytes, Infallible>));
+            let body = Body::from_stream(pieces.map(Ok::<Bytes, !>));
             let passed = wrap(body).into_data_stream();
             Self { sender, passed }
         }

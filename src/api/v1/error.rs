@@ -227,6 +227,8 @@ impl IntoResponse for Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::service;
     use crate::types::encryption::Cipher;
@@ -246,7 +248,7 @@ mod tests {
         let quoted = Error::from(ServiceError::Invalid(message));
         assert_eq!(quoted.status(), StatusCode::UNPROCESSABLE_ENTITY);
         let declined = Error::from(ServiceError::OtherHistory);
-        assert!(matches!(declined, Error::Declined(Declined::OtherHistory)));
+        assert_matches!(declined, Error::Declined(Declined::OtherHistory));
     }
 
     #[test]

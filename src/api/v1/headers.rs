@@ -194,6 +194,8 @@ pub(crate) fn response_kind(headers: &HeaderMap) -> ResponseKind {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::types::config::RetentionPolicy;
 
@@ -320,13 +322,13 @@ mod tests {
             "json",
         ] {
             let error = check_json_content_type(&of(header::CONTENT_TYPE, bad)).expect_err(bad);
-            assert!(matches!(
+            assert_matches!(
                 error,
                 Error::Coded(HttpError {
                     code: Code::BadJson,
                     ..
                 })
-            ));
+            );
         }
     }
 }

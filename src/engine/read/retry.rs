@@ -65,6 +65,8 @@ impl ReadRetries {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -73,7 +75,7 @@ mod tests {
         let id = ObjectId::fresh();
         assert!(retries.count_missing(id).is_ok());
         assert_eq!(retries.missing(), Some(id));
-        assert!(matches!(retries.count_missing(id), Err(Error::Missing(_))));
+        assert_matches!(retries.count_missing(id), Err(Error::Missing(_)));
     }
 
     #[test]
@@ -83,6 +85,6 @@ mod tests {
             assert!(retries.count_missing(ObjectId::fresh()).is_ok());
         }
         let last = retries.count_missing(ObjectId::fresh());
-        assert!(matches!(last, Err(Error::Overloaded(_))));
+        assert_matches!(last, Err(Error::Overloaded(_)));
     }
 }

@@ -1,5 +1,7 @@
 //! Tests with the events of all gateways: paths, queries, headers and bodies.
 
+use std::assert_matches;
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -311,8 +313,8 @@ fn invalid_requests_are_reported_by_part() {
             event["isBase64Encoded"] = true.into();
         })
     };
-    assert!(matches!(base64("%%%"), MalformedRequest::Body(_)));
-    assert!(matches!(base64("YQ"), MalformedRequest::Body(_)));
+    assert_matches!(base64("%%%"), MalformedRequest::Body(_));
+    assert_matches!(base64("YQ"), MalformedRequest::Body(_));
     for path in [
         "",
         "v1/basins",
@@ -342,7 +344,7 @@ fn invalid_requests_are_reported_by_part() {
         );
     }
     let method = with(&|event| event["requestContext"]["http"]["method"] = "G T".into());
-    assert!(matches!(method, MalformedRequest::Path(_)));
+    assert_matches!(method, MalformedRequest::Path(_));
 }
 
 #[test]

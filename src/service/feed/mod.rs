@@ -476,7 +476,7 @@ impl Feeds {
         let Ok(feed) = self.open.get_or_insert_with(&id, || {
             let kept = self.obstructed.get(id);
             let feed = kept.unwrap_or_else(|| Arc::new(self.new_handle(linked)));
-            Ok::<_, std::convert::Infallible>(feed)
+            Ok::<_, !>(feed)
         });
         feed
     }

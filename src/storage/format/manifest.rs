@@ -688,6 +688,7 @@ mod tests {
         assert_eq!(manifest.marks().current(), Some(mark(3)));
         let all = vec![1..=2, 4..=4, 7..=7];
         assert_eq!(manifest.marks().erased_since(mark(0)), Some(all));
-        assert_eq!(manifest.marks().erased_since(mark(2)), Some(vec![4..=4]));
+        let last = 4..=4;
+        assert_eq!(manifest.marks().erased_since(mark(2)), Some(vec![last]));
     }
 }

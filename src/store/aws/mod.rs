@@ -79,6 +79,7 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     let region = setting("region").map(Region::new).or(named_region().await);
     let region = region.unwrap_or_else(|| Region::from_static(DEFAULT_REGION));
     let settings = ProviderConfig::default()
+        .with_behavior_version(Some(behavior_version()))
         .with_http_client(http_client())
         .with_region(Some(region.clone()));
     let credentials = ProfileFileCredentialsProvider::builder()
@@ -191,13 +192,20 @@ async fn unnamed_region() -> Option<Region> {
         .await
 }
 
+/// The last version in which the SDK's providers themselves keep the credentials of an instance through an outage of the
+/// metadata service. Later versions leave that to the cache of the SDK's clients, which the requests for objects do not use.
+#[expect(deprecated, reason = "the SDK deprecates all versions but the latest")]
+fn behavior_version() -> BehaviorVersion {
+    BehaviorVersion::v2026_11_17()
+}
+
 /// Loader with the HTTP client of this process.
 fn loader() -> ConfigLoader {
     let timeouts = TimeoutConfig::builder()
         .operation_timeout(CALL_TIMEOUT)
         .operation_attempt_timeout(ATTEMPT_TIMEOUT)
         .build();
-    aws_config::defaults(BehaviorVersion::latest())
+    aws_config::defaults(behavior_version())
         .http_client(http_client())
         .timeout_config(timeouts)
 }

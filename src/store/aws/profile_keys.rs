@@ -8,13 +8,14 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use aws_config::profile::ProfileFileCredentialsProvider;
-use aws_config::{BehaviorVersion, SdkConfig, provider_config::ProviderConfig};
+use aws_config::{SdkConfig, provider_config::ProviderConfig};
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::{
     self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future,
 };
 use parking_lot::Mutex;
 
+use crate::store::aws::behavior_version;
 use crate::store::aws::profile_check::{KEY_ID, key_mistake, read_profile, source_of, unlogged};
 use crate::types::{error::describe, time::Clock};
 
@@ -53,7 +54,7 @@ async fn uses_keys(name: Option<&str>) -> bool {
 /// New settings for a provider, which then reads the profile again. Clones of a [`ProviderConfig`] share the parsed files.
 pub(crate) fn provider_settings(config: &SdkConfig) -> ProviderConfig {
     let mut settings = ProviderConfig::default()
-        .with_behavior_version(Some(BehaviorVersion::latest()))
+        .with_behavior_version(Some(behavior_version()))
         .with_region(config.region().cloned());
     if let Some(client) = config.http_client() {
         settings = settings.with_http_client(client);

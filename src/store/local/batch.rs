@@ -294,6 +294,8 @@ fn unless_absent<T: Default>(outcome: io::Result<T>) -> io::Result<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tempfile::TempDir;
 
     use super::*;
@@ -308,10 +310,10 @@ mod tests {
 
     /// Writes an object, and undoes its link as a power failure can. Returns the path of its file.
     fn lose(batch: &Batch, number: u64) -> PathBuf {
-        assert!(matches!(
+        assert_matches!(
             batch.write(number, b"content").unwrap(),
             BatchWriteOutcome::Created(_)
-        ));
+        );
         std::fs::remove_file(batch.objects.join(name_of(number))).unwrap();
         batch.path.join(name_of(number))
     }
@@ -362,10 +364,10 @@ mod tests {
         let (root, batch) = batch();
         let path = batch.objects.join(name_of(0));
         std::fs::write(&path, "other").unwrap();
-        assert!(matches!(
+        assert_matches!(
             batch.write(0, b"content").unwrap(),
             BatchWriteOutcome::Withdrawn
-        ));
+        );
         assert_eq!(std::fs::read(&path).unwrap(), b"other");
         std::fs::remove_file(&path).unwrap();
         assert_eq!(restored(&root), [""; 0]);
@@ -374,16 +376,16 @@ mod tests {
     #[test]
     fn a_batch_that_was_removed_takes_no_objects_and_leaves_foreign_files() {
         let (root, batch) = batch();
-        assert!(matches!(
+        assert_matches!(
             batch.write(0, b"content").unwrap(),
             BatchWriteOutcome::Created(_)
-        ));
+        );
         std::fs::write(batch.path.join(".DS_Store"), "foreign").unwrap();
         batch.remove().unwrap();
-        assert!(matches!(
+        assert_matches!(
             batch.write(1, b"content").unwrap(),
             BatchWriteOutcome::Withdrawn
-        ));
+        );
         assert_eq!(restored(&root), [name_of(0)]);
         assert_eq!(names_in(&batch.path).unwrap(), [".DS_Store"]);
     }
@@ -393,10 +395,10 @@ mod tests {
         let (root, batch) = batch();
         lose(&batch, 0);
         std::fs::remove_dir_all(root.path().join("a")).unwrap();
-        assert!(matches!(
+        assert_matches!(
             batch.write(1, b"content").unwrap(),
             BatchWriteOutcome::Withdrawn
-        ));
+        );
         assert_eq!(restored(&root), [""; 0]);
         batch.remove().unwrap();
         assert!(!root.path().join("a").exists());

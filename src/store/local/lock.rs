@@ -75,6 +75,8 @@ fn try_lock(opened: File, folder: &Path) -> io::Result<Option<LockedFolder>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -87,7 +89,7 @@ mod tests {
         let first = open();
         let second = open();
         std::fs::remove_dir(&folder).expect("it is empty");
-        assert!(matches!(lock(&folder), Err(Failure::Missing(_))));
+        assert_matches!(lock(&folder), Err(Failure::Missing(_)));
         assert!(try_lock(first, &folder).is_err());
         create();
         assert!(try_lock(second, &folder).expect("it exists").is_none());

@@ -10,7 +10,7 @@ use crate::store::Operation::{self, Copy, Create, Delete, Get, GetRange, List, P
 
 /// Whether a duplicate of this request is harmless, even if it arrives a day late.
 pub(crate) fn is_harmless_twice(operation: Operation, key: &str) -> bool {
-    let key = key.strip_prefix("express/").unwrap_or(key);
+    let key = key.trim_prefix("express/");
     let parts: Vec<_> = key.split('/').collect();
     match (operation, parts.as_slice()) {
         (Get | GetRange | List, _) => true,

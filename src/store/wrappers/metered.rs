@@ -229,6 +229,8 @@ impl Store for Metered {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::store::memory;
 
@@ -239,10 +241,10 @@ mod tests {
         let before = store.counts();
         assert!(store.create("a", Bytes::from_static(b"2")).await.is_err());
         assert!(store.get("b").await.unwrap().is_none());
-        assert!(matches!(
+        assert_matches!(
             store.get_if_changed("a", &etag).await.unwrap(),
             Fetched::Unchanged
-        ));
+        );
         let since = store.clone().counts() - before;
         assert_eq!(
             since,

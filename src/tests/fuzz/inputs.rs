@@ -1,7 +1,5 @@
 //! Mutants of what clients send: frames of an append session, offsets, and lines of an import.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use bytes::Bytes;
 use fastrand::Rng;
@@ -100,7 +98,7 @@ async fn send_frames(process: &Process, rng: &mut Rng) -> Option<()> {
     let body = [frame(rng), frame(rng)].concat();
     println!("  {}", body.escape_ascii());
     let pieces = body.chunks(rng.usize(1..100)).map(Bytes::copy_from_slice);
-    let pieces: Vec<_> = pieces.map(Ok::<_, Infallible>).collect();
+    let pieces: Vec<_> = pieces.map(Ok::<_, !>).collect();
     let head = "POST /v1/streams/a/records | content-type: s2s/proto";
     let response = process
         .send_body(head, Body::from_stream(futures::stream::iter(pieces)))

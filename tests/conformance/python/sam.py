@@ -142,12 +142,12 @@ def portable() -> None:
     symbols = subprocess.check_output(["objdump", "--dynamic-syms", BINARY], text=True)
     versions = [(int(major), int(minor)) for major, minor in re.findall(r"GLIBC_(\d+)\.(\d+)", symbols)]
     assert max(versions) <= GLIBC_MAX, max(versions)
-    outputs = TARGET.glob("x86_64-unknown-linux-gnu/release/build/aegis-*/output")
+    outputs = TARGET.glob("x86_64-unknown-linux-gnu/release/build/aegis/*/run/stdout")
     output = max(outputs, key=lambda path: path.stat().st_mtime)
     # The check below proves nothing on a machine without AVX-512.
     assert "-mtune=haswell" in output.read_text()
     # AEGIS checks the processor before it calls the code in its files for AVX-512.
-    objects = [path for path in output.parent.glob("out/*.o") if "avx512" not in path.name]
+    objects = [path for path in output.parents[1].glob("out/*.o") if "avx512" not in path.name]
     code = subprocess.check_output(["objdump", "--disassemble", "--wide", *objects], text=True)
     # The vector instructions of AVX-512 begin with the byte 0x62.
     assert not re.findall(r":\t62 .*", code)

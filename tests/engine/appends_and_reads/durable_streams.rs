@@ -1,5 +1,6 @@
 //! Durable Streams: appends, producers, conditions, lifetimes, forks, buckets and snapshots.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,16 +70,13 @@ async fn an_append_with_all_options_is_one_conditional_put() {
     let again = other.post("s", closing).await.expect("a repeat");
     assert_eq!(again.outcome, Outcome::Duplicate { epoch: 0, seq: 1 });
     let late = other.post("s", post(b"d")).await;
-    assert!(
-        matches!(
-            &late,
-            Err(Error::Refused {
-                why: Refusal::Closed,
-                is_closed: true,
-                ..
-            })
-        ),
-        "{late:?}"
+    assert_matches!(
+        &late,
+        Err(Error::Refused {
+            why: Refusal::Closed,
+            is_closed: true,
+            ..
+        })
     );
 }
 
@@ -311,7 +309,7 @@ async fn one_of_two_concurrent_appends_with_the_same_expected_state_succeeds() {
             },
         )
         .await;
-    assert!(matches!(stale, Err(Error::StateMismatch)), "{stale:?}");
+    assert_matches!(stale, Err(Error::StateMismatch));
 }
 
 #[tokio::test]
@@ -350,7 +348,7 @@ async fn an_etag_of_another_incarnation_does_not_match() {
     let refused = process
         .post("s", on(vec![begun.clone(), former.clone()]))
         .await;
-    assert!(matches!(refused, Err(Error::StateMismatch)), "{refused:?}");
+    assert_matches!(refused, Err(Error::StateMismatch));
     let now = process
         .service
         .durable()
@@ -542,10 +540,10 @@ async fn the_sweeper_removes_expired_streams_and_all_their_objects() {
         .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("the source is retained for its fork");
-    assert!(matches!(
+    assert_matches!(
         process.text("source").await,
         Err(Error::DeletedWithForks(_))
-    ));
+    );
     let manifests = async || {
         let all = process.service_list("data/").await.len();
         let names = process.service_list("catalog/").await.len();
@@ -678,25 +676,22 @@ async fn only_an_empty_bucket_can_be_deleted() {
                 .await
         }
     };
-    assert!(matches!(
-        create(&a, "s").await,
-        Err(Error::BucketNotFound(_))
-    ));
+    assert_matches!(create(&a, "s").await, Err(Error::BucketNotFound(_)));
     a.service
         .durable()
         .buckets()
         .create_bucket(&bucket)
         .await
         .expect("created");
-    assert!(matches!(
+    assert_matches!(
         a.service.durable().buckets().create_bucket(&bucket).await,
         Err(Error::BucketExists(_))
-    ));
+    );
     create(&a, "s").await.expect("created");
-    assert!(matches!(
+    assert_matches!(
         b.service.durable().buckets().delete_bucket(&bucket).await,
         Err(Error::BucketNotEmpty(_))
-    ));
+    );
     a.service
         .durable()
         .deletion()
@@ -823,10 +818,7 @@ async fn a_creation_checks_its_conditions() {
         ..new("")
     };
     let something = process.create("s", &expecting(Expected::Something)).await;
-    assert!(
-        matches!(something, Err(Error::StateMismatch)),
-        "{something:?}"
-    );
+    assert_matches!(something, Err(Error::StateMismatch));
     assert_eq!(
         process
             .create("s", &expecting(Expected::Nothing))
@@ -835,7 +827,7 @@ async fn a_creation_checks_its_conditions() {
         Provision::Created
     );
     let nothing = process.create("s", &expecting(Expected::Nothing)).await;
-    assert!(matches!(nothing, Err(Error::StateMismatch)), "{nothing:?}");
+    assert_matches!(nothing, Err(Error::StateMismatch));
     let tag = process
         .service
         .durable()
@@ -852,18 +844,15 @@ async fn a_creation_checks_its_conditions() {
         Provision::Noop
     );
     process.post("s", post(b"x")).await.expect("appended");
-    assert!(matches!(
+    assert_matches!(
         process.create("s", &expecting(now)).await,
         Err(Error::StateMismatch)
-    ));
+    );
     let other = Creation {
         content_type: Some(ContentType::octet_stream()),
         ..Creation::default()
     };
-    assert!(matches!(
-        process.create("s", &other).await,
-        Err(Error::Taken { .. })
-    ));
+    assert_matches!(process.create("s", &other).await, Err(Error::Taken { .. }));
 }
 
 #[tokio::test]
@@ -878,7 +867,7 @@ async fn an_append_of_4_mib_is_atomic_and_a_larger_one_is_refused() {
     let text = cluster.process().text("s").await.expect("readable");
     assert_eq!((text.len(), text.ends_with("xy")), (most.len() + 1, true));
     let more = process.post("s", post(&[most, vec![b'x']].concat())).await;
-    assert!(matches!(more, Err(Error::TooLarge(_))), "{more:?}");
+    assert_matches!(more, Err(Error::TooLarge(_)));
     // The limit also applies to many small JSON messages.
     let json = ContentType::new("application/json").expect("valid");
     let creation = Creation {
@@ -903,10 +892,10 @@ async fn an_append_of_4_mib_is_atomic_and_a_larger_one_is_refused() {
             .tail,
         20_000
     );
-    assert!(matches!(
+    assert_matches!(
         process.post("j", of(100_001)).await,
         Err(Error::TooLarge(_))
-    ));
+    );
     assert_eq!(process.text("j").await.expect("readable").len(), 20_000);
 }
 
@@ -934,19 +923,16 @@ async fn a_snapshot_replaces_earlier_messages_and_survives_sweeps() {
             .put_snapshot(&at("s"), &snapshot, Precondition::NONE)
             .await
     };
-    assert!(matches!(
+    assert_matches!(
         put(snapshot(7, b"x")).await,
         Err(Error::SnapshotBeyondTail { tail: 6 })
-    ));
+    );
     assert_eq!(put(snapshot(2, b"two")).await.expect("stored"), 6);
-    assert!(matches!(
-        process.text("s").await,
-        Err(Error::Trimmed { start: 2 })
-    ));
-    assert!(matches!(
+    assert_matches!(process.text("s").await, Err(Error::Trimmed { start: 2 }));
+    assert_matches!(
         put(snapshot(1, b"x")).await,
         Err(Error::OlderSnapshot { current: 2 })
-    ));
+    );
     assert_eq!(put(snapshot(4, b"four")).await.expect("stored"), 6);
     for _ in 0..3 {
         cluster.clock.advance_ms(26 * 60 * 60 * 1_000);
@@ -1054,12 +1040,9 @@ async fn a_repeated_delete_finishes_an_interrupted_one() {
         .deletion()
         .delete_durable(&at("s"), Precondition::NONE)
         .await;
-    assert!(
-        matches!(
-            first,
-            Err(Error::Other(leat::service::ServiceError::Indefinite { .. }))
-        ),
-        "{first:?}"
+    assert_matches!(
+        first,
+        Err(Error::Other(leat::service::ServiceError::Indefinite { .. }))
     );
     assert!(is_gone(&process.text("s").await));
     assert_eq!(process.service_list("catalog/").await.len(), 1);
@@ -1120,10 +1103,10 @@ async fn a_fork_can_end_within_an_append() {
     }
     // In a fork, an append ends where the fork point cut it.
     process.post("b", append(b"[7,8]")).await.expect("appended");
-    assert!(matches!(
+    assert_matches!(
         process.create("f", &part("b", 1, 2)).await,
         Err(Error::Invalid(_))
-    ));
+    );
     process.create("f", &part("b", 2, 1)).await.expect("forked");
     assert_eq!(process.text("f").await.expect("there"), "127");
 }
@@ -1160,7 +1143,7 @@ async fn a_reader_behind_a_snapshot_gets_an_error() {
             .expect("a new snapshot")
     );
     let read = reader.read_messages(1_000).await;
-    assert!(matches!(read, Err(Error::Trimmed { start: 3 })), "{read:?}");
+    assert_matches!(read, Err(Error::Trimmed { start: 3 }));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! The number of store requests of each operation, because requests cost money.
 
+use std::assert_matches;
+
 use leat::service::s2::ReadEvent;
 use leat::store::{Counts, Operation};
 use leat::types::config::StreamConfigLayer;
@@ -168,10 +170,10 @@ async fn a_hundred_followers_make_as_many_requests_as_one() {
             .read_session(&target("s"), follow)
             .await
             .expect("open");
-        assert!(matches!(
+        assert_matches!(
             session.next_event().await,
             Some(Ok(ReadEvent::Heartbeat(_)))
-        ));
+        );
         sessions.push(session);
     }
     let gets = || {

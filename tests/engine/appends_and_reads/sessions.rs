@@ -1,5 +1,6 @@
 //! Append sessions: inputs are stored in order, and none after the first failed one.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,10 +84,7 @@ async fn an_indefinite_commit_fails_all_later_inputs_of_the_session() {
     sleep(Duration::from_millis(30)).await;
     let waiting = tokio::spawn(submit(&session, None, one("waiting")));
     let outcome = in_flight.await.expect("no panic");
-    assert!(
-        matches!(outcome, Err(Error::Indefinite { .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::Indefinite { .. }));
     process.faults.heal();
     ended(&submit(&session, None, one("late")).await);
     let outcome = waiting.await.expect("no panic");
@@ -131,10 +129,7 @@ async fn inputs_uploaded_in_advance_are_dropped_when_their_session_fails() {
         .collect();
     b.append("s", &["theirs"]).await.expect("appended");
     let outcome = first.await.expect("no panic");
-    assert!(
-        matches!(outcome, Err(Error::SeqNumMismatch { next: 3 })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::SeqNumMismatch { next: 3 }));
     for outcome in ahead {
         ended(&outcome.await.expect("no panic"));
     }
@@ -314,11 +309,7 @@ async fn an_input_refused_by_a_full_queue_fails_the_later_inputs_only() {
         }
     }
     assert!((98..128).contains(&acked), "{acked}");
-    assert!(
-        matches!(&refused[0], Error::RateLimited(_)),
-        "{:?}",
-        refused[0]
-    );
+    assert_matches!(&refused[0], Error::RateLimited(_));
     refused.drain(1..).for_each(|error| ended(&Err(error)));
     assert_eq!(process.tail("s").await.expect("there"), acked + 1);
 }

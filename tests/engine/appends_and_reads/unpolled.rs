@@ -3,7 +3,6 @@
 //! Most tests hold a store request until its consumer has turned away, and then release it. A request that does not end
 //! then would keep its connection, its permit, and the lock of whatever it loads.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::{Router, body::Body};
@@ -157,7 +156,7 @@ async fn an_append_session_submits_its_waiting_input_but_no_more_if_its_client_s
     let request = Request::post("/v1/streams/s/records")
         .version(http::Version::HTTP_2)
         .header("content-type", "s2s/proto");
-    let inputs = stream::iter([INPUT; 10]).map(Ok::<_, Infallible>);
+    let inputs = stream::iter([INPUT; 10]).map(Ok::<_, !>);
     let mut acks = open(app, request, Body::from_stream(inputs)).await;
 
     acks.frame().await.expect("a part").expect("no error");

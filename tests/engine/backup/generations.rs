@@ -1,5 +1,6 @@
 //! Backups: what a generation has, what it costs, interruptions, damage and pruning.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -179,14 +180,14 @@ async fn assert_has_everything(process: &Process) {
         "state"
     );
     for n in 0..6 {
-        assert!(matches!(
+        assert_matches!(
             process
                 .post("chat", produced(n))
                 .await
                 .expect("known")
                 .outcome,
             Outcome::Duplicate { .. }
-        ));
+        );
     }
     assert_eq!(process.text("a-fork").await.expect("readable"), "ap");
     service
@@ -195,10 +196,7 @@ async fn assert_has_everything(process: &Process) {
         .delete_durable(&at("chat"), Precondition::NONE)
         .await
         .expect("deleted");
-    assert!(matches!(
-        process.text("chat").await,
-        Err(Error::DeletedWithForks(_))
-    ));
+    assert_matches!(process.text("chat").await, Err(Error::DeletedWithForks(_)));
     service
         .durable()
         .deletion()

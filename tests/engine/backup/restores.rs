@@ -1,5 +1,6 @@
 //! Restores into a store in use: live streams, the sweeper, retention and interruptions.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::api::{self, ApiOptions};
@@ -385,10 +386,10 @@ async fn a_deleted_source_that_was_swept_during_a_restore_returns_to_its_forks()
         .expect("restored");
     assert_eq!((again.streams, again.existing), (1, 1));
     sweep_all(&cluster).await;
-    assert!(matches!(
+    assert_matches!(
         process.text("source").await,
         Err(Error::DeletedWithForks(_))
-    ));
+    );
     process
         .service
         .durable()
@@ -396,10 +397,7 @@ async fn a_deleted_source_that_was_swept_during_a_restore_returns_to_its_forks()
         .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
-    assert!(matches!(
-        process.text("source").await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(process.text("source").await, Err(Error::StreamNotFound(_)));
 }
 
 #[apply(simulated_test!)]
@@ -423,7 +421,8 @@ async fn restored_basins_and_buckets_are_still_protected() {
             .await
             .is_err_and(|error| error.is_protected())
     );
-    assert!(
-        matches!(copy.durable().deletion().delete_durable(&at("s"), Precondition::NONE).await, Err(Error::Other(error)) if error.is_protected())
+    assert_matches!(
+        copy.durable().deletion().delete_durable(&at("s"), Precondition::NONE).await,
+        Err(Error::Other(error)) if error.is_protected()
     );
 }

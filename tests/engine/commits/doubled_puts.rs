@@ -2,6 +2,7 @@
 //!
 //! The writer then sees a conflict although it has committed. Whatever that commit names must stay.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -307,10 +308,7 @@ async fn a_new_stream_stays_listed() {
         .during(&writer, writer.append("s", &["first"]), fill_ring(&cluster))
         .await;
     assert_eq!(writer.service_list("catalog/").await.len(), 1);
-    assert!(matches!(
-        created,
-        Err(leat::service::ServiceError::Indefinite { .. })
-    ));
+    assert_matches!(created, Err(leat::service::ServiceError::Indefinite { .. }));
     assert_eq!(writer.bodies("s").await.len(), 1 + RING_COMMITS_MAX);
 }
 
@@ -335,10 +333,7 @@ async fn a_new_basin_stays_listed() {
         .during(&writer, create, others)
         .await;
     assert_eq!(writer.service_list(key::BASIN_ENTRIES).await.len(), 1);
-    assert!(matches!(
-        created,
-        Err(leat::service::ServiceError::Indefinite { .. })
-    ));
+    assert_matches!(created, Err(leat::service::ServiceError::Indefinite { .. }));
 }
 
 #[apply(simulated_test!)]

@@ -2,6 +2,7 @@
 //!
 //! An acknowledged record is stored once, a refused one is not stored, and an unknown outcome is reported as such.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,10 +119,7 @@ async fn a_late_write_is_indefinite_and_not_failed() {
         .faults
         .inject(Operation::Replace, "manifest/", 1_000, Fault::Unavailable);
     let outcome = process.append("s", &["late"]).await;
-    assert!(
-        matches!(outcome, Err(Error::Indefinite { .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::Indefinite { .. }));
     process.faults.heal();
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert_eq!(
@@ -197,10 +195,7 @@ async fn a_repeated_commit_does_not_conflict_with_itself() {
     process.append("s", &["a"]).await.expect("created");
     let at = |seq| AppendInput::new(vec![record(b"x")], Some(seq), None).expect("valid");
     let refused = process.append_input("s", at(5)).await;
-    assert!(
-        matches!(refused, Err(Error::SeqNumMismatch { next: 1 })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::SeqNumMismatch { next: 1 }));
     process
         .faults
         .inject(Operation::Replace, "manifest/", 1, Fault::DropAfterApply);
@@ -214,10 +209,7 @@ async fn a_repeated_commit_does_not_conflict_with_itself() {
         1
     );
     let refused = process.append_input("s", at(1)).await;
-    assert!(
-        matches!(refused, Err(Error::SeqNumMismatch { next: 2 })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::SeqNumMismatch { next: 2 }));
 }
 
 #[tokio::test]
@@ -242,10 +234,7 @@ async fn a_fenced_writer_gets_the_current_token_and_stores_nothing() {
         .expect("fenced");
     // The manifest in the cache of `a` has no fencing token yet.
     let stale = a.append_input("s", by("")).await;
-    assert!(
-        matches!(&stale, Err(Error::FencingTokenMismatch { current }) if current == "t2"),
-        "{stale:?}"
-    );
+    assert_matches!(&stale, Err(Error::FencingTokenMismatch { current }) if current == "t2");
     assert_eq!(a.tail("s").await.expect("there"), 2);
     a.append_input("s", by("t2"))
         .await
@@ -408,10 +397,7 @@ async fn a_creation_with_a_lost_response_does_not_conflict_with_itself() {
             .streams()
             .create_stream(&basin(), &name("s"), layer, None)
             .await;
-        assert!(
-            matches!(again, Err(Error::AlreadyExists { .. })),
-            "{again:?}"
-        );
+        assert_matches!(again, Err(Error::AlreadyExists { .. }));
         process
             .service
             .records()
@@ -543,7 +529,7 @@ async fn an_indefinite_commit_is_not_repeated_on_a_recreated_stream() {
             }
             a.faults.release();
         });
-        assert!(matches!(mine, Err(Error::Indefinite { .. })), "{mine:?}");
+        assert_matches!(mine, Err(Error::Indefinite { .. }));
         b.append("s", &["last"]).await.expect("appended");
         assert!(!b.bodies("s").await.contains(&"mine".to_owned()));
     }
@@ -606,10 +592,7 @@ async fn reads_time_out_when_the_store_hangs() {
         .faults
         .inject(Operation::Get, "manifest/", 2, Fault::Hang);
     let refused = process.tail("s").await;
-    assert!(
-        matches!(refused, Err(Error::Unavailable { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::Unavailable { .. }));
     assert_eq!(process.tail("s").await.expect("there"), 1);
 }
 
@@ -669,10 +652,7 @@ async fn no_write_is_sent_after_the_deadline() {
         deadline: passed,
     };
     let outcome = commit.send(&process.faults, &latency).await;
-    assert!(
-        matches!(outcome, Err(leat::storage::Error::Expired { .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(leat::storage::Error::Expired { .. }));
     assert_eq!(process.faults.log().len(), before);
 }
 
@@ -687,10 +667,10 @@ async fn an_emptied_store_can_be_used_again() {
     }
     // The first append finds out.
     assert!(process.append("s", &["x"]).await.is_err());
-    assert!(matches!(
+    assert_matches!(
         process.append("s", &["x"]).await,
         Err(Error::BasinNotFound(_))
-    ));
+    );
     process
         .service
         .basins()

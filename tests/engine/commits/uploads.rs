@@ -1,5 +1,6 @@
 //! Chunks whose commit lost a race: some can be used again, and some must be uploaded again.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::engine;
@@ -111,7 +112,7 @@ async fn an_upload_is_reused_after_its_commit_lost_a_race() {
     for (expects, expected) in cases {
         for timestamp in [None, Some(7)] {
             let cluster = Cluster::new();
-            let fills = [b'x', b'y', b'z'];
+            let fills = *b"xyz";
             let batches = [0, 1, 2].map(|i| large(fills[i], expects[i], timestamp));
             let (a, outcomes) = Box::pin(overlapped(&cluster, batches)).await;
             for (outcome, expect) in outcomes.iter().zip(expects) {
@@ -141,14 +142,10 @@ async fn an_upload_whose_timestamps_depended_on_a_refused_batch_is_repeated() {
         large(b'z', None, Some(8)),
     ];
     let (a, outcomes) = Box::pin(overlapped(&cluster, batches)).await;
-    assert!(
-        matches!(outcomes[0], Err(Error::SeqNumMismatch { .. })),
-        "{:?}",
-        outcomes[0]
-    );
+    assert_matches!(outcomes[0], Err(Error::SeqNumMismatch { .. }));
     let at = |i: usize| outcomes[i].as_ref().expect("appended").start.timestamp;
     assert_eq!((at(1), at(2)), (7, 8));
-    check(&cluster, [b'x', b'y', b'z'], &outcomes).await;
+    check(&cluster, *b"xyz", &outcomes).await;
     assert_eq!(unused_uploads(&a).await, 1);
 }
 
@@ -246,7 +243,7 @@ async fn a_tail_uploaded_beside_a_lost_commit_is_used() {
     }
     let all = cluster.process().read_all("s", 0).await.expect("readable");
     let fills: Vec<u8> = all.iter().map(|r| r.body[0]).collect();
-    let expected: Vec<u8> = (0..9).chain([b't', b'm']).chain(11..20).collect();
+    let expected: Vec<u8> = (0..9).chain(*b"tm").chain(11..20).collect();
     assert_eq!(fills, expected);
 }
 

@@ -1,5 +1,6 @@
 //! Erasures of streams without chunks, whose loss looks like an interrupted creation.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -188,10 +189,7 @@ async fn a_deletion_with_erasure_fails_if_it_has_missed_a_stream_that_is_live_af
         slow.faults.release();
     };
     let (erased, ()) = tokio::join!(delete_and_erase(&slow), appear);
-    assert!(
-        matches!(erased, Err(Error::TransactionConflict(_))),
-        "{erased:?}"
-    );
+    assert_matches!(erased, Err(Error::TransactionConflict(_)));
     delete_and_erase(&slow).await.expect("erased");
     clean_up(&cluster).await;
     assert!(secrets(&process).await.is_empty());

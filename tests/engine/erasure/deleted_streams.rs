@@ -1,5 +1,6 @@
 //! Erasures by a query in a stream that is deleted, whose copies remain in the feed and in backups.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -108,9 +109,6 @@ async fn positions_a_removed_feed_and_an_unknown_name_are_not_found() {
             .erase_records(&container, &stream, &request)
             .boxed()
             .await;
-        assert!(
-            matches!(erased, Err(Error::StreamNotFound(_))),
-            "{erased:?}"
-        );
+        assert_matches!(erased, Err(Error::StreamNotFound(_)));
     }
 }

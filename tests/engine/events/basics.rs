@@ -1,5 +1,6 @@
 //! Events: the index against a scan, its requests, its upkeep, and feeds.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::engine;
@@ -606,7 +607,7 @@ async fn a_feed_takes_queries_also_for_references_and_for_one_stream() {
             .events()
             .append_events(&target("$all"), vec![event("x")], None)
             .await;
-        assert!(matches!(refused, Err(Error::Denied(Denial::ReadOnly(_)))));
+        assert_matches!(refused, Err(Error::Denied(Denial::ReadOnly(_))));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Verification, repair, backup and restore of streams with an event index.
 
+use std::assert_matches;
+
 use leat::service::ServiceError as Error;
 use leat::store::{Store, list_all};
 use leat::tools::repair::Repairer;
@@ -190,7 +192,7 @@ async fn a_short_stream_that_has_lost_its_manifest_fails_until_its_repair() {
             .open_reader(&target("s"), Query::all().into())
             .await;
         for failure in [read.map(drop), append(process).await.map(drop)] {
-            assert!(matches!(failure, Err(Error::Storage { .. })), "{failure:?}");
+            assert_matches!(failure, Err(Error::Storage { .. }));
         }
     }
     assert!(repair(&cluster).await.contains("LOST:   its records"));

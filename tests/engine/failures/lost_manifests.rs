@@ -1,5 +1,6 @@
 //! Streams whose manifest was lost: their chunks are kept and reported.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -140,10 +141,7 @@ async fn a_bucket_with_a_lost_stream_is_not_empty() {
         .buckets()
         .delete_bucket(&at("s").bucket)
         .await;
-    assert!(
-        matches!(refused, Err(leat::service::DurableError::BucketNotEmpty(_))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(leat::service::DurableError::BucketNotEmpty(_)));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Feeds: events of both APIs, enabling and removing, retention, damage and interruptions.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -344,10 +345,10 @@ async fn a_read_from_the_start_of_a_bucket_skips_events_that_expire_after_it_has
             messages.iter().map(line).collect::<Vec<_>>(),
             ["created new 0", "record new 0"]
         );
-        assert!(matches!(
+        assert_matches!(
             at_zero.read_messages(1 << 20).await,
             Err(leat::service::DurableError::Trimmed { start: 2 })
-        ));
+        );
     }
 }
 
@@ -698,14 +699,11 @@ async fn a_stream_that_joins_after_the_removal_leaves_again() {
         remove
     )
     .0;
-    assert!(
-        matches!(
-            enabled,
-            Err(leat::service::DurableError::Other(
-                Error::TransactionConflict(_)
-            ))
-        ),
-        "{enabled:?}"
+    assert_matches!(
+        enabled,
+        Err(leat::service::DurableError::Other(
+            Error::TransactionConflict(_)
+        ))
     );
     sweep_after(&cluster, 2).await;
     assert_nothing_of_a_feed(&process).await;

@@ -1,5 +1,6 @@
 //! The order of a feed and the times of records, with wrong clocks, clocks that are set, and late responses.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -361,10 +362,7 @@ fn the_time_of_the_store_is_measured_before_a_change_that_follows_a_month_of_sil
             host.step(step_ms);
             store.inject(Operation::Get, key::STORE, 1, Fault::Unavailable);
             let refused = process.append("s", &["refused"]).await;
-            assert!(
-                matches!(refused, Err(Error::Unavailable { .. })),
-                "{refused:?}"
-            );
+            assert_matches!(refused, Err(Error::Unavailable { .. }));
             let ack = process.append("s", &["next"]).await.expect("appended");
             assert_eq!(ack.start.seq_num, 1);
             assert!(

@@ -1,5 +1,6 @@
 //! One stream that is unavailable, damaged or lost must not hide the others from their feed.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::service::ServiceError as Error;
@@ -380,9 +381,9 @@ async fn damaged_events_stop_collecting_only_if_they_follow_the_checkpoint() {
         } else {
             assert_eq!(read(&reader, from_seq(3)).await, (1, false));
             let failed = reader.tail("$all").await;
-            assert!(
-                matches!(&failed, Err(Error::Storage { message, .. }) if message.contains("leat repair")),
-                "{failed:?}"
+            assert_matches!(
+                &failed,
+                Err(Error::Storage { message, .. }) if message.contains("leat repair")
             );
         }
     }

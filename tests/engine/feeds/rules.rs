@@ -1,5 +1,7 @@
 //! Races and faults that each need one rule of feeds, and that few seeds of the simulation reach.
 
+use std::assert_matches;
+
 use leat::service::ServiceError as Error;
 use leat::service::s2::StreamRef;
 use leat::store::Operation;
@@ -61,10 +63,7 @@ async fn nothing_is_committed_without_its_marker() {
             .faults
             .inject(Operation::Put, MARKERS, ALWAYS, Fault::Unavailable);
         let outcome = process.append("a", &["x"]).await;
-        assert!(
-            matches!(outcome, Err(Error::Unavailable { .. })),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Err(Error::Unavailable { .. }));
         assert_eq!(process.tail("a").await.unwrap(), 4);
     }
 }
@@ -622,7 +621,7 @@ async fn a_feed_that_is_being_removed_ends_before_it_misses_a_change() {
             .details()
             .describe_stream(&basin(), &name("$all"))
             .await;
-        assert!(matches!(found, Err(Error::StreamNotFound(_))), "{found:?}");
+        assert_matches!(found, Err(Error::StreamNotFound(_)));
     };
     during(
         &slow,

@@ -1,6 +1,5 @@
 //! Append sessions that send large inputs as fast as a simulated S3 takes them.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -81,7 +80,7 @@ pub(crate) async fn try_session_of(
 ) -> (Vec<u64>, Option<u16>) {
     let frames = stream::iter(0..inputs)
         .map(move |number| frame(&make_input(number)))
-        .map(Ok::<_, Infallible>);
+        .map(Ok::<_, !>);
     let request = Request::post(format!("/v1/streams/{name}/records"))
         .version(http::Version::HTTP_2)
         .header("content-type", "s2s/proto")

@@ -1,5 +1,6 @@
 //! Journals: many streams in one PUT, and other processes that read, take and remove them.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -570,10 +571,7 @@ async fn a_late_entry_is_counted_once_or_never() {
             .faults
             .inject(Operation::Create, "journal/", usize::MAX, late);
         let outcome = owner.append("s0", &["late 1", "late 2"]).await;
-        assert!(
-            matches!(outcome, Err(Error::Indefinite { .. })),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Err(Error::Indefinite { .. }));
         owner.faults.heal();
         owner.append("s0", &["a"]).await.expect("appended");
         tokio::time::sleep(Duration::from_millis(late_ms)).await;
@@ -601,10 +599,7 @@ async fn a_late_manifest_does_not_replace_records_in_the_journal() {
         .faults
         .inject(Operation::Replace, "manifest/", usize::MAX, late);
     let outcome = owner.append("s0", &[&large]).await;
-    assert!(
-        matches!(outcome, Err(Error::Indefinite { .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::Indefinite { .. }));
     owner.faults.heal();
     owner.append("s0", &["a"]).await.expect("appended");
     owner.append("s0", &["b"]).await.expect("appended");

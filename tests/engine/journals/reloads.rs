@@ -1,5 +1,6 @@
 //! Streams in a journal whose manifest is loaded again while the server appends to them.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,14 +143,11 @@ async fn a_commit_is_reported_even_if_the_stream_cannot_be_loaded_after_it() {
     stream.refresh().await.expect("loaded");
     faults.inject(Operation::Get, "journal/", usize::MAX, Fault::Unavailable);
     let updated = stream.update_stored(|stored| Some(stored.next())).await;
-    assert!(matches!(updated, Ok(Updated::Changed(_))), "{updated:?}");
+    assert_matches!(updated, Ok(Updated::Changed(_)));
     // Without an answer, it ends at its deadline.
     faults.inject(Operation::Get, "manifest/", usize::MAX, Fault::Hang);
     let updated = stream.update_stored(|stored| Some(stored.next())).await;
-    assert!(
-        matches!(updated, Err(engine::Error::Storage(_))),
-        "{updated:?}"
-    );
+    assert_matches!(updated, Err(engine::Error::Storage(_)));
 }
 
 #[apply(simulated_test!)]
@@ -166,7 +164,7 @@ async fn damage_that_is_found_after_a_conflict_is_not_reported_as_a_timeout() {
         .await
         .unwrap();
     let outcome = other.append("s0", &["a"]).await;
-    assert!(matches!(outcome, Err(Error::Storage { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(Error::Storage { .. }));
 }
 
 #[apply(simulated_test!)]

@@ -1,5 +1,6 @@
 //! Deletion of buckets, with concurrent stream creations and interruptions.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -198,10 +199,7 @@ async fn a_bucket_deletion_spares_a_bucket_that_was_recreated_meanwhile() {
         deleting.service.durable().buckets().delete_bucket(&name),
         creation
     );
-    assert!(
-        matches!(deleted, Err(Error::BucketNotEmpty(_))),
-        "{deleted:?}"
-    );
+    assert_matches!(deleted, Err(Error::BucketNotEmpty(_)));
     assert!(is_there(&cluster).await);
     assert_eq!(state(&cluster).await, State::Live);
 }
@@ -323,10 +321,7 @@ async fn deleted_and_expired_streams_do_not_block_the_deletion_of_their_bucket()
     cluster.clock.advance_ms(2_000);
 
     let refused = service.durable().buckets().delete_bucket(&bucket()).await;
-    assert!(
-        matches!(refused, Err(Error::BucketNotEmpty(_))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::BucketNotEmpty(_)));
     assert_eq!(
         service
             .durable()
@@ -373,10 +368,7 @@ async fn an_interrupted_stream_creation_does_not_block_the_deletion_of_its_bucke
             .buckets()
             .delete_bucket(&bucket())
             .await;
-        assert!(
-            matches!(refused, Err(Error::BucketNotEmpty(_))),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(Error::BucketNotEmpty(_)));
         cluster.clock.advance_ms(10_000);
         process
             .service
@@ -388,10 +380,7 @@ async fn an_interrupted_stream_creation_does_not_block_the_deletion_of_its_bucke
         frozen.faults.release();
     };
     let (created, ()) = tokio::join!(create(&frozen), deleted);
-    assert!(
-        matches!(created, Err(Error::BucketNotFound(_))),
-        "{created:?}"
-    );
+    assert_matches!(created, Err(Error::BucketNotFound(_)));
     assert!(!is_there(&cluster).await);
     assert_eq!(process.service_list("catalog/").await.len(), 0);
 }

@@ -1,5 +1,6 @@
 //! Appends that create their stream, and streams without a due marker.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -123,10 +124,7 @@ async fn an_append_at_position_0_of_an_existing_stream_does_not_wait_for_the_bas
     );
     let sent = monotonic();
     let refused = process.append_input("s", at(0, "b")).await;
-    assert!(
-        matches!(refused, Err(Error::SeqNumMismatch { next: 1 })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::SeqNumMismatch { next: 1 }));
     assert_eq!(monotonic(), sent);
 }
 
@@ -187,10 +185,7 @@ async fn an_append_at_position_0_finds_what_became_of_its_basin() {
         .expect("deleted");
     sweep_after(&cluster, &[1]).await;
     let refused = early.append_input("s", at(0, "b")).await;
-    assert!(
-        matches!(refused, Err(Error::BasinNotFound(_))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::BasinNotFound(_)));
 
     // The new basin has the stream, and creates no others.
     process(&cluster)
@@ -205,15 +200,9 @@ async fn an_append_at_position_0_finds_what_became_of_its_basin() {
         .await
         .expect("changed");
     let refused = late.append_input("s", at(0, "b")).await;
-    assert!(
-        matches!(refused, Err(Error::SeqNumMismatch { next: 1 })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::SeqNumMismatch { next: 1 }));
     let refused = late.append_input("missing", at(0, "b")).await;
-    assert!(
-        matches!(refused, Err(Error::StreamNotFound(_))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::StreamNotFound(_)));
 }
 
 #[apply(simulated_test!)]

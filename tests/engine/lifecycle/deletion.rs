@@ -1,5 +1,6 @@
 //! Deletion and recreation of streams and basins.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,26 +61,23 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
         .read_session(&target("s"), follow)
         .await
         .expect("open");
-    assert!(matches!(
+    assert_matches!(
         follower.next_event().await,
         Some(Ok(ReadEvent::Heartbeat(_)))
-    ));
+    );
     a.service
         .streams()
         .delete_stream(&basin(), &name("s"))
         .await
         .expect("deleted");
-    assert!(matches!(b.tail("s").await, Err(Error::StreamNotFound(_))));
-    assert!(matches!(
-        b.append("s", &["x"]).await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(b.tail("s").await, Err(Error::StreamNotFound(_)));
+    assert_matches!(b.append("s", &["x"]).await, Err(Error::StreamNotFound(_)));
     let again = a
         .service
         .streams()
         .delete_stream(&basin(), &name("s"))
         .await;
-    assert!(matches!(again, Err(Error::StreamNotFound(_))), "{again:?}");
+    assert_matches!(again, Err(Error::StreamNotFound(_)));
     a.service
         .streams()
         .create_stream(&basin(), &name("s"), config, None)
@@ -92,10 +90,7 @@ async fn a_recreated_stream_has_no_records_of_the_deleted_one() {
     assert_eq!(a.bodies("s").await, ["x"]);
     assert_eq!(b.bodies("s").await, ["x"]);
     let event = follower.next_event().await;
-    assert!(
-        matches!(event, Some(Err(Error::StreamNotFound(_)))),
-        "{event:?}"
-    );
+    assert_matches!(event, Some(Err(Error::StreamNotFound(_))));
     assert!(follower.next_event().await.is_none());
 }
 
@@ -136,10 +131,7 @@ async fn a_late_write_to_a_deleted_stream_does_not_reach_its_successor() {
             .expect("created");
     });
     // The engine may not repeat the append on another incarnation, nor report a definite failure.
-    assert!(
-        matches!(outcome, Err(Error::Indefinite { .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::Indefinite { .. }));
     tokio::time::sleep(Duration::from_millis(400)).await;
     assert_eq!(b.tail("s").await.expect("there"), 0);
 }
@@ -160,15 +152,12 @@ async fn deleting_a_basin_deletes_its_streams_and_frees_its_name() {
         .expect("accepted");
     a.service.finish().await;
     for process in [&a, &b] {
-        assert!(matches!(
-            process.tail("s7").await,
-            Err(Error::BasinNotFound(_))
-        ));
+        assert_matches!(process.tail("s7").await, Err(Error::BasinNotFound(_)));
         let config = process.service.basins().basin_config(&basin()).await;
-        assert!(matches!(config, Err(Error::BasinNotFound(_))), "{config:?}");
+        assert_matches!(config, Err(Error::BasinNotFound(_)));
     }
     let again = b.service.basin_deletion().delete_basin(&basin()).await;
-    assert!(matches!(again, Err(Error::BasinNotFound(_))), "{again:?}");
+    assert_matches!(again, Err(Error::BasinNotFound(_)));
     b.service
         .basins()
         .create_basin(&basin(), auto(), None)
@@ -233,7 +222,7 @@ async fn a_basin_in_deletion_refuses_changes_until_a_repeated_delete_finishes_it
         .basin_config(&basin())
         .await
         .expect_err("404");
-    assert!(matches!(config, Error::BasinNotFound(_)), "{config:?}");
+    assert_matches!(config, Error::BasinNotFound(_));
     let page = b
         .service
         .streams()
@@ -342,12 +331,9 @@ async fn appends_during_a_deletion_succeed_or_are_refused() {
         .await
         .expect("deleted");
     for outcome in tasks.join_all().await {
-        assert!(
-            matches!(outcome, Ok(_) | Err(Error::StreamNotFound(_))),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Ok(_) | Err(Error::StreamNotFound(_)));
     }
-    assert!(matches!(a.tail("s").await, Err(Error::StreamNotFound(_))));
+    assert_matches!(a.tail("s").await, Err(Error::StreamNotFound(_)));
 }
 
 /// A process must not use a cached incarnation of a basin that was deleted.
@@ -419,7 +405,7 @@ async fn a_delayed_deletion_does_not_delete_the_recreated_stream() {
         b.append("s", &["new"]).await.expect("appended");
         a.faults.release();
     });
-    assert!(matches!(late, Err(Error::StreamNotFound(_))), "{late:?}");
+    assert_matches!(late, Err(Error::StreamNotFound(_)));
     assert_eq!(b.bodies("s").await, ["new"]);
 }
 
@@ -448,20 +434,14 @@ async fn a_deletion_that_fails_to_update_the_catalog_is_indefinite_and_can_be_re
         .streams()
         .delete_stream(&basin(), &name("s"))
         .await;
-    assert!(
-        matches!(outcome, Err(Error::Indefinite { .. })),
-        "{outcome:?}"
-    );
-    assert!(matches!(
-        process.tail("s").await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(outcome, Err(Error::Indefinite { .. }));
+    assert_matches!(process.tail("s").await, Err(Error::StreamNotFound(_)));
     let again = process
         .service
         .streams()
         .delete_stream(&basin(), &name("s"))
         .await;
-    assert!(matches!(again, Err(Error::StreamNotFound(_))), "{again:?}");
+    assert_matches!(again, Err(Error::StreamNotFound(_)));
     let page = process
         .service
         .streams()
@@ -483,10 +463,7 @@ async fn a_failed_creation_is_not_listed() {
             .streams()
             .create_stream(&basin(), &name("s"), config, None)
             .await;
-        assert!(
-            matches!(outcome, Err(Error::TransactionConflict(_))),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Err(Error::TransactionConflict(_)));
         let page = process
             .service
             .streams()
@@ -610,14 +587,11 @@ async fn a_basin_deletion_ends_although_a_catalog_entry_cannot_be_removed() {
         .expect("the deletion ends");
     assert!(process.faults.count(Operation::List, "catalog/") < 10);
     let config = process.service.basins().basin_config(&basin()).await;
-    assert!(matches!(config, Err(Error::BasinNotFound(_))), "{config:?}");
+    assert_matches!(config, Err(Error::BasinNotFound(_)));
     let again = process
         .service
         .basins()
         .create_basin(&basin(), BasinConfig::default(), None)
         .await;
-    assert!(
-        matches!(again, Err(Error::BasinDeletionPending(_))),
-        "{again:?}"
-    );
+    assert_matches!(again, Err(Error::BasinDeletionPending(_)));
 }

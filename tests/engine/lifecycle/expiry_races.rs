@@ -1,5 +1,6 @@
 //! Races between the expiry, deletion, forking and recreation of Durable Streams.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -159,10 +160,7 @@ async fn a_deletion_deletes_a_stream_that_was_used_during_its_expiry_check() {
     .await;
     appended.expect("appended");
     deleted.expect("there was something to delete");
-    assert!(matches!(
-        length(&writer, "s").await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(length(&writer, "s").await, Err(Error::StreamNotFound(_)));
 }
 
 #[tokio::test]
@@ -340,10 +338,7 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
         fork
     );
     deleted.expect("deleted");
-    assert!(matches!(
-        length(&forking, "s").await,
-        Err(Error::DeletedWithForks(_))
-    ));
+    assert_matches!(length(&forking, "s").await, Err(Error::DeletedWithForks(_)));
     assert_eq!(length(&forking, "fork").await.expect("there"), 1);
     forking
         .service
@@ -352,10 +347,7 @@ async fn a_stream_that_is_forked_during_its_deletion_is_retained() {
         .delete_durable(&at("fork"), Precondition::NONE)
         .await
         .expect("deleted");
-    assert!(matches!(
-        length(&forking, "s").await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(length(&forking, "s").await, Err(Error::StreamNotFound(_)));
 }
 
 #[tokio::test]
@@ -412,10 +404,7 @@ async fn a_reader_does_not_continue_in_a_recreated_stream() {
         0
     );
     let waited = reader.wait_for_messages(Duration::from_secs(5)).await;
-    assert!(
-        matches!(waited, Err(Error::StreamNotFound(_))),
-        "{waited:?}"
-    );
+    assert_matches!(waited, Err(Error::StreamNotFound(_)));
 }
 
 fn fork(lifetime: Option<Lifetime>) -> Creation {
@@ -458,10 +447,7 @@ async fn a_source_is_not_retained_for_expired_forks() {
         .delete_durable(&at("s"), Precondition::NONE)
         .await
         .expect("deleted");
-    assert!(matches!(
-        length(&process, "s").await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(length(&process, "s").await, Err(Error::StreamNotFound(_)));
     assert_eq!(
         create("s", endless()).await.expect("its name is free").1,
         Provision::Created
@@ -505,7 +491,7 @@ async fn the_name_of_a_deleted_source_is_free_after_its_last_fork_ends() {
         .creator()
         .create_durable(&at("s"), &endless())
         .await;
-    assert!(matches!(taken, Err(Error::Taken { .. })), "{taken:?}");
+    assert_matches!(taken, Err(Error::Taken { .. }));
     // The tombstone of the fork is written, but its source is not updated yet.
     dying.faults.inject_after(
         (1, usize::MAX),

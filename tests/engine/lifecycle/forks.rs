@@ -1,5 +1,6 @@
 //! Forks of long streams. The store copies their chunks, so a fork shares nothing with its source.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::engine;
@@ -154,10 +155,7 @@ async fn a_fork_of_a_fork_survives_the_deletion_of_both_sources() {
         .await
         .expect("deleted");
     sweep(&cluster, &process).await;
-    assert!(matches!(
-        process.text("b").await,
-        Err(Error::DeletedWithForks(_))
-    ));
+    assert_matches!(process.text("b").await, Err(Error::DeletedWithForks(_)));
     assert_eq!(cluster.process().text("c").await.expect("there"), expected);
     // The sweeper merges small adjacent chunks.
     for n in 0..40 {
@@ -413,10 +411,10 @@ async fn a_fork_starts_after_the_snapshot_of_its_source() {
     let read = cluster.process().text_from("fork", ReadFrom::At(20)).await;
     assert_eq!(read.expect("there"), expected);
     // A read from the beginning starts at the first remaining message.
-    assert!(matches!(
+    assert_matches!(
         process.text("fork").await,
         Err(Error::Trimmed { start: 20 })
-    ));
+    );
     let (snapshot, reader) = process
         .service
         .durable()
@@ -471,10 +469,10 @@ async fn references_of_failed_forks_are_removed_from_their_source() {
         .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
-    assert!(matches!(
+    assert_matches!(
         process.text("source").await,
         Err(Error::DeletedWithForks(_))
-    ));
+    );
     process
         .service
         .durable()
@@ -570,10 +568,7 @@ async fn a_source_that_is_deleted_during_a_fork_leaves_no_fork() {
     };
     let creation = fork_of("source", None);
     let (made, ()) = tokio::join!(process.create("fork", &creation), deleted);
-    assert!(
-        matches!(&made, Err(Error::StreamNotFound(name)) if name == "source"),
-        "{made:?}"
-    );
+    assert_matches!(&made, Err(Error::StreamNotFound(name)) if name == "source");
     // The name of the fork is free at once.
     assert_eq!(
         process.create("fork", &new("x")).await.expect("created"),
@@ -604,7 +599,7 @@ async fn a_failed_copy_fails_the_fork_and_nothing_else() {
     for fault in [Fault::Unavailable, Fault::Hang] {
         process.faults.inject(Operation::Copy, "data/", 2, fault);
         let refused = process.create("fork", &fork_of("source", None)).await;
-        assert!(matches!(refused, Err(Error::Other(_))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Other(_)));
         process.faults.heal();
         let begun = leat::types::time::monotonic();
         process
@@ -654,10 +649,7 @@ async fn the_deletion_of_a_fork_succeeds_although_its_source_cannot_be_loaded() 
         .delete_durable(&at("source"), Precondition::NONE)
         .await
         .expect("deleted");
-    assert!(matches!(
-        process.text("source").await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(process.text("source").await, Err(Error::StreamNotFound(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -717,5 +709,5 @@ async fn a_snapshot_of_a_source_that_is_deleted_meanwhile_is_refused_like_later_
             slow.faults.release();
         }
     );
-    assert!(matches!(put, Err(Error::DeletedWithForks(_))), "{put:?}");
+    assert_matches!(put, Err(Error::DeletedWithForks(_)));
 }

@@ -1,5 +1,6 @@
 //! The whole life of a short stream: the round trips of its creation, its end, and its price.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::service::ServiceError as Error;
@@ -125,10 +126,7 @@ async fn a_creating_append_follows_the_current_configuration_of_its_basin() {
         .await
         .expect("configured");
     let refused = stale.append("missing", &["a"]).await;
-    assert!(
-        matches!(refused, Err(Error::StreamNotFound(_))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::StreamNotFound(_)));
     assert_eq!(stale.faults.count(Operation::Create, "catalog/"), 2);
     assert_tidy(&cluster).await;
 }

@@ -1,5 +1,7 @@
 //! Documents of a newer version of Leat can be read but not changed.
 
+use std::assert_matches;
+
 use leat::service::ServiceError as Error;
 use leat::storage::frame::WRITER_MAX;
 use leat::types::config::BasinConfig;
@@ -58,9 +60,9 @@ async fn a_stream_of_a_newer_version_can_be_read_but_not_appended_to() {
     let process = cluster.process();
     assert_eq!(process.bodies("s").await, ["a"]);
     let refused = process.append("s", &["b"]).await;
-    assert!(
-        matches!(&refused, Err(Error::Storage { message, .. }) if message.contains("update Leat")),
-        "{refused:?}"
+    assert_matches!(
+        &refused,
+        Err(Error::Storage { message, .. }) if message.contains("update Leat")
     );
     assert_eq!(process.bodies("s").await, ["a"]);
 }
@@ -75,8 +77,8 @@ async fn a_basin_of_a_newer_version_cannot_be_changed() {
         .basins()
         .ensure_basin(&basin(), BasinConfig::default())
         .await;
-    assert!(
-        matches!(&refused, Err(Error::Storage { message, .. }) if message.contains("update Leat")),
-        "{refused:?}"
+    assert_matches!(
+        &refused,
+        Err(Error::Storage { message, .. }) if message.contains("update Leat")
     );
 }

@@ -1,5 +1,6 @@
 //! Streams with many producers, which are stored in producer pages.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -49,10 +50,7 @@ async fn every_process_remembers_a_thousand_producers() {
         expected: 0,
         received: 1,
     };
-    assert!(
-        matches!(&unknown, Err(Error::Refused { why, .. }) if *why == gap),
-        "{unknown:?}"
-    );
+    assert_matches!(&unknown, Err(Error::Refused { why, .. }) if *why == gap);
 }
 
 #[apply(simulated_test!)]

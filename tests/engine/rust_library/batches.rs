@@ -1,5 +1,7 @@
 //! Appends that skip stored events, embedded and connected.
 
+use std::assert_matches;
+
 use leat::typed::{EventDraft, EventError};
 use leat::{AppendError, Declined, Error, NewEvent, Query};
 
@@ -38,19 +40,16 @@ async fn a_batch_with_a_mistake_stores_nothing(side: Side) {
     for (id, stored_at) in [("payment-1", Some(0)), ("payment-2", None)] {
         let other = EventDraft::new(paid(9)).with_id(id);
         let refused = shop.append_skipping_stored([payment(2), other]).await;
-        assert!(
-            matches!(
-                refused,
-                Err(EventError::Declined(Declined::IdInUseInBatch { index: 1, position, .. })) if position == stored_at
-            ),
-            "{refused:?}"
+        assert_matches!(
+            refused,
+            Err(EventError::Declined(Declined::IdInUseInBatch { index: 1, position, .. })) if position == stored_at
         );
     }
     let without_id = [NewEvent::new("noted", "1")];
     let refused = shop.untyped().append_skipping_stored(without_id).await;
-    assert!(
-        matches!(&refused, Err(AppendError::Error(Error::Invalid(why))) if why.contains("event 0 has none")),
-        "{refused:?}"
+    assert_matches!(
+        &refused,
+        Err(AppendError::Error(Error::Invalid(why))) if why.contains("event 0 has none")
     );
     assert_eq!(events_of(&shop, Query::all()).await, [paid(1)]);
 }

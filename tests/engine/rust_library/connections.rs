@@ -1,7 +1,7 @@
 //! What only a connected stream meets: round trips, lost responses, gateways, and several servers.
 
+use std::assert_matches;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ fn stock_of(order: u64, units: u64) -> EventModel<u64, ShopEvent> {
     EventModel::capacity(QueryItem::tag(format!("order:{order}")), units)
 }
 
-fn pay<S>(_: &S) -> Result<Vec<ShopEvent>, Infallible> {
+fn pay<S>(_: &S) -> Result<Vec<ShopEvent>, !> {
     Ok(vec![paid(1)])
 }
 
@@ -197,12 +197,12 @@ async fn an_append_stays_indefinite_unless_its_condition_settles_it() {
     let declined = shop
         .append_if(Condition::no_match(Query::all()), [paid(1)])
         .await;
-    assert!(matches!(
+    assert_matches!(
         declined,
         Err(EventError::Declined(Declined::ConditionFailed {
             position: 0
         }))
-    ));
+    );
 
     // The command must not decide again in a new history, which may be a backup with its first attempt.
     gateway.plan([None, Some(Fault::HangAfterApply)]);
@@ -212,7 +212,7 @@ async fn an_append_stays_indefinite_unless_its_condition_settles_it() {
         embedded.untyped().delete().await.unwrap();
     };
     let (decided, ()) = tokio::join!(shop.decide(&stock, pay), delete);
-    assert!(matches!(decided, Err(CommandError::Failed(error)) if error.is_indefinite()));
+    assert_matches!(decided, Err(CommandError::Failed(error)) if error.is_indefinite());
 }
 
 #[apply(simulated_test!)]
@@ -272,7 +272,7 @@ async fn a_combined_read_is_retried_only_after_a_429() {
 
     gateway.plan([Fault::Answer(429); 999]);
     let error = shop.state(&stock.and(stock_of(2, 9))).await.unwrap_err();
-    assert!(matches!(error, EventError::Store(Error::RateLimited(_))));
+    assert_matches!(error, EventError::Store(Error::RateLimited(_)));
     let requests = gateway.take_requests();
     assert!(requests.iter().all(|line| line.contains("events/query")));
 }
@@ -304,10 +304,10 @@ async fn a_follower_of_an_empty_stream_notices_that_its_first_events_are_gone() 
     embedded.untyped().append([trim]).await.unwrap();
     sleep(11 * SECOND).await;
     let error = events.try_next().await.unwrap_err();
-    assert!(matches!(
+    assert_matches!(
         error,
         EventError::Declined(Declined::EventsGone { oldest: 1 })
-    ));
+    );
 }
 
 #[apply(simulated_test!)]
@@ -360,9 +360,9 @@ async fn a_refused_command_reads_once_also_after_a_wait_for_its_turn() {
     let (shop, gateway, _) = connect().await;
     gateway.plan([Fault::Delay(SECOND / 100)]);
     let stock = stock_of(1, 0);
-    let refuse = |_: &u64| Ok::<Vec<ShopEvent>, Infallible>(Vec::new());
+    let refuse = |_: &u64| Ok::<Vec<ShopEvent>, !>(Vec::new());
     let decided = tokio::join!(shop.decide(&stock, refuse), shop.decide(&stock, refuse));
-    assert!(matches!(decided, (Ok(None), Ok(None))));
+    assert_matches!(decided, (Ok(None), Ok(None)));
     assert_eq!(gateway.take_requests().len(), 2);
 }
 
@@ -409,8 +409,9 @@ async fn calls_that_http_cannot_serve_fail_without_a_request() {
         .into_iter()
         .chain(typed)
     {
-        assert!(
-            matches!(outcome, Err(EventError::Store(Error::Invalid(why))) if why.contains("`Leat::open`"))
+        assert_matches!(
+            outcome,
+            Err(EventError::Store(Error::Invalid(why))) if why.contains("`Leat::open`")
         );
     }
     let draft = || EventDraft::new(paid(1));

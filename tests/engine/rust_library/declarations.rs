@@ -1,6 +1,6 @@
 //! Mistakes in enums, declarations, queries and events, and commands across releases.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
 
 use futures::FutureExt;
@@ -167,12 +167,12 @@ async fn an_event_that_nobody_could_use_is_not_stored(side: Side) {
     let appended = shop
         .append([paid(1), ShopEvent::Rated { stars: f64::NAN }])
         .await;
-    assert!(matches!(appended, Err(EventError::BadNewEvent { .. })));
+    assert_matches!(appended, Err(EventError::BadNewEvent { .. }));
     let decided = pay(&shop, 13).await;
-    assert!(matches!(
+    assert_matches!(
         decided,
         Err(CommandError::Failed(EventError::BadEvent { .. }))
-    ));
+    );
     assert_eq!(events_of(&shop, Query::all()).await, []);
 }
 
@@ -260,7 +260,7 @@ async fn the_log_names_the_model_and_the_event_of_a_panic_or_another_error(side:
     assert!(panicked.unwrap_err().is::<Unlucky>());
     shop.erase(Erase::everything()).await.unwrap();
     let erased = shop.state(&lucky).await;
-    assert!(matches!(erased, Err(EventError::Erased(_))));
+    assert_matches!(erased, Err(EventError::Erased(_)));
     for position in [0, 1] {
         let line = format!(r#"at an event model="lucky-1" position={position} event_type="paid""#);
         assert_eq!(log.text().matches(&line).count(), 1, "{}", log.text());
@@ -286,7 +286,7 @@ async fn an_erased_event_keeps_its_tags_and_its_command_and_fails_a_model_that_n
     side: Side,
 ) {
     let shop = side.new_shop().await;
-    let decide = |_: &u64| Ok::<_, Infallible>(vec![paid(1)]);
+    let decide = |_: &u64| Ok::<_, !>(vec![paid(1)]);
     shop.decide_once("c1", &payments(), decide).await.unwrap();
     shop.append([EventDraft::new(paid(2)).with_tag("command:own")])
         .await
@@ -302,7 +302,7 @@ async fn an_erased_event_keeps_its_tags_and_its_command_and_fails_a_model_that_n
         shop.erase(Erase::everything()).await.unwrap();
     }
     let state = shop.state(&payments()).await;
-    assert!(matches!(state, Err(EventError::Erased(erased)) if erased.position == 0));
+    assert_matches!(state, Err(EventError::Erased(erased)) if erased.position == 0);
 }
 
 #[tokio::test]
@@ -318,7 +318,7 @@ async fn a_retry_in_a_release_with_other_tags_and_a_new_default_is_a_duplicate()
         }
     }
     let leat = Leat::open("memory:").await.unwrap();
-    let decide = |_: &u64| Ok::<_, Infallible>(vec![paid(1)]);
+    let decide = |_: &u64| Ok::<_, !>(vec![paid(1)]);
     shop_in(&leat)
         .await
         .decide_once("c", &payments(), decide)
@@ -336,15 +336,15 @@ async fn a_retry_in_a_release_with_other_tags_and_a_new_default_is_a_duplicate()
             .with_tag(tag)
         };
         later
-            .decide_once("c", &model, |_| Ok::<_, Infallible>(vec![draft()]))
+            .decide_once("c", &model, |_| Ok::<_, !>(vec![draft()]))
             .await
     };
     assert!(retry(1, "order:1").await.unwrap().unwrap().is_repeat);
     for other in [retry(2, "order:1").await, retry(1, "customer:2").await] {
-        assert!(matches!(
+        assert_matches!(
             other,
             Err(CommandError::Failed(EventError::CommandIdInUse { .. }))
-        ));
+        );
     }
 }
 
@@ -363,7 +363,7 @@ async fn a_retry_with_an_input_is_a_duplicate_in_a_release_that_tags_a_further_e
     }
     let leat = Leat::open("memory:").await.unwrap();
     let input = leat::CommandInput::new("pay", 1).unwrap();
-    let decide = |_: &u64| Ok::<_, Infallible>(vec![paid(1)]);
+    let decide = |_: &u64| Ok::<_, !>(vec![paid(1)]);
     let shop = shop_in(&leat).await;
     shop.decide_with_input("c", &input, &payments(), decide)
         .await
@@ -372,14 +372,14 @@ async fn a_retry_with_an_input_is_a_duplicate_in_a_release_that_tags_a_further_e
     let later = EventStream::<Later>::new(&leat, BASIN, "shop").unwrap();
     let model = EventModel::capacity(QueryItem::tag("order:any"), 9);
     let retry = async |order| {
-        let decide = |_: &u64| Ok::<_, Infallible>(vec![Later::Paid { order }]);
+        let decide = |_: &u64| Ok::<_, !>(vec![Later::Paid { order }]);
         later.decide_with_input("c", &input, &model, decide).await
     };
     assert!(retry(1).await.unwrap().unwrap().is_repeat);
-    assert!(matches!(
+    assert_matches!(
         retry(2).await,
         Err(CommandError::Failed(EventError::CommandIdInUse { .. }))
-    ));
+    );
 }
 
 #[apply(on_both_sides!)]

@@ -2,7 +2,6 @@
 //!
 //! The endpoint and the credentials of SQS come from the environment, so the application runs in a child process.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::{Router, body::Bytes, routing::post};
@@ -44,7 +43,7 @@ async fn run_application(endpoint: &str) {
         let is_stored = match basin {
             "typed-append" => shop.append([paid(2)]).await.is_ok(),
             "typed-command" => shop
-                .decide(&seats, |_| Ok::<_, Infallible>(vec![paid(2)]))
+                .decide(&seats, |_| Ok::<_, !>(vec![paid(2)]))
                 .await
                 .is_ok(),
             "plain-events" => shop

@@ -1,7 +1,5 @@
 //! Runs the scenarios for declared events that all clients share. Their README explains the fields.
 
-use std::convert::Infallible;
-
 use futures::TryStreamExt;
 use leat::typed::{
     CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
@@ -249,7 +247,7 @@ async fn perform<E: Release>(
                     });
                 }
                 saw.push(*cents);
-                Ok::<_, Infallible>(drafts.clone())
+                Ok::<_, !>(drafts.clone())
             };
             let decided = match step["commandId"].as_str() {
                 Some(id) => bank.decide_once(id, &balance, decide).await,

@@ -1,5 +1,6 @@
 //! The library as a program uses it, beginning with `Leat::open`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use http::Request;
@@ -66,10 +67,7 @@ async fn programs_share_a_folder_and_follow_each_other_until_they_close() {
 #[apply(simulated_test!)]
 async fn a_read_has_all_batches_and_a_failed_one_never_looks_complete() {
     let (_, _, stream) = open("memory:").await;
-    assert!(matches!(
-        count(&stream, 0).await,
-        Err(Error::StreamNotFound(_))
-    ));
+    assert_matches!(count(&stream, 0).await, Err(Error::StreamNotFound(_)));
     for _ in 0..3 {
         stream
             .append(vec![Record::new("x"); 700])
@@ -78,17 +76,11 @@ async fn a_read_has_all_batches_and_a_failed_one_never_looks_complete() {
     }
     assert_eq!(count(&stream, 5).await.expect("read"), 2_095);
     assert_eq!(count(&stream, 2_100).await.expect("read"), 0);
-    assert!(matches!(
-        count(&stream, 2_101).await,
-        Err(Error::BeyondTail { .. })
-    ));
+    assert_matches!(count(&stream, 2_101).await, Err(Error::BeyondTail { .. }));
     let mut follower = stream.follow(2_100).await.expect("following");
     stream.delete().await.expect("deleted");
     for _ in 0..2 {
-        assert!(matches!(
-            follower.next().await,
-            Err(Error::StreamNotFound(_))
-        ));
+        assert_matches!(follower.next().await, Err(Error::StreamNotFound(_)));
     }
 }
 
@@ -113,10 +105,7 @@ async fn a_stream_uses_its_key_and_its_fencing_token() {
         assert_eq!(writer.append([Record::new("x")]).await.is_ok(), is_accepted);
     }
     assert_eq!(count(&stream, 0).await.expect("read"), 2);
-    assert!(matches!(
-        count(&plain, 0).await,
-        Err(Error::InvalidKey { .. })
-    ));
+    assert_matches!(count(&plain, 0).await, Err(Error::InvalidKey { .. }));
 }
 
 #[apply(simulated_test!)]
@@ -257,10 +246,10 @@ async fn a_reader_of_the_feed_continues_at_its_position_but_not_across_a_restore
     let feed = basin.feed().await.expect("loaded").expect("restored");
     // The gap shows without an event after it, and with one.
     for events in [feed.read(4).await, feed.follow(4).await] {
-        assert!(matches!(
+        assert_matches!(
             events.expect("reading").next().await,
             Err(FeedError::Gap { .. })
-        ));
+        );
     }
     basin
         .stream("new")
@@ -268,10 +257,10 @@ async fn a_reader_of_the_feed_continues_at_its_position_but_not_across_a_restore
         .append([Record::new("x")])
         .await
         .expect("appended");
-    assert!(matches!(
+    assert_matches!(
         feed.read(4).await.expect("reading").next().await,
         Err(FeedError::Gap { .. })
-    ));
+    );
     assert!(
         feed.read(0)
             .await
@@ -331,12 +320,12 @@ async fn the_condition_of_a_read_covers_the_events_that_it_has_not_returned() {
         (Some(0), Some(1))
     );
     let early = stream.append_events([tagged("a")], read.condition()).await;
-    assert!(matches!(
+    assert_matches!(
         early,
         Err(AppendError::Declined(Declined::ConditionFailed {
             position: 2
         }))
-    ));
+    );
     assert_eq!(
         (read.collect().await.expect("read").len(), read.head()),
         (49, Some(99))
@@ -359,7 +348,7 @@ async fn the_condition_of_a_read_covers_the_events_that_it_has_not_returned() {
         .expect("valid")
         .append_events([tagged("a")], None)
         .await;
-    assert!(matches!(fenced, Err(AppendError::Error(Error::Invalid(_)))));
+    assert_matches!(fenced, Err(AppendError::Error(Error::Invalid(_))));
 }
 
 #[apply(simulated_test!)]

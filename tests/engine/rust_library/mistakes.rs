@@ -2,8 +2,8 @@
 //!
 //! A process logs each warning only once, so no two tests use the same type or model for one.
 
+use std::assert_matches;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leat::typed::{
@@ -99,7 +99,7 @@ async fn assert_refused<T: Data>(leat: &Leat, data: T, words: &str) {
     assert!(error.to_string().contains(words), "{error}");
     let draft = EventDraft::new(Form::FilledIn(data.clone())).with_id("a");
     let batch = forms_in::<T>(leat).append_skipping_stored([draft]).await;
-    assert!(matches!(batch, Err(EventError::BadNewEvent { .. })));
+    assert_matches!(batch, Err(EventError::BadNewEvent { .. }));
     assert_eq!(submit(leat, "b", data).await, Err(error.to_string()));
     let stored = forms_in::<T>(leat).untyped().last_event(Query::all()).await;
     assert_eq!(stored.expect("read"), None);
@@ -182,7 +182,7 @@ async fn an_event_that_comes_back_unchanged_is_stored() {
 /// Runs a command with one event, and returns whether it was a retry, or the message of its error.
 async fn submit<T: Data>(leat: &Leat, id: &str, data: T) -> Result<bool, String> {
     let model = EventModel::capacity(QueryItem::tag("form:1"), 9);
-    let decide = |_: &u64| Ok::<_, Infallible>(vec![Form::FilledIn(data.clone())]);
+    let decide = |_: &u64| Ok::<_, !>(vec![Form::FilledIn(data.clone())]);
     match forms_in::<T>(leat).decide_once(id, &model, decide).await {
         Ok(appended) => Ok(appended.expect("it has an event").is_repeat),
         Err(error) => Err(error.to_string()),
@@ -265,14 +265,14 @@ async fn equal_data_in_another_version_is_another_command() {
     let later = EventStream::<InCents>::new(leat, BASIN, "forms").unwrap();
     let model = EventModel::capacity(QueryItem::tag("form:1"), 9);
     let retry = async |cents| {
-        let decide = |_: &u64| Ok::<_, Infallible>(vec![InCents::FilledIn(cents)]);
+        let decide = |_: &u64| Ok::<_, !>(vec![InCents::FilledIn(cents)]);
         later.decide_once("pay", &model, decide).await
     };
     assert!(retry(500).await.unwrap().unwrap().is_repeat);
-    assert!(matches!(
+    assert_matches!(
         retry(5).await,
         Err(CommandError::Failed(EventError::CommandIdInUse { .. }))
-    ));
+    );
 }
 
 #[tokio::test]
@@ -356,7 +356,7 @@ async fn the_retry_of_a_command_whose_timer_has_fired_logs_nothing() {
     let at = shop.now_ms() - 5_000;
     let input = leat::CommandInput::new("renew", 1).unwrap();
     let model = EventModel::capacity(QueryItem::of_type("renewal-due"), 9);
-    let decide = |_: &u64| Ok::<_, Infallible>(vec![ShopEvent::RenewalDue { at }]);
+    let decide = |_: &u64| Ok::<_, !>(vec![ShopEvent::RenewalDue { at }]);
     for is_retry in [false, true] {
         let decided = shop.decide_with_input("a", &input, &model, decide).await;
         assert_eq!(decided.unwrap().unwrap().is_repeat, is_retry);

@@ -1,6 +1,6 @@
 //! States and commands on a list of models, which may be empty.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::testing::TestClock;
@@ -34,7 +34,7 @@ async fn a_list_has_the_states_of_its_models_in_their_order(side: Side) {
     let state = shop
         .state(&Stocks::from_iter([stock_of(1), misspelt]))
         .await;
-    assert!(matches!(state, Err(EventError::BadQuery { .. })));
+    assert_matches!(state, Err(EventError::BadQuery { .. }));
 }
 
 /// Pays the orders 9 and 1, while another writer pays `rival` during the first decision. Returns the states of all decisions.
@@ -47,7 +47,7 @@ async fn states_in_race(model: &Stocks, rival: u64) -> Vec<Vec<u64>> {
             append_at_once(&shop, paid(rival));
         }
         states.push(state.clone());
-        Ok::<_, Infallible>(vec![paid(9), paid(1)])
+        Ok::<_, !>(vec![paid(9), paid(1)])
     });
     decided.await.expect("stored");
     states
@@ -89,24 +89,24 @@ async fn an_empty_list_recognises_retries_and_positions_also_in_a_trimmed_stream
     clock.advance(Duration::from_secs(11));
     let empty = stocks_of(&[]);
     assert!(shop.state_at(&empty, 1).await.unwrap().is_empty());
-    assert!(matches!(
+    assert_matches!(
         shop.state_at(&empty, 3).await,
         Err(EventError::Declined(Declined::BeyondEnd { .. }))
-    ));
+    );
 
     let pay = async |order| {
-        let decide = |_: &Vec<u64>| Ok::<_, Infallible>(vec![paid(order)]);
+        let decide = |_: &Vec<u64>| Ok::<_, !>(vec![paid(order)]);
         shop.decide_once("c", &empty, decide).await
     };
-    let with_id = |_: &Vec<u64>| Ok::<_, Infallible>(vec![EventDraft::new(paid(4)).with_id("e")]);
+    let with_id = |_: &Vec<u64>| Ok::<_, !>(vec![EventDraft::new(paid(4)).with_id("e")]);
     for is_retry in [false, true] {
         assert_eq!(pay(3).await.unwrap().unwrap().is_repeat, is_retry);
         let appended = shop.decide(&empty, with_id).await.unwrap();
         assert_eq!(appended.unwrap().is_repeat, is_retry);
     }
-    assert!(matches!(
+    assert_matches!(
         pay(5).await,
         Err(CommandError::Failed(EventError::CommandIdInUse { .. }))
-    ));
+    );
     assert_eq!(events_of(&shop, Query::all()).await, [2, 3, 4].map(paid));
 }

@@ -1,5 +1,6 @@
 //! Models of the library: states, and commands that decide on them.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
@@ -274,18 +275,12 @@ async fn a_state_that_may_be_wrong_is_refused() {
         *state = Some(None::<u8>);
     });
     let failure = stream.state(&lossy).await;
-    assert!(
-        matches!(&failure, Err(Error::Invalid(why)) if why.contains("JSON")),
-        "{failure:?}"
-    );
+    assert_matches!(&failure, Err(Error::Invalid(why)) if why.contains("JSON"));
 
     let placeholder = Record::new("").with_header("leat-lost", "true");
     stream.append([placeholder]).await.expect("stored");
     let failure = stream.state(&sold(&Arc::default())).await;
-    assert!(
-        matches!(&failure, Err(Error::Invalid(why)) if why.contains("lost event")),
-        "{failure:?}"
-    );
+    assert_matches!(&failure, Err(Error::Invalid(why)) if why.contains("lost event"));
 }
 
 #[apply(on_both_sides!)]
@@ -297,7 +292,7 @@ async fn a_command_can_run_in_a_task_of_its_own(side: Side) {
             .decide(&model, |_| Ok::<_, AppendError>(vec![sale()]))
             .await
     });
-    assert!(matches!(task.await, Ok(Ok(Some(_)))));
+    assert_matches!(task.await, Ok(Ok(Some(_))));
 }
 
 #[apply(simulated_test!)]
@@ -309,10 +304,7 @@ async fn a_model_refuses_a_stream_that_has_forgotten_events() {
     // A trim takes effect after ten seconds.
     tokio::time::sleep(std::time::Duration::from_secs(11)).await;
     let failure = stream.state(&sold(&Arc::default())).await;
-    assert!(
-        matches!(&failure, Err(Error::Invalid(why)) if why.contains("trimmed")),
-        "{failure:?}"
-    );
+    assert_matches!(&failure, Err(Error::Invalid(why)) if why.contains("trimmed"));
 }
 
 #[apply(on_both_sides!)]
@@ -366,10 +358,10 @@ async fn a_repeat_with_the_same_input_needs_no_fold_and_any_other_is_compared(si
     assert_eq!(run("2", "buy", 2).await.unwrap(), (true, false));
     assert_eq!(run("2", "order", 2).await.unwrap(), (true, true));
     let other = run("2", "buy", 3).await;
-    assert!(matches!(
+    assert_matches!(
         other,
         Err(AppendError::Declined(Declined::IdInUse { position: 30 }))
-    ));
+    );
     let last = stream.last_event(sales()).await.unwrap().unwrap();
     assert_eq!(last.metadata, []);
 

@@ -1,5 +1,6 @@
 //! Reads of states, and of events as a `futures::Stream`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -71,17 +72,17 @@ async fn the_condition_of_a_reader_does_not_pass_an_event_that_it_could_not_deco
     shop.untyped().append_events([unknown], None).await.unwrap();
     let mut reader = shop.read(Query::tag("order:1")).await.unwrap();
     let items: Vec<_> = reader.by_ref().collect().await;
-    assert!(matches!(
+    assert_matches!(
         items[..],
         [Ok(_), Err(EventError::UndeclaredType { position: 1, .. })]
-    ));
+    );
     let appended = shop.append_if(reader.condition(), [paid(1)]).await;
-    assert!(matches!(
+    assert_matches!(
         appended,
         Err(EventError::Declined(Declined::ConditionFailed {
             position: 1
         }))
-    ));
+    );
 }
 
 #[apply(on_both_sides!)]
@@ -114,10 +115,10 @@ async fn a_read_between_two_times_fails_if_it_could_miss_an_event(side: Side) {
     let advice = positions(period.clone()).await.unwrap_err().to_string();
     assert!(advice.contains("`from_time` needs `after(0)`"), "{advice}");
     assert_eq!(positions(period.clone().after(0)).await.unwrap(), [1, 2]);
-    assert!(matches!(
+    assert_matches!(
         positions(period).await,
         Err(EventError::Declined(Declined::EventsGone { oldest: 1 }))
-    ));
+    );
 }
 
 #[apply(on_both_sides!)]
@@ -134,10 +135,10 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants(side: Side) 
         shop.read(Query::all()).await.unwrap_err(),
         shop.last(Query::tag("order:1")).await.unwrap_err(),
     ] {
-        assert!(matches!(
+        assert_matches!(
             error,
             EventError::Declined(Declined::EventsGone { oldest: 1 })
-        ));
+        );
     }
     assert!(shop.last(Query::tag("order:2")).await.unwrap().is_some());
     assert!(shop.read(EventRead::default().after(0)).await.is_ok());
@@ -146,10 +147,10 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants(side: Side) 
         [paid(2)]
     );
     let seats = EventModel::capacity(QueryItem::of_type("paid"), 9);
-    assert!(matches!(
+    assert_matches!(
         shop.state(&seats).await,
         Err(EventError::Trimmed { oldest: 1, .. })
-    ));
+    );
 
     let placeholder = Record::new("").with_header("leat-lost", "true");
     operator.append([placeholder]).await.unwrap();
@@ -158,7 +159,7 @@ async fn trimmed_and_lost_events_are_errors_with_their_own_variants(side: Side) 
         state.unwrap_err(),
         shop.last(Query::tag("order:2")).await.unwrap_err(),
     ] {
-        assert!(matches!(error, EventError::Lost { position: 3, .. }));
+        assert_matches!(error, EventError::Lost { position: 3, .. });
     }
 }
 
@@ -211,10 +212,10 @@ async fn a_long_read_ends_where_the_stream_ended_when_it_began(side: Side) {
         .read(EventRead::default().after(2_000))
         .await
         .unwrap_err();
-    assert!(matches!(
+    assert_matches!(
         error,
         EventError::Declined(Declined::BeyondEnd { events: 1_101, .. })
-    ));
+    );
 
     let long_query: Query = (2..90)
         .map(|order| QueryItem::tag(format!("order:{order:0>100}")))

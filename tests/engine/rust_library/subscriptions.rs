@@ -1,5 +1,6 @@
 //! Subscriptions of the library, delivered by the real sender, mostly under a test clock.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -293,10 +294,10 @@ async fn a_subscription_belongs_to_one_stream_and_ends_with_it(side: Side) {
     shop.subscribe("work", to_webhook("paid")).await.unwrap();
     let other = side.typed::<ShopEvent>(&leat, BASIN, "other");
     other.set_up().await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         other.unsubscribe("work").await,
         Err(EventError::OtherSubscription { .. })
-    ));
+    );
     Side::Embedded
         .untyped(&leat, BASIN, "shop")
         .delete()

@@ -3,6 +3,7 @@
 //! Processes run ahead of each other, so hints travel only between short steps, at which all processes have the same time.
 //! During the faults, a hint may be lost, or arrive seconds late and after later ones.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -148,7 +149,7 @@ pub(super) fn check_follower(site: &mut Site) {
         let appended = append(site, writer);
         site.advance(2 * SECOND);
         let followed = site.complete(1, |_| follower).expect("no panic");
-        assert!(matches!(appended, Response::Done(_)), "{appended:?}");
+        assert_matches!(appended, Response::Done(_));
         assert_eq!(followed, appended, "a follower misses an append");
     }
 }

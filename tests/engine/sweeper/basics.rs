@@ -1,5 +1,6 @@
 //! The sweeper: removal, compaction, interruptions, and concurrent writers and readers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -806,10 +807,10 @@ async fn a_sweep_stops_when_clocks_disagree() {
         ..astray
     }
     .process();
-    assert!(matches!(
+    assert_matches!(
         sweeper.sweep().await,
         Err(sweeper::Error::ClocksDisagree { .. })
-    ));
+    );
     drop(process);
 }
 

@@ -1,6 +1,5 @@
 //! Bodies, searches, pages, states and tokens within the smallest memory budget.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,7 +86,7 @@ async fn bodies_that_arrive_in_parts_do_not_wait_for_each_other() {
                 .collect();
             let parts = stream::iter(parts).then(|part| async move {
                 sleep(Duration::from_millis(10)).await;
-                Ok::<_, Infallible>(part)
+                Ok::<_, !>(part)
             });
             let mut call = client
                 .post(EVENTS)

@@ -169,7 +169,7 @@ async fn configuration_changes_do_not_delay_the_heartbeat() {
     let changes = {
         let client = client.clone();
         tokio::spawn(async move {
-            for age in 1_000.. {
+            for age in 1_000..u32::MAX {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 let call = client
                     .patch("/streams/s")

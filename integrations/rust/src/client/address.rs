@@ -25,7 +25,7 @@ impl Address {
         let host = url.host_str()?.trim_matches(['[', ']']);
         let address = url.as_str().trim_end_matches('/');
         Some(Self {
-            url: address.strip_suffix("/v1").unwrap_or(address).to_owned(),
+            url: address.trim_suffix("/v1").to_owned(),
             is_loopback: host == "localhost"
                 || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()),
         })

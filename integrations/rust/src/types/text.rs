@@ -14,7 +14,7 @@ use crate::types::{error::Invalid, limits::JSON_DEPTH_MAX};
 
 /// Removes the byte order mark from a text in UTF-8.
 pub fn without_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+    text.trim_prefix(b"\xef\xbb\xbf")
 }
 
 /// Parses JSON, which may begin with a byte order mark.

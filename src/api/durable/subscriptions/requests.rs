@@ -36,7 +36,7 @@ fn stream(path: &str) -> Result<DurableRef> {
             echo(path)
         )));
     }
-    Ok(any_path(path.strip_prefix('/').unwrap_or(path))?)
+    Ok(any_path(path.trim_prefix('/'))?)
 }
 
 /// Converts paths to sorted, distinct stream names. Fails if a path lies outside `bucket`.

@@ -8,7 +8,6 @@
 //! [`StoreCheck`]. See `docs/design/followers.md`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -83,7 +82,7 @@ pub(super) async fn respond(
         .take_until(sleep(HintRequest::DURATION))
         .map(|hint| hint.encode())
         .ready_chunks(PIECE_HINTS_MAX)
-        .map(|hints| Ok::<_, Infallible>(hints.concat()));
+        .map(|hints| Ok::<_, !>(hints.concat()));
     Ok((signer.answer(&head.headers), Body::from_stream(pieces)).into_response())
 }
 

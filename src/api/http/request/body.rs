@@ -177,6 +177,7 @@ fn body_error(error: &axum::Error) -> BodyError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write;
 
     use futures::{FutureExt, StreamExt, stream};
@@ -243,7 +244,7 @@ mod tests {
                 );
             }
             let got = read_as(coding, plain.clone()).await;
-            assert!(matches!(got, Err(BodyError::Corrupt { .. })), "{got:?}");
+            assert_matches!(got, Err(BodyError::Corrupt { .. }));
         }
     }
 
@@ -265,10 +266,7 @@ mod tests {
             ] {
                 let got = read_as(coding, many).await;
                 let expected = |why: &str| why.contains("more than 1000");
-                assert!(
-                    matches!(&got, Err(BodyError::Corrupt { why, .. }) if expected(why)),
-                    "{got:?}"
-                );
+                assert_matches!(&got, Err(BodyError::Corrupt { why, .. }) if expected(why));
             }
         }
     }
@@ -300,7 +298,7 @@ mod tests {
         encoder.window_log(27).unwrap();
         encoder.write_all(&[7; 1000]).unwrap();
         let got = read_as("zstd", encoder.finish().unwrap()).await;
-        assert!(matches!(got, Err(BodyError::Corrupt { .. })), "{got:?}");
+        assert_matches!(got, Err(BodyError::Corrupt { .. }));
     }
 
     #[tokio::test]
@@ -334,7 +332,7 @@ mod tests {
     async fn a_body_that_breaks_off_is_an_error() {
         let broken = stream::iter([Ok("{}"), Err(std::io::Error::other("reset"))]);
         let got = read(&HeaderMap::new(), Body::from_stream(broken), LIMITS).await;
-        assert!(matches!(got, Err(BodyError::Truncated(_))), "{got:?}");
+        assert_matches!(got, Err(BodyError::Truncated(_)));
     }
 
     #[tokio::test]
@@ -342,7 +340,7 @@ mod tests {
         let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, 4.into())]);
         for short in ["", "abc"] {
             let got = read(&headers, Body::from(short), LIMITS).await;
-            assert!(matches!(got, Err(BodyError::Truncated(_))), "{got:?}");
+            assert_matches!(got, Err(BodyError::Truncated(_)));
         }
         let got = read(&headers, Body::from("abcd"), LIMITS).await;
         assert_eq!(got.unwrap(), "abcd");

@@ -3,8 +3,6 @@
 //! The status is sent first, so a [`StreamedBody`] cannot fail: it must report an error within its own protocol. The
 //! [`Streamed`] marker tells outer layers, such as the Lambda adapter, not to wait for the whole body.
 
-use std::convert::Infallible;
-
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, body::Body};
 use bytes::Bytes;
@@ -37,7 +35,7 @@ pub(crate) trait StreamedBody: Send + Sized + 'static {
                 .scope(scope.run(body.next()))
                 .instrument(span.clone())
                 .await?;
-            Some((Ok::<_, Infallible>(part), (body, span, scope)))
+            Some((Ok::<_, !>(part), (body, span, scope)))
         });
         // Proxies must neither buffer nor transform the body.
         let headers = [

@@ -175,7 +175,7 @@ fn host_of(authority: &str) -> &str {
             .split_once(':')
             .map_or(authority, |(host, _)| host),
     };
-    host.strip_suffix('.').unwrap_or(host)
+    host.trim_suffix('.')
 }
 
 /// Whether a name always stands for the machine itself.

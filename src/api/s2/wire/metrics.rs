@@ -68,6 +68,8 @@ impl Metric {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use s2_api::v1::metrics::{
         Metric as Theirs, MetricSetResponse, MetricUnit, TimeseriesInterval,
     };
@@ -103,15 +105,15 @@ mod tests {
         else {
             panic!("{values:?}")
         };
-        assert!(matches!(
+        assert_matches!(
             (&sums.unit, &sums.interval),
             (MetricUnit::Usd, TimeseriesInterval::Day)
-        ));
+        );
         assert_eq!(
             (&*sums.name, &*sums.values),
             ("total", &[(1_797_465_600, 0.25)][..])
         );
-        assert!(matches!(gauge.unit, MetricUnit::Bytes));
+        assert_matches!(gauge.unit, MetricUnit::Bytes);
         assert_eq!(gauge.values, [(60, 7.0)]);
         assert_eq!(
             (&*label.name, &*label.values),

@@ -316,7 +316,7 @@ mod tests {
                 "unknown command",
             ),
         ] {
-            let error = append_input(&json.clone().into(), Format::Raw).expect_err(part);
+            let error = append_input(&json.into(), Format::Raw).expect_err(part);
             assert_eq!(error.status(), status, "{part}");
             let message = String::from_utf8(error.body()).unwrap();
             assert!(message.contains(part), "{part}: {message}");

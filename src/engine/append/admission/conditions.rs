@@ -168,6 +168,8 @@ fn next_state(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::types::durable::{ContentType, Lifetime, StateTag, WriterSeq};
 
@@ -310,21 +312,18 @@ mod tests {
             }]),
             ..by("a", 0, 1)
         };
-        assert!(matches!(
+        assert_matches!(
             append(&before, &conditions),
             Err(Refusal::ContentTypeMismatch { .. })
-        ));
+        );
         conditions.content_type =
             Some(ContentType::new("TEXT/plain; charset=utf-8").expect("valid"));
-        assert!(matches!(
-            append(&before, &conditions),
-            Err(Refusal::Malformed(_))
-        ));
+        assert_matches!(append(&before, &conditions), Err(Refusal::Malformed(_)));
         conditions.malformed = None;
-        assert!(matches!(
+        assert_matches!(
             append(&before, &conditions),
             Err(Refusal::ProducerSeqGap { .. })
-        ));
+        );
         conditions.producer = by("a", 0, 0).producer;
         assert_eq!(
             append(&before, &conditions),

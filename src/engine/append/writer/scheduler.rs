@@ -288,6 +288,7 @@ async fn beside<T>(others: &mut FuturesUnordered<impl Future>, main: impl Future
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
@@ -396,10 +397,7 @@ mod tests {
         panicking.1.store(true, Ordering::SeqCst);
 
         assert_eq!(other.append(batch(), None).await.unwrap().start.seq_num, 4);
-        assert!(matches!(
-            lost.outcome().await,
-            Err(Error::Indefinite { .. })
-        ));
+        assert_matches!(lost.outcome().await, Err(Error::Indefinite { .. }));
         assert!(journal.is_open());
         assert_eq!(
             failing.append(batch(), None).await.unwrap().start.seq_num,

@@ -52,6 +52,10 @@ pub(crate) fn is_fifo(url: &str) -> bool {
 
 /// Sends the first events of a batch, and returns their number. It begins no request after the `end` of the attempt, and
 /// no further one after `halfway` or a failure.
+#[expect(
+    clippy::result_large_err,
+    reason = "a refusal is moved once for each call of a receiver"
+)]
 pub(crate) async fn send(
     url: &str,
     doc: &Subscription,

@@ -9,7 +9,6 @@
 //! specifies instead. See "Keys" in `docs/design/subscriptions.md`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
@@ -69,7 +68,7 @@ pub(crate) struct Keys {
 #[derive(Debug, Default)]
 pub(crate) struct FormerKeys {
     list: Arc<Mutex<KeyList>>,
-    updates: SharedWork<(), (), Infallible>,
+    updates: SharedWork<(), (), !>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -146,6 +146,10 @@ struct Body {
     warnings: Warnings,
 }
 
+#[expect(
+    clippy::result_large_err,
+    reason = "a refusal is moved once for each call of a receiver"
+)]
 impl<'a> DeliveryAttempt<'a> {
     /// Makes the attempt, and returns its outcome with any warnings about its events. It ends by `process_end`, the deadline of a
     /// function or of a server that stops.

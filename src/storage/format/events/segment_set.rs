@@ -74,7 +74,7 @@ impl SegmentKeys {
 
     /// The segment to which an object belongs, as the segment itself or as its blocks.
     pub(crate) fn owner(&self, key: &str) -> Option<SegmentId> {
-        self.parse(key.strip_suffix(BLOCKS).unwrap_or(key))
+        self.parse(key.trim_suffix(BLOCKS))
     }
 
     pub(crate) fn parse(&self, key: &str) -> Option<SegmentId> {

@@ -1,6 +1,5 @@
 //! The times, positions and metadata of the events in a feed, and references in the place of copies.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use leat::reactions::{Handler, Subscription};
@@ -77,7 +76,7 @@ async fn commands_and_batches_can_pass_on_the_metadata_of_a_copy(side: Side) {
     for header in metadata(&feed).await {
         draft = draft.with_metadata(header.name, header.value);
     }
-    let decide = |_: &u64| Ok::<_, Infallible>(vec![draft.clone()]);
+    let decide = |_: &u64| Ok::<_, !>(vec![draft.clone()]);
     shop.decide_once("pay", &last_time("paid"), decide)
         .await
         .unwrap();

@@ -1,5 +1,6 @@
 //! Subscriptions of the feed, and the order of their reactions.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +101,7 @@ async fn a_large_event_can_be_parked_and_resent() {
         if !context.is_resent {
             return Err(ReactionError::bad_event("not yet"));
         }
-        assert!(matches!(event.data?, ShopEvent::Noted(text) if text.len() == 70_000));
+        assert_matches!(event.data?, ShopEvent::Noted(text) if text.len() == 70_000);
         context.stream.for_stream("shop")?.append([paid(1)]).await?;
         Ok(())
     });

@@ -1,6 +1,5 @@
 //! Runs the scenarios for feeds that all clients share. `integrations/scenarios/README.md` explains the steps.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +97,7 @@ impl Run {
             }
             "state" => Ok(json!({"is": stream.state(&sum()).await?})),
             "decide" => {
-                let decide = |_: &u64| Ok::<_, Infallible>(drafts());
+                let decide = |_: &u64| Ok::<_, !>(drafts());
                 let decided = stream
                     .decide_once(text(&step["commandId"]), &sum(), decide)
                     .await;

@@ -1,6 +1,6 @@
 //! The wallet of the manual: as it is shown, and on a bad day with real deliveries, embedded and connected.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use leat::reactions::{Handler, ReactionContext, ReactionError, Subscription};
 use leat::testing::TestClock;
@@ -91,7 +91,7 @@ async fn review(event: Event, context: ReactionContext<BankEvent>) -> Result<(),
     if found != Some((event.stream_position, event.due_at)) {
         return Ok(()); // the account was deleted
     }
-    let decide = |&balance: &i64| Ok::<_, Infallible>(vec![BankEvent::Reviewed { balance }]);
+    let decide = |&balance: &i64| Ok::<_, !>(vec![BankEvent::Reviewed { balance }]);
     sender
         .decide_once(&format!("review:{id}"), &balance(), decide)
         .await?;

@@ -1,5 +1,6 @@
 //! The steps that a read model gets, one rule at a time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use leat::store::Operation;
@@ -204,7 +205,7 @@ async fn a_bad_event_stops_later_events_but_no_erasure(side: Side) {
     shop.append([paid(5)]).await.unwrap();
     for step in ["events 1", "erased 1"] {
         let error = shop.catch_up(&payments).await.unwrap_err();
-        assert!(matches!(error, EventError::BadEvent { position: 4, .. }));
+        assert_matches!(error, EventError::BadEvent { position: 4, .. });
         assert_eq!(payments.take_steps(), [step]);
         erase_order(&shop, 0).await;
     }
@@ -214,7 +215,7 @@ async fn a_bad_event_stops_later_events_but_no_erasure(side: Side) {
     let placeholder = Record::new("").with_header("leat-lost", "true");
     operator_of(&cluster).append([placeholder]).await.unwrap();
     let error = shop.catch_up(&payments).await.unwrap_err();
-    assert!(matches!(error, EventError::Lost { position: 6, .. }));
+    assert_matches!(error, EventError::Lost { position: 6, .. });
 }
 
 #[apply(on_both_sides!)]
@@ -229,10 +230,10 @@ async fn a_trim_empties_the_tables_unless_the_handle_reads_from_the_oldest_event
     assert_eq!(payments.select(&lenient).await.unwrap(), kept);
     assert!(log.text().contains("before a read model could remove them"));
 
-    assert!(matches!(
+    assert_matches!(
         shop.catch_up(&payments).await,
         Err(EventError::Declined(Declined::EventsGone { oldest: 2 }))
-    ));
+    );
     let message = shop.catch_up(&payments).await.unwrap_err().to_string();
     assert!(
         message.contains("`reading_from_oldest`") && !message.contains("`after`"),
@@ -265,7 +266,7 @@ async fn a_deleted_basin_empties_the_tables(side: Side) {
     service.basin_deletion().delete_basin(&basin).await.unwrap();
     service.finish().await;
     let error = shop.catch_up(&payments).await.unwrap_err();
-    assert!(matches!(error, EventError::Store(Error::BasinNotFound(_))));
+    assert_matches!(error, EventError::Store(Error::BasinNotFound(_)));
     assert_eq!(payments.rows(), Rows::new());
 }
 

@@ -110,7 +110,7 @@ pub(in crate::simulation) fn check_restored(
         .order_of_each_stream();
         shown.extend(feed.events.values().map(|event| event.change));
     }
-    for stream in 0..plan.streams.len() {
+    for (stream, planned) in plan.streams.iter().enumerate() {
         let read = history
             .calls_of(stream)
             .rfind(|call| matches!(call.request, Request::Read { .. }))
@@ -122,7 +122,7 @@ pub(in crate::simulation) fn check_restored(
         let restored = read.response.status().incarnation;
         // A new feed leaves out the records that are older than the saved one, unless that had `history`.
         let is_rebuilt = history.feeds.seen.values().any(|feed| {
-            feed.is_durable == plan.streams[stream].is_durable()
+            feed.is_durable == planned.is_durable()
                 && feed.ends.iter().any(|end| end.tail > 1 << 50)
         });
         let first = if is_rebuilt && !has_history {

@@ -165,7 +165,7 @@ pub(super) async fn receive(node: &Node, batch: &Value) -> Answer {
     let is_calm = node.seen().is_calm;
     let running = node.seen().single.running.clone();
     // An empty batch can follow a call that has used up its lease.
-    let running = Some(running).filter(|_| !events.is_empty());
+    let running = (!events.is_empty()).then_some(running);
     let overlaps = running
         .as_ref()
         .is_some_and(|call| Arc::strong_count(call) > 2);

@@ -118,7 +118,8 @@ mod tests {
             let mut random_keys = |_| {
                 let keys =
                     (0..random.usize(..3)).map(|_| ["a", "b", "c", "d", "e"][random.usize(..5)]);
-                Some(keys.collect::<Vec<_>>()).filter(|_| random.u8(..12) > 0)
+                let keys: Vec<_> = keys.collect();
+                (random.u8(..12) > 0).then_some(keys)
             };
             let keys: Vec<_> = (0..30).map(&mut random_keys).collect();
             let are_related = |one: usize, other: usize| match (&keys[one], &keys[other]) {

@@ -3,7 +3,6 @@
 //! Stored events never change, so each read converts them, one version at a time. See `docs/events/changes.md`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
@@ -68,7 +67,7 @@ impl Declaration {
         from: u32,
         upcaster: impl Fn(Old) -> New + Send + Sync + 'static,
     ) -> Self {
-        self.try_upcast(from, move |data| Ok::<_, Infallible>(upcaster(data)))
+        self.try_upcast(from, move |data| Ok::<_, !>(upcaster(data)))
     }
 
     /// Like [`upcast`](Self::upcast), for a function that can fail. Its error becomes the reason of
@@ -89,7 +88,7 @@ impl Declaration {
         from: u32,
         downcaster: impl Fn(New) -> Old + Send + Sync + 'static,
     ) -> Self {
-        self.try_downcast(from, move |data| Ok::<_, Infallible>(downcaster(data)))
+        self.try_downcast(from, move |data| Ok::<_, !>(downcaster(data)))
     }
 
     /// Like [`downcast`](Self::downcast), for a function that can fail. Its error becomes the reason of

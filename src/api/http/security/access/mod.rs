@@ -206,7 +206,7 @@ impl Access {
     ) -> Result<&Service> {
         let service = self.basin(operation, container.clone())?;
         let wanted = Names::Prefix(prefix.to_owned());
-        let shown = prefix.strip_prefix(self.stream_prefix()).unwrap_or(prefix);
+        let shown = prefix.trim_prefix(self.stream_prefix());
         let holder = match &self.client {
             Client {
                 token: Some(issued),
