@@ -1,6 +1,6 @@
 # The benchmarks, which docs/design/benchmarks.md describes. The `justfile` imports these recipes, so they run in the root folder.
 
-# Measure the figures of docs/reference/performance.md; needs Linux, Python, Node 22.13, wrk and PostgreSQL
+# Measure the figures of docs/reference/performance.md; needs Linux, Python, Node 26, wrk and PostgreSQL
 [group('compare with peers')]
 bench-manual *parts: _event-stores _electric _s2-lite
     cargo build --release
@@ -46,7 +46,7 @@ bench-events *args:
     cargo build --release
     python3 -m benches.applications.queries --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
 
-# Measure how fast the clients catch up and build views, on a simulated S3; needs Linux, Python, Node 22.13 and `pg_virtualenv`
+# Measure how fast the clients catch up and build views, on a simulated S3; needs Linux, Python, Node 26 and `pg_virtualenv`
 [group('measure applications')]
 bench-views *args:
     cargo build --release

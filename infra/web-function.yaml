@@ -92,7 +92,7 @@ Resources:
       FunctionName: !Sub '${AWS::StackName}-${AWS::Region}'
       # The code of the main stack, which `infra/package build arm64` creates. Its index.js starts Leat.
       CodeUri: ../bootstrap.zip
-      Runtime: nodejs24.x
+      Runtime: nodejs26.x
       # Leat checks tokens and handles CORS itself.
       AuthType: ApplicationManaged
       EndpointName: prod

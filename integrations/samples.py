@@ -54,7 +54,8 @@ ROOT_TOKEN = "root-token-of-the-samples"
 TIMEOUT_SECONDS = 120
 TSC = shlex.split(
     "node_modules/.bin/tsc --ignoreConfig --strict --noUncheckedIndexedAccess --verbatimModuleSyntax --skipLibCheck "
-    "--target es2023 --module nodenext --types node"
+    # Node runs TypeScript only if it can erase the types.
+    "--erasableSyntaxOnly --target es2025 --module nodenext --types node"
 )
 MYPY = [sys.executable, "-m", "mypy", "--check-untyped-defs", "--no-error-summary"]
 

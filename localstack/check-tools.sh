@@ -3,7 +3,7 @@
 #
 # Usage: check-tools.sh LEAT_BINARY
 #
-# It needs Python 3.11, Node 20 with npm, curl and micromamba. The other tools are installed below the target folder.
+# It needs Python 3.11, Node 26 with npm, curl and micromamba. The other tools are installed below the target folder.
 LEAT_BINARY=$(realpath "${1:?name the binary of Leat}") || exit
 # shellcheck source=localstack/common.sh
 . "$(dirname "$0")/common.sh"

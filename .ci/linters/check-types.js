@@ -12,7 +12,7 @@ for (const strict of [true, false]) {
     checkJs: true,
     noEmit: true,
     allowImportingTsExtensions: true,
-    target: ts.ScriptTarget.ES2023,
+    target: ts.ScriptTarget.ES2025,
     module: ts.ModuleKind.Preserve,
     moduleDetection: ts.ModuleDetectionKind.Force,
     types: ["node"],

@@ -18,10 +18,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: '3.13'
-      # The oldest release that the client supports. Tests that need a later one install it.
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       # A newer compiler may have new warnings, which fail the checks, and another format of rustdoc's JSON. The nightly
       # workflow tries the newest one.

@@ -19,7 +19,7 @@ jobs:
           python-version: '3.13'
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
       - run: .ci/nightly
@@ -34,7 +34,7 @@ jobs:
           python-version: '3.13'
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup update stable
       - uses: Swatinem/rust-cache@v2

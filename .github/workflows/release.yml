@@ -71,7 +71,7 @@ jobs:
           python-version: '3.13'
       - uses: actions/setup-node@v6
         with:
-          node-version: 22
+          node-version: 26
       - id: pages
         uses: actions/configure-pages@v5
       - run: .github/registry_pages.py .
@@ -124,7 +124,7 @@ jobs:
           python-version: '3.13'
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       - uses: actions/download-artifact@v7
         with:
           name: release
@@ -196,7 +196,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       - uses: actions/download-artifact@v7
         with:
           name: release

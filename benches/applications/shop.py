@@ -116,7 +116,7 @@ class Bench:
         flags = ["--bundle", "--platform=node", "--format=esm", "--tsconfig=tsconfig.json", "--log-level=warning"]
         source = Path(__file__).resolve().with_suffix(".ts")
         subprocess.run(["node_modules/.bin/esbuild", source, *flags, f"--outfile={bundle}"], cwd=SHOP, check=True)
-        command = ["node", "--no-warnings", str(bundle)]
+        command = ["node", str(bundle)]
         client = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.deployment.enter_context(client)
         self.deployment.callback(client.kill)

@@ -157,7 +157,7 @@ class TypeScriptShop:
 
     async def start(self) -> None:
         await self.stack.start_leat()
-        command = ["node", "--no-warnings", "--input-type=module", "--eval", NODE_RUNTIME, "web"]
+        command = ["node", "--input-type=module", "--eval", NODE_RUNTIME, "web"]
         self.web = Function(self.stack.deployment, command, self.stack.deployment.folder)
 
     async def register(self, customer: str) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 from benches.harness.servers import Deployment, LoadError, Product, Server
 
 READERS = Path(__file__).with_name("view_readers")
-NODE = ["node", "--no-warnings", "--import=tsx"]
+NODE = ["node", "--import=tsx"]
 CLIENTS = {"TypeScript": [*NODE, "reader.ts"], "Python": [sys.executable, "reader.py"]}
 STREAM = "/v1/streams/shop"
 TYPES = ["ordered", "paid", "mailed", "viewed", "rated"]

@@ -1,7 +1,7 @@
 // Receives events from a subscription, and issues a receipt for each order that is paid.
 
 import { createPublicKey, verify } from "node:crypto";
-import type { JsonWebKey } from "node:crypto";
+import type { webcrypto } from "node:crypto";
 import { SeqNumMismatchError } from "@s2-dev/streamstore";
 import type { S2Basin } from "@s2-dev/streamstore";
 import { append, BASIN, PREFIX, read, TIMEOUT_MS } from "./store.ts";
@@ -12,6 +12,7 @@ const SIGNATURE_AGE_MAX_MS = 300_000;
 /** The keys change with the root token of Leat. A call that is refused meanwhile is repeated. */
 const KEYS_AGE_MAX_MS = 60_000;
 
+type SigningKey = webcrypto.JsonWebKey & { kid: string };
 type Receipt = { order: string; cents: number; paidAt: string };
 type Delivered = { type: string; position: number; stream: string; timestamp: number; body: string };
 type Delivery = { basin: string; subscription_id: string; events: Delivered[] };
@@ -19,7 +20,7 @@ type Delivery = { basin: string; subscription_id: string; events: Delivered[] };
 export class Receiver {
   readonly #basin: S2Basin;
   readonly #keysUrl: URL;
-  #keys: JsonWebKey[] = [];
+  #keys: SigningKey[] = [];
   #keysLoadedAt = 0;
 
   constructor(basin: S2Basin, endpoint: string) {
@@ -73,7 +74,7 @@ export class Receiver {
     if (Date.now() - this.#keysLoadedAt > KEYS_AGE_MAX_MS) {
       const response = await fetch(this.#keysUrl, { signal: AbortSignal.timeout(TIMEOUT_MS) });
       if (!response.ok) throw new Error(`Leat did not send its keys: ${response.status}`);
-      this.#keys = ((await response.json()) as { keys: JsonWebKey[] }).keys;
+      this.#keys = ((await response.json()) as { keys: SigningKey[] }).keys;
       this.#keysLoadedAt = Date.now();
     }
     const key = this.#keys.find((key) => key.kid === kid);

@@ -28,7 +28,7 @@ Globals:
   Function:
     # The output of `npm run build`.
     CodeUri: dist/
-    Runtime: nodejs24.x
+    Runtime: nodejs26.x
     Architectures: [arm64]
     MemorySize: 512
     Timeout: 30

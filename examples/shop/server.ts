@@ -1,7 +1,5 @@
 // Runs Leat, the pages and the reactions on your machine.
 
-/// <reference lib="es2024.promise" />
-
 import { spawnSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";

@@ -51,7 +51,7 @@ Conditions:
 
 Globals:
   Function:
-    Runtime: nodejs24.x
+    Runtime: nodejs26.x
     Architectures: [arm64]
     # Some new accounts refuse more.
     MemorySize: 512

@@ -5,7 +5,7 @@
 #   tests/conformance/run.sh repetitions    the same kinds again: with the Rust SDK of S2, further emulators, URLs and response modes
 #   tests/conformance/run.sh packages       only looks for Chromium, PostgreSQL, PgBouncer and jq
 #
-# Needs node 20 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL, PgBouncer and jq. If one of the last four is missing
+# Needs node 26 with npm, Python 3.11 with `venv`, Chromium, PostgreSQL, PgBouncer and jq. If one of the last four is missing
 # and apt-get is there, the script prints the command that installs it. It runs that command only with CI=true.
 # Also needs `minio`, or micromamba to install it. The repetitions need Python 3.13.
 # The tests install the rest below the target folder, with pinned versions.

@@ -109,23 +109,18 @@ export class Stream {
 
   async #readOnce(from: ReadFrom, { count, waitSecs, stop }: ReadOptions): Promise<Page> {
     stop?.throwIfAborted();
-    // `AbortSignal.any` lets Node 20 collect a timeout before it fires.
-    const request = new AbortController();
-    const abort = () => request.abort();
-    const signals = [this.#client.timeout(1_000 * (waitSecs ?? 0)), stop];
-    for (const signal of signals) signal?.addEventListener("abort", abort);
+    const timeout = this.#client.timeout(1_000 * (waitSecs ?? 0));
+    const signal = stop ? AbortSignal.any([timeout, stop]) : timeout;
     try {
       // A basin may create streams on read.
       const input = { start: { from }, stop: { limits: { count }, waitSecs }, streamConfig: FOREVER };
       const read = (options: { signal: AbortSignal }) => this.#basin.stream(this.name).read(input, options);
-      const { records, tail } = await this.#client.send(read, { signal: request.signal });
+      const { records, tail } = await this.#client.send(read, { signal });
       return { records, tail: tail?.seqNum, exists: true };
     } catch (error) {
       if (error instanceof RangeNotSatisfiableError) return { records: [], tail: error.tail?.seqNum, exists: true };
       if (hasCode(error, "stream_not_found")) return { records: [], tail: 0, exists: false };
       throw error;
-    } finally {
-      for (const signal of signals) signal?.removeEventListener("abort", abort);
     }
   }
 }

@@ -1,8 +1,9 @@
 #!/usr/bin/env node
 // Runs the program `leat`, and passes on signals and the exit status.
 //
-// Node 20 cannot replace its process, so Leat is a child with the same terminal and process group. A signal to that
-// group, such as Ctrl-C, reaches Leat directly. It must not be passed on, because a second signal ends Leat at once.
+// Leat is a child with the same terminal and process group. A signal to that group, such as Ctrl-C, reaches Leat
+// directly. It must not be passed on, because a second signal ends Leat at once. For the same reason, Leat cannot
+// replace this process with `process.execve`: it would also get the signal that npm repeats.
 
 const { spawn } = require("node:child_process");
 const { constants } = require("node:os");

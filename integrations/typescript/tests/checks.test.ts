@@ -335,9 +335,3 @@ testOfLeat("a write follows a redirect only if that keeps its method", async (co
   for (status of [307, 308]) await moved.append(added(status));
   assert.deepEqual(numbers(await stream.read()), [307, 308]);
 });
-
-test("only views in SQLite need node:sqlite, and they say so", async () => {
-  await import("leat-events/postgres");
-  if (process.getBuiltinModule?.("node:sqlite")) await import("leat-events/sqlite");
-  else await assert.rejects(import("leat-events/sqlite"), /needs Node 22\.13 or later.*but this is v\d+/);
-});

@@ -380,7 +380,7 @@ const ITERATORS: Record<string, (page: EventStream<Added>) => Items> = {
 const ENDINGS: Record<string, (items: Items) => Promise<unknown>> = {
   return: async (items) => assert.deepEqual(await items.return(), { done: true, value: undefined }),
   throw: (items) => assert.rejects(items.throw(new RangeError()), RangeError),
-  dispose: (items) => Reflect.get(items, Reflect.get(Symbol, "asyncDispose")).call(items),
+  dispose: async (items) => items[Symbol.asyncDispose](),
 };
 const SITUATIONS: Record<string, Fault | undefined> = {
   "a quiet stream": undefined,

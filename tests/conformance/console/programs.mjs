@@ -18,8 +18,7 @@ export async function runPrograms(page, python, folder = ".", edit = (text) => t
     await shown.getByRole("tab", { name: language }).click()
     texts[language] = edit(await shown.locator("pre").textContent(), language)
   }
-  // Node 20 does not remove types; the programs have none.
-  const script = join(folder, "program.mjs")
+  const script = join(folder, "program.mts")
   await writeFile(script, texts.TypeScript)
   const calls = [
     ["bash", "-c", texts.curl],

@@ -21,7 +21,7 @@ const PAUSE_MS = 7_000
 watchdog(240_000)
 
 const leat = await startLeat()
-const start = () => startExample("orders", ["--import", "tsx", "server.ts"], leat)
+const start = () => startExample("orders", ["server.ts"], leat)
 const services = [await start(), await start()]
 const [service] = services
 

@@ -133,7 +133,7 @@ def deploy() -> None:
 def order() -> None:
     port = free_port()
     variables = {"PATH": os.environ["PATH"], "LEAT_URL": leat.url, "LEAT_TOKEN": leat.token(), "PORT": str(port)}
-    command = ["node", "--import", "tsx", "server.ts"]
+    command = ["node", "server.ts"]
     with subprocess.Popen(command, cwd=os.environ["LEAT_EXAMPLE"], env=variables, stdout=subprocess.DEVNULL) as service:
         try:
             wait_until_listening("the example", service, port)

@@ -23,9 +23,6 @@ export function abortable<Item>(given: AbortSignal | undefined, generate: Genera
     await generator.return();
     throw error;
   };
-  // Node 20 and 22 have the symbol, but their generators lack the method.
-  const { asyncDispose } = Symbol as { asyncDispose?: symbol };
-  if (asyncDispose) Reflect.set(generator, asyncDispose, async () => void (await generator.return()));
   return generator;
 }
 

@@ -2,7 +2,7 @@
 
 import type { DatabaseSync } from "node:sqlite";
 import { shared } from "../common/shared.js";
-import { BUSY } from "./sqlite-module.js";
+import { BUSY } from "./sqlite-errors.js";
 
 /** Each connection has up to three open files, and a function on Lambda may have 1,024. */
 const IDLE_MAX = 64;

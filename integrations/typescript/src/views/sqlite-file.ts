@@ -2,7 +2,7 @@
 
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import type { DatabaseSync } from "node:sqlite";
+import { DatabaseSync } from "node:sqlite";
 import { messageOf } from "../errors.js";
 import { retry } from "../http/retries.js";
 import { COPY_BYTES_MAX } from "./copy-files.js";
@@ -10,7 +10,7 @@ import { NEIGHBOUR_LOCK_MS } from "./driver.js";
 import type { Mode, Place, Session } from "./driver.js";
 import { isPassing, judged } from "./failures.js";
 import { Connections } from "./sqlite-connections.js";
-import { BUSY, classified, Connection, READONLY, resultCodeOf } from "./sqlite-module.js";
+import { BUSY, classified, READONLY, resultCodeOf } from "./sqlite-errors.js";
 import { keepRowids, optimizeSearchTables } from "./sqlite-search.js";
 import { SqliteSession, UNSCRUBBED } from "./sqlite-session.js";
 import { textOf } from "./tables.js";
@@ -178,7 +178,7 @@ export class SqliteFile implements Place<DatabaseSync> {
 
 function connect(path: string): DatabaseSync {
   mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-  const connection = new Connection(path);
+  const connection = new DatabaseSync(path);
   try {
     // Any writer of the stream can have made a copy. A power cut can lose commits, whose events are then read again.
     connection.exec(`

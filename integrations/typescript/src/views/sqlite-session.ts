@@ -1,13 +1,12 @@
 // One transaction of SQLite, and its handle for the user.
 
 import type { DatabaseSync, StatementSync } from "node:sqlite";
-import { messageOf } from "../errors.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
 import { isPassing } from "./failures.js";
 import { checkStatements } from "./guards.js";
 import type { Lease } from "./guards.js";
-import { classified } from "./sqlite-module.js";
+import { classified } from "./sqlite-errors.js";
 import { keepRowids, wordsOf } from "./sqlite-search.js";
 import { BrokenRule } from "./view.js";
 
@@ -43,8 +42,7 @@ export class SqliteSession implements Session<DatabaseSync> {
     try {
       this.#connection.exec(schema);
     } catch (error) {
-      if (!messageOf(error).includes("no such module: fts")) throw classified(error);
-      throw new Error(`Full-text search needs Node 22.16 or later, but this is ${process.version}.`, { cause: error });
+      throw classified(error);
     }
     const sql = "SELECT schema, name FROM pragma_table_list WHERE schema != 'main' AND name NOT GLOB 'sqlite_*'";
     const outside = this.#connection.prepare(sql).get();
@@ -111,8 +109,7 @@ export class SqliteSession implements Session<DatabaseSync> {
   }
 
   settle(): undefined {
-    // Node has this property from 22.16 on.
-    if (this.#connection.isTransaction !== false) return;
+    if (this.#connection.isTransaction) return;
     throw new TypeError("A statement has rolled the transaction of the view back, as OR ROLLBACK does.");
   }
 

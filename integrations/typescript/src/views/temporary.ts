@@ -4,8 +4,7 @@ import { randomUUID } from "node:crypto";
 import { mkdtempSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { DatabaseSync } from "node:sqlite";
-import { Connection } from "./sqlite-module.js";
+import { DatabaseSync } from "node:sqlite";
 
 const PREFIX = "leat-node-views-";
 
@@ -43,7 +42,7 @@ function removeAbandoned(): void {
 }
 
 function lockOf(folder: string): DatabaseSync {
-  const lock = new Connection(join(folder, "lock"));
+  const lock = new DatabaseSync(join(folder, "lock"));
   try {
     lock.exec("PRAGMA journal_mode = MEMORY; BEGIN EXCLUSIVE");
     return lock;

@@ -305,7 +305,7 @@ test("a view is built again if its folder was removed, and all processes use the
 });
 
 test("a start removes the temporary folders of dead processes, and only those", () => {
-  const env = { ...process.env, TMPDIR: mkdtempSync(join(root, "tmp-")), NODE_NO_WARNINGS: "1" };
+  const env = { ...process.env, TMPDIR: mkdtempSync(join(root, "tmp-")) };
   const start = `
     const { view } = await import("leat-events/sqlite");
     const { MemoryStore } = await import("leat-events/memory");

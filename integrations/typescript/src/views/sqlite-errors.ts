@@ -1,15 +1,6 @@
-// Loads `node:sqlite`, whose absence an import could not explain.
+// Tells the errors of SQLite apart.
 
 import { judged } from "./failures.js";
-
-const sqlite = process.getBuiltinModule?.("node:sqlite");
-
-if (!sqlite) {
-  const fact = `leat-events/sqlite needs Node 22.13 or later for node:sqlite, but this is ${process.version}.`;
-  throw new Error(`${fact} Upgrade Node, or use leat-events/postgres.`);
-}
-
-export const { DatabaseSync: Connection } = sqlite;
 
 export const BUSY = 5;
 export const READONLY = 8;
