@@ -28,7 +28,7 @@ Globals:
   Function:
     # The output of `npm run build`.
     CodeUri: dist/
-    Runtime: nodejs26.x
+    Runtime: nodejs24.x # the newest that `sam build` accepts
     Architectures: [arm64]
     MemorySize: 512
     Timeout: 30

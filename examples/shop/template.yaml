@@ -51,7 +51,7 @@ Conditions:
 
 Globals:
   Function:
-    Runtime: nodejs26.x
+    Runtime: nodejs24.x # the newest that `sam build` accepts
     Architectures: [arm64]
     # Some new accounts refuse more.
     MemorySize: 512
