@@ -89,7 +89,7 @@ public class Check {
 
     static void aFeedKeepsTheSettingsThatAreLeftOut() throws Exception {
         var feeds = new FeedsApi(client);
-        feeds.enableBasinFeed(BASIN, new FeedSettings().history(true));
+        feeds.enableBasinFeed(BASIN, new FeedSettings().history(true).retentionPolicy(FOREVER));
         assert feeds.enableBasinFeed(BASIN, new FeedSettings().retentionPolicy(FOREVER)).getHistory();
     }
 
