@@ -240,7 +240,7 @@ async def full_connections(stack: Stack) -> None:
 
 async def slow_store(stack: Stack) -> None:
     await stack.expect("PUT", FEED, {"retention_policy": {"infinite": {}}})
-    stack.delay_seconds = 1
+    stack.delay_seconds = 1.5
     while True:
         await stack.append()
         await stack.send("GET", FEED_TAIL)
