@@ -23,7 +23,7 @@ use crate::fixture::{
 use crate::support::client::Client;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 30] = [
+const RELEASES: [&str; 32] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -54,6 +54,8 @@ const RELEASES: [&str; 30] = [
     "6b754bbc-folder",
     "484f20bd",
     "484f20bd-folder",
+    "0.2.0",
+    "0.2.0-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 

@@ -89,7 +89,6 @@ public class Check {
 
     static void aFeedKeepsTheSettingsThatAreLeftOut() throws Exception {
         var feeds = new FeedsApi(client);
-        // With the upgrade step of 0.2.0: a new feed needs a retention.
         feeds.enableBasinFeed(BASIN, new FeedSettings().history(true).retentionPolicy(FOREVER));
         assert feeds.enableBasinFeed(BASIN, new FeedSettings().retentionPolicy(FOREVER)).getHistory();
     }

@@ -1,4 +1,4 @@
-// Runs commands on a stream of Leat 0.1.11 or newer, with Java 17 and the client that docs/other-languages.md generates.
+// Runs commands on a stream of Leat, with Java 17 and the client that docs/events/other-languages.md generates.
 // Copy this file into your project, and add your `package` line.
 
 import com.fasterxml.jackson.annotation.JsonInclude;

@@ -1,5 +1,5 @@
-// Runs commands on a stream of Leat 0.1.11 or newer.
-// Copy this file into the folder of the client that docs/other-languages.md generates.
+// Runs commands on a stream of Leat.
+// Copy this file into the folder of the client that docs/events/other-languages.md generates.
 
 package leat
 

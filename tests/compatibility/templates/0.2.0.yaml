@@ -1,4 +1,4 @@
-# Leat on AWS Lambda: a function with a URL, a bucket and a root token. docs/deploy-aws.md describes the deployment.
+# Leat on AWS Lambda: a function with a URL, a bucket and a root token. docs/operate/deploy-aws.md describes the deployment.
 AWSTemplateFormatVersion: '2010-09-09'
 Transform: AWS::Serverless-2016-10-31
 Description: Leat, an event store and stream store on a bucket
@@ -9,7 +9,7 @@ Parameters:
     Default: function-url
     Description: >-
       How requests reach the function. Choose http-api in a region without Function URLs. An HTTP API does not stream
-      responses, and stream names must not contain / ? # or %
+      responses, and stream names must not contain / ? # or %. Changing the gateway changes the address
     AllowedValues: [function-url, http-api]
   ExistingBucket:
     Type: String
@@ -48,8 +48,8 @@ Parameters:
     Type: String
     Default: ''
     Description: >-
-      Bucket for the backup in this region, perhaps of another account. Empty creates a bucket. Leat uses the keys under
-      leat-backup/
+      Bucket for the backup in this region, perhaps of another account, whose bucket policy must then admit BackupRole.
+      Empty creates a bucket. Leat uses the keys under leat-backup/
   Subscriptions:
     Type: String
     Default: disabled
@@ -866,7 +866,7 @@ Resources:
                   - arn:${AWS::Partition}:s3:::${Name}/leat-backup/*
                   - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
               - Effect: Allow
-                Action: [s3:ListBucket, s3:GetLifecycleConfiguration]
+                Action: [s3:ListBucket, s3:GetLifecycleConfiguration, s3:GetIntelligentTieringConfiguration]
                 Resource: !Sub
                   - arn:${AWS::Partition}:s3:::${Name}
                   - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
@@ -1061,7 +1061,7 @@ Resources:
     Type: AWS::CloudWatch::Alarm
     Condition: HasSubscriptions
     Properties:
-      AlarmDescription: A subscription has lost events before their delivery. See docs/monitor.md#leateventslost
+      AlarmDescription: A subscription has lost events before their delivery. See docs/operate/monitor.md#leateventslost
       Namespace: !Sub 'Leat/${AWS::StackName}'
       MetricName: LostEvents
       Statistic: Maximum
@@ -1100,7 +1100,7 @@ Outputs:
     Value: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
   DeliveryQueueArn:
     Condition: HasSubscriptions
-    Description: Queue that ExistingBucket must notify; see docs/deploy-aws.md
+    Description: Queue that ExistingBucket must notify; see infra/README.md
     Value: !GetAtt DeliveryQueue.Arn
   FunctionName:
     Description: Parameter of infra/dashboard.yaml
