@@ -599,7 +599,7 @@ paths:
                 examples:
                   - |+
                     event: batch
-                    id: 0,1,10
+                    id: 0,1,10:7c1e52a09b3d46f8
                     data: {"records":[{"seq_num":0,"timestamp":1796042466299,"body":"hi"}]}
 
             s2s/proto:
@@ -2843,8 +2843,8 @@ components:
       name: last-event-id
       in: header
       description: >-
-        Id of the last server-sent event, from which to continue. Browsers send it. To be refused if the stream was created again,
-        append `:` and its `history` in a basin, or `:` and its `leat-incarnation` in a bucket
+        Id of the last server-sent event, from which to continue. Browsers send it. It ends with the stream's `history` in a basin,
+        or its `leat-incarnation` in a bucket, so the request is refused if the stream was created again or restored
       schema: { type: string }
 
   headers:

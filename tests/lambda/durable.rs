@@ -110,12 +110,10 @@ async fn sse_ends_before_the_deadline_with_a_control_event() {
             .runtime
             .invoke(&Call::new("GET", &query).event(gateway), SHORT);
         let events = reply(following, gateway).await.is(200).text();
-        assert!(
-            events.starts_with(
-                "id: 0000000000000001\nevent: data\ndata:one\n\nid: 0000000000000001\nevent: control\n"
-            ),
-            "{events}"
-        );
+        let id = events.lines().next().unwrap();
+        assert!(id.starts_with("id: 0000000000000001:"), "{events}");
+        let start = format!("{id}\nevent: data\ndata:one\n\n{id}\nevent: control\n");
+        assert!(events.starts_with(&start), "{events}");
         let cursors: Vec<u64> = events
             .split("\"streamCursor\":\"")
             .skip(1)

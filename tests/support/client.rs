@@ -586,6 +586,16 @@ pub struct Event {
 }
 
 impl Event {
+    /// The position in the id, without the history or incarnation that each id must end with. Empty without an id.
+    #[track_caller]
+    pub fn position(&self) -> &str {
+        if self.id.is_empty() {
+            return "";
+        }
+        let (position, _) = self.id.rsplit_once(':').expect("the id has a suffix");
+        position
+    }
+
     /// The data as JSON.
     #[track_caller]
     pub fn json(&self) -> Value {

@@ -1,7 +1,8 @@
 //! Offsets, ids of server-sent events, ETags and cursors of Durable Streams (*pure*).
 //!
 //! An offset is the number of the next message as 16 hexadecimal digits, so offsets sort like numbers. The id of an event
-//! is the offset after it, followed by `:c` if the stream ends there. A request may add `:` and the stream's incarnation to an id.
+//! is the offset after it, followed by `:c` if the stream ends there, and by `:` and the stream's incarnation. So a browser
+//! that reconnects to a recreated stream is refused, instead of skipping its first messages.
 //!
 //! Clients store these texts, so their formats must stay readable. An ETag must change whenever its response would, or
 //! caches keep serving stale or erased messages. A cursor is no position: it only makes the URL of the next live read
@@ -42,8 +43,14 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     }
 }
 
-pub(crate) fn event_id(next: u64, is_end: bool) -> String {
-    format!("{}{}", offset(next), if is_end { END } else { "" })
+/// Formats the id of an event. The incarnation is unknown only while the store does not answer.
+pub(crate) fn event_id(next: u64, is_end: bool, incarnation: Option<Incarnation>) -> String {
+    let offset = offset(next);
+    let end = if is_end { END } else { "" };
+    match incarnation {
+        Some(incarnation) => format!("{offset}{end}:{incarnation}"),
+        None => format!("{offset}{end}"),
+    }
 }
 
 /// The last event that a client has received.
@@ -204,11 +211,10 @@ mod tests {
 
     #[test]
     fn an_event_id_marks_the_end_of_the_stream() {
-        assert_eq!(event_id(42, true), "000000000000002a:c");
+        assert_eq!(event_id(42, true, None), "000000000000002a:c");
         for (next, is_end) in [(42, false), (0, true)] {
-            let id = event_id(next, is_end);
-            let own = Incarnation::fresh();
-            for (text, incarnation) in [(format!("{id}:{own}"), Some(own)), (id, None)] {
+            for incarnation in [Some(Incarnation::fresh()), None] {
+                let text = event_id(next, is_end, incarnation);
                 let known = LastEvent {
                     next,
                     is_end,

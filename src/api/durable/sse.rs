@@ -1,7 +1,7 @@
 //! Live reads of Durable Streams, as server-sent events.
 //!
 //! ```text
-//! id: <offset>                 id: <offset, `:c` at the end>
+//! id: <offset>:<incarnation>   id: <offset, `:c` at the end>:<incarnation>
 //! event: data                  event: control
 //! data:<messages>              data:{"streamNextOffset": …, "streamCursor": …, "upToDate": …, "streamClosed": …}
 //! ```
@@ -164,7 +164,7 @@ impl EventsRequest {
             // A browser must repeat its URL, because the start of a feed can be after offset 0.
             ReadFrom::Start => control(0).event().into(),
             ReadFrom::At(next) => {
-                let id = position::event_id(next, self.has_seen_end);
+                let id = position::event_id(next, self.has_seen_end, self.condition.incarnation);
                 control(next).event_with_id(&id).into()
             }
             ReadFrom::Tail => COMMENT,
@@ -358,7 +358,7 @@ impl Connection {
         } else {
             Continuation::More
         };
-        let id = position::event_id(next, false);
+        let id = self.open_id();
         let encode = || Bytes::from(self.encoder.event(&id, messages, then));
         let held = self
             .reader
@@ -425,8 +425,12 @@ impl Connection {
 
     /// A `control` event that has only the offset and the cursor.
     fn bare_control_event(&self) -> String {
-        let next = self.reader.next();
-        Control::at(next, self.cursor).event_with_id(&position::event_id(next, false))
+        Control::at(self.reader.next(), self.cursor).event_with_id(&self.open_id())
+    }
+
+    /// The id for the position of the reader, without the mark for the end of the stream.
+    fn open_id(&self) -> String {
+        position::event_id(self.reader.next(), false, Some(self.reader.incarnation()))
     }
 
     /// The `control` event that follows a `data` event. The end of the stream gets a second one: the TypeScript client
@@ -453,7 +457,7 @@ impl Connection {
             up_to_date: is_at_tail,
             stream_closed: is_end,
         };
-        let id = position::event_id(self.reader.next(), is_end);
+        let id = position::event_id(self.reader.next(), is_end, Some(self.reader.incarnation()));
         Ok(control.event_with_id(&id).into())
     }
 }

@@ -109,7 +109,7 @@ impl EventsRequest {
     }
 
     fn body(&self, session: ReadSession, ending: Ending) -> Frames {
-        let events = EventWriter::new(self.format, self.resumed)
+        let events = EventWriter::new(self.format, session.history(), self.resumed)
             .with_relative_start(session.relative_start());
         let writer = Writer::Events(events, ending);
         Frames::new(
@@ -402,7 +402,7 @@ mod tests {
 
     use super::*;
     use crate::api::v1::early_end::Buffer;
-    use crate::types::time::Deadline;
+    use crate::types::{event::History, time::Deadline};
 
     fn running(
         events: futures::stream::BoxStream<'static, ServiceResult<ReadEvent>>,
@@ -410,7 +410,10 @@ mod tests {
         let (sender, draining) = watch::channel(false);
         let frames = Frames {
             events: events.map(|event| (event, None, 0)).boxed(),
-            writer: Writer::Events(EventWriter::new(Format::Raw, None), Ending::Error),
+            writer: Writer::Events(
+                EventWriter::new(Format::Raw, History(7), None),
+                Ending::Error,
+            ),
             shared: None,
             is_filtered: false,
             incarnation: Incarnation::fresh(),
@@ -459,9 +462,9 @@ mod tests {
         assert_eq!(
             text(frames).await,
             concat!(
-                "event: batch\nid: 0,1,9\n",
+                "event: batch\nid: 0,1,9:0000000000000007\n",
                 "data: {\"records\":[{\"seq_num\":0,\"timestamp\":1,\"body\":\"x\"}]}\n\n",
-                "event: batch\nid: 1,2,18\n",
+                "event: batch\nid: 1,2,18:0000000000000007\n",
                 "data: {\"records\":[{\"seq_num\":1,\"timestamp\":1,\"body\":\"x\"}]}\n\n",
                 "event: ping\ndata: {\"timestamp\":99,\"tail\":{\"seq_num\":2,\"timestamp\":1}}\n\n",
                 "data: [DONE]\n\n"
@@ -571,10 +574,10 @@ mod tests {
     #[tokio::test]
     async fn a_buffered_response_ends_before_it_exceeds_its_limit() {
         let (_sender, mut frames) = running(stream::iter((0..10).map(batch)).boxed());
-        frames.end.buffer = Some(Buffer::new(400));
+        frames.end.buffer = Some(Buffer::new(470));
         let all = text(frames).await;
         let (records, end) = all.split_once("event: error").expect("an end");
-        assert!(json_string_bytes(records.as_bytes()) <= 400, "{all}");
+        assert!(json_string_bytes(records.as_bytes()) <= 470, "{all}");
         assert!(
             records.contains("\"seq_num\":3") && end.contains("server_draining"),
             "{all}"

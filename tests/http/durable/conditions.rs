@@ -240,7 +240,10 @@ async fn an_erasure_changes_the_etag_of_the_events_in_a_feed() {
 async fn an_event_id_with_the_incarnation_of_a_deleted_stream_is_refused() {
     let client = Client::bare();
     let (path, created) = create(&client).await;
-    let id = format!("0000000000000001:{}", created.header(INCARNATION));
+    let follow = client.root("GET", &format!("{path}?offset=-1&live=sse&max-bytes=1"));
+    let id = follow.events().await.next().await.unwrap().id;
+    let incarnation = created.header(INCARNATION);
+    assert_eq!(id, format!("0000000000000001:{incarnation}"));
     let resume = || {
         let call = client.root("GET", &format!("{path}?offset=-1&live=sse"));
         call.header("last-event-id", &id)

@@ -607,7 +607,7 @@ async fn sse_resumes_after_last_event_id() {
     assert_eq!((data.name.as_str(), data.data.as_str()), ("data", "a"));
     let control = events.next().await.expect("a control event");
     assert_eq!(
-        (control.name.as_str(), control.id.as_str()),
+        (control.name.as_str(), control.position()),
         ("control", "0000000000000001")
     );
     // Both events have the same id, because they describe the same position.
@@ -661,7 +661,8 @@ async fn sse_reports_a_closed_stream_once_and_then_answers_204() {
     let read = format!("{path}?offset=-1&live=sse");
     let mut open = client.root("GET", &read).events().await;
     open.next().await.expect("a data event");
-    let before = open.next().await.expect("a control event").id;
+    let control = open.next().await.expect("a control event");
+    let before = control.position().to_owned();
     drop(open);
     client
         .root("POST", &path)
@@ -683,7 +684,7 @@ async fn sse_reports_a_closed_stream_once_and_then_answers_204() {
         (end.name.as_str(), &end.json()["streamClosed"]),
         ("control", &json!(true))
     );
-    assert_ne!(end.id, before);
+    assert_ne!(end.id, control.id);
     // A browser stops reconnecting after a 204.
     let again = client
         .root("GET", &read)

@@ -38,13 +38,13 @@ impl TextStream {
     }
 }
 
-/// The text up to the next `control` event, and the id of that event.
+/// The text up to the next `control` event, and the offset in the id of that event.
 async fn next_text(events: &mut Events) -> (String, String) {
     let mut text = String::new();
     loop {
         let event = events.next().await.expect("an event");
         if event.name == "control" {
-            return (text, event.id);
+            return (text, event.position().to_owned());
         }
         text += &event.data;
     }

@@ -172,7 +172,7 @@ async fn followers_learn_their_position_and_resume_with_the_remaining_count() {
     write(&writer, "b", &["no"]).await;
     let progress = records.next_but_pings().await.unwrap();
     assert_eq!(
-        (events(&progress.json()), &*progress.id),
+        (events(&progress.json()), progress.position()),
         (vec!["6 progress".to_owned()], "6,0,0")
     );
     assert_eq!(

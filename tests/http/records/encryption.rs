@@ -113,7 +113,7 @@ async fn records_are_appended_and_read_in_every_format() {
         assert_eq!(bodies(&event.json()), all);
         // The id has the metered size of the plain records.
         let metered = all.iter().map(|body| 8 + body.len()).sum::<usize>() + 4;
-        assert_eq!(event.id, format!("4,5,{metered}"));
+        assert_eq!(event.position(), format!("4,5,{metered}"));
 
         append(&client, json!({"records": [{"body": "live"}]}))
             .await

@@ -72,10 +72,7 @@ async fn sse_returns_existing_records_a_ping_and_new_records() {
     let client = filled(3).await;
     let mut events = client.follow("s", "seq_num=1").await;
     let first = events.next().await.unwrap();
-    assert_eq!(
-        (first.name.as_str(), first.id.as_str()),
-        ("batch", "2,2,20")
-    );
+    assert_eq!((first.name.as_str(), first.position()), ("batch", "2,2,20"));
     assert_eq!(
         (seq_nums(&first.json()), bodies(&first.json())),
         (vec![1, 2], vec!["r1".into(), "r2".into()])
@@ -89,7 +86,7 @@ async fn sse_returns_existing_records_a_ping_and_new_records() {
         let batch = events.next_but_pings().await.unwrap();
         assert_eq!(seq_nums(&batch.json()), [n]);
         assert_eq!(batch.json()["tail"]["seq_num"], n + 1);
-        assert_eq!(batch.id, format!("{n},{},{}", n, 20 + (n - 2) * 12));
+        assert_eq!(batch.position(), format!("{n},{},{}", n, 20 + (n - 2) * 12));
     }
 }
 
@@ -134,10 +131,10 @@ async fn sse_ends_with_done_at_its_limits() {
 async fn sse_with_a_count_waits_for_missing_records() {
     let client = filled(1).await;
     let mut events = client.follow("s", "seq_num=0&count=3&wait=30").await;
-    assert_eq!(events.next().await.unwrap().id, "0,1,10");
+    assert_eq!(events.next().await.unwrap().position(), "0,1,10");
     for id in ["1,2,19", "2,3,28"] {
         client.append_bodies("s", &["x"]).await;
-        assert_eq!(events.next_but_pings().await.unwrap().id, id);
+        assert_eq!(events.next_but_pings().await.unwrap().position(), id);
     }
     is_done(&events.next().await.unwrap());
     assert_eq!(events.next().await, None);
@@ -208,7 +205,7 @@ async fn sse_resumes_after_last_event_id_with_the_remaining_limits() {
         let first = events.next().await.unwrap();
         let numbers = all_seq_nums(std::slice::from_ref(&first));
         assert_eq!(numbers, (k..8).collect::<Vec<_>>(), "after {id:?}");
-        assert_eq!(first.id, "7,8,88");
+        assert_eq!(first.position(), "7,8,88");
         is_done(events.next().await.as_ref().unwrap());
         seen.push(numbers[0]);
         // The id that a batch of one record would have.
@@ -251,7 +248,7 @@ async fn a_client_that_reconnects_after_each_event_misses_nothing() {
         assert_eq!(bodies(&batch.json()), [format!("r{n}")]);
         id = batch.id;
     }
-    assert_eq!(id, "9,10,100");
+    assert!(id.starts_with("9,10,100:"), "{id}");
 }
 
 #[tokio::test]
@@ -301,7 +298,7 @@ async fn a_last_event_id_at_the_tail_continues_with_the_next_record() {
     let mut events = resume(&client, "tail_offset=3", "2,3,30").await;
     assert_eq!(events.next().await.unwrap().name, "ping");
     client.append_bodies("s", &["next"]).await;
-    assert_eq!(events.next_but_pings().await.unwrap().id, "3,4,42");
+    assert_eq!(events.next_but_pings().await.unwrap().position(), "3,4,42");
 }
 
 #[tokio::test]
@@ -349,7 +346,7 @@ async fn an_event_has_at_most_1000_records() {
         assert!((1..=1000).contains(&seq_nums(&event.json()).len()));
     }
     assert_eq!(
-        events[events.len() - 2].id,
+        events[events.len() - 2].position(),
         format!("2499,2500,{}", 2500 * 8)
     );
 }
@@ -491,8 +488,8 @@ async fn an_idle_sse_read_gets_a_ping_every_5_to_15_seconds() {
 #[tokio::test]
 async fn a_last_event_id_with_the_history_of_a_deleted_stream_is_refused() {
     let client = filled(3).await;
-    let page = client.get("/streams/s/events").send().await.is(200).json();
-    let id = format!("0,1,10:{}", page["history"].as_str().unwrap());
+    let mut first = client.follow("s", "seq_num=0&count=1").await;
+    let id = first.next().await.unwrap().id;
     let events = resume(&client, "seq_num=0&count=3", &id).await.rest().await;
     assert_eq!(all_seq_nums(&events), [1, 2]);
 

@@ -196,7 +196,7 @@ async fn a_message_that_would_overfill_a_buffered_response_waits_for_the_next_on
         .rest()
         .await;
     let id = &first.last().unwrap().id;
-    assert_eq!(id, "0000000000000001");
+    assert_eq!(first.last().unwrap().position(), "0000000000000001");
     let again = client
         .root("GET", DURABLE_EVENTS)
         .header("last-event-id", id);

@@ -55,14 +55,14 @@ async fn the_first_ping_has_an_id_only_if_the_url_could_skip_records() {
         }
         let ping = client.follow("s", query).await.next().await.unwrap();
         assert_eq!(
-            (ping.name.as_str(), ping.id.as_str()),
+            (ping.name.as_str(), ping.position()),
             ("ping", id),
             "{query}"
         );
         client.append_bodies("s", &["between"; 6]).await;
         let mut again = client.get(&format!("{}?{query}", records("s")));
         if !id.is_empty() {
-            again = again.header("last-event-id", id);
+            again = again.header("last-event-id", &ping.id);
         }
         let batch = again.events().await.next().await.unwrap();
         assert_eq!(seq_nums(&batch.json())[0], stored, "{query}");
@@ -77,7 +77,7 @@ async fn an_error_before_the_first_batch_tells_the_start() {
     let mut events = node.client.follow("s", "tail_offset=2").await;
     node.drain();
     let error = events.next().await.unwrap();
-    assert_eq!((error.name.as_str(), error.id.as_str()), ("error", "2,0,0"));
+    assert_eq!((error.name.as_str(), error.position()), ("error", "2,0,0"));
 }
 
 #[apply(simulated_test!)]
@@ -118,7 +118,7 @@ async fn a_stream_that_is_missing_only_in_a_former_basin_is_read_from_its_tail()
         .await;
     fleet.writer.append_bodies("s", &["old"]).await;
     let first = node.client.follow("s", "").await.next().await.unwrap();
-    assert_eq!((first.name.as_str(), first.id.as_str()), ("ping", "0,0,0"));
+    assert_eq!((first.name.as_str(), first.position()), ("ping", "0,0,0"));
 }
 
 #[apply(simulated_test!)]

@@ -1,8 +1,8 @@
 //! Server-sent events of a read (*pure*).
 //!
 //! ```text
-//! event: batch                 event: ping                             event: error        data: [DONE]
-//! id: <seq>,<count>,<bytes>    data: {"timestamp": ms, "tail": P}      data: <error>
+//! event: batch                           event: ping                           event: error     data: [DONE]
+//! id: <seq>,<count>,<bytes>:<history>    data: {"timestamp": ms, "tail": P}    data: <error>
 //! data: <batch>
 //! ```
 //!
@@ -10,7 +10,8 @@
 //! continue.
 //!
 //! The id includes what was delivered so far, because the limits of a read must hold across reconnects, on any server.
-//! A request may add `:` and the stream's history to an id, and is then refused if the stream was recreated or restored.
+//! It ends with the stream's history, so that a reconnect is refused if the stream was recreated or restored. An id
+//! without a history, as S2 defines it, is accepted without that check.
 //!
 //! Without an id, a browser repeats its URL. If the start is derived from the tail, that would skip records. So the first
 //! event of such a read has an id even if it is no batch. It names the record before the start, which is -1 for a start at 0.
@@ -48,8 +49,7 @@ impl EventId {
             return Ok(None);
         };
         Self::parse(text).map(Some).ok_or_else(|| {
-            let why =
-                "must be the id of a server-sent event, which is `<seq_num>,<count>,<bytes>`, got";
+            let why = "must be the id of a server-sent event, which is `<seq_num>,<count>,<bytes>:<history>`, got";
             bad(&LAST_EVENT_ID, format!("{why} `{}`", echo(text)))
         })
     }
@@ -80,7 +80,11 @@ impl EventId {
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let last = i128::from(self.next_seq_num) - 1;
-        write!(f, "{last},{},{}", self.count, self.bytes)
+        write!(f, "{last},{},{}", self.count, self.bytes)?;
+        match self.history {
+            Some(history) => write!(f, ":{history}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -94,6 +98,7 @@ struct PingData {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EventWriter {
     format: Format,
+    history: History,
     count: u64,
     bytes: u64,
     /// A start that was derived from the tail, until an event has told the client where to continue.
@@ -102,10 +107,11 @@ pub(crate) struct EventWriter {
 
 impl EventWriter {
     /// Continues the counts of an earlier connection.
-    pub(crate) fn new(format: Format, resumed: Option<EventId>) -> Self {
+    pub(crate) fn new(format: Format, history: History, resumed: Option<EventId>) -> Self {
         let (count, bytes) = resumed.map_or((0, 0), |id| (id.count, id.bytes));
         Self {
             format,
+            history,
             count,
             bytes,
             untold_start: None,
@@ -134,7 +140,7 @@ impl EventWriter {
             next_seq_num,
             count: self.count,
             bytes: self.bytes,
-            history: None,
+            history: Some(self.history),
         }
     }
 
@@ -243,6 +249,7 @@ mod tests {
     fn the_counts_of_an_id_continue_after_a_reconnection() {
         let mut writer = EventWriter::new(
             Format::Raw,
+            History(0xab),
             Some(EventId {
                 next_seq_num: 7,
                 count: 4,
@@ -257,7 +264,7 @@ mod tests {
         assert_eq!(
             written(&mut writer, &batch),
             concat!(
-                "event: batch\nid: 9,6,121\n",
+                "event: batch\nid: 9,6,121:00000000000000ab\n",
                 r#"data: {"records":[{"seq_num":7,"timestamp":5,"body":"a\r\n\nb"},{"seq_num":9,"timestamp":5}]}"#,
                 "\n\n"
             )
@@ -266,9 +273,10 @@ mod tests {
             records: vec![record(10, "x")],
             tail: None,
         };
-        assert!(written(&mut writer, &batch).starts_with(b"event: batch\nid: 10,7,130\n"));
+        assert!(written(&mut writer, &batch).starts_with(b"event: batch\nid: 10,7,130:"));
         let mut full = EventWriter::new(
             Format::Raw,
+            History(0xab),
             Some(EventId {
                 next_seq_num: 1,
                 count: u64::MAX,
