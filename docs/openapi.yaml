@@ -1182,7 +1182,8 @@ paths:
         A value that is no position in the batch acknowledges nothing. The header `leat-attempt` of a call numbers the attempts at its
         first event, except those lost in a crash.
 
-        **Parking.** The answer 422 with the header `leat-refused: <position>` parks that event at once. Attempts do not count towards
+        **Parking.** The answer 422 with the header `leat-refused: <position>` parks that event at once. With any other
+        status, that header makes the answer a failure. Attempts do not count towards
         `park_after` while the receiver is unavailable. No answer, or the status 403, 404, 408, 502, 504 or 520 to 530, can mean an
         outage or a bad event. Leat then sends a batch without events, and counts the attempt only if that succeeds. Every second retry
         of a lone event sends that batch first, in case the event crashes the receiver. An `expired` event

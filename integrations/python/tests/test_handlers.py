@@ -289,7 +289,7 @@ class Handlers(TestCase):
     def test_a_bad_event_is_parked_alone_and_an_outage_parks_nothing(self):
         down = self.stream.asgi_handler(self.failing(UnavailableError("down")))
         self.assertRaisesRegex(RuntimeError, "503.*down", self.store.deliver, "mails", down)
-        for status, position in [(422, "3"), (500, "1")]:
+        for status, position in [(422, "3"), (500, "1"), (200, "1")]:
             result = {"statusCode": status, "headers": {"leat-refused": position}}
             self.assertRaises(RuntimeError, self.store.deliver, "mails", lambda *_, result=result: result)
         self.assertEqual((self.take_tried(), self.store.parked("mails")), ([0, 1], []))

@@ -145,6 +145,7 @@ test("the store in memory parks only for the status 422 with a position of the b
     [422, "3"],
     [422, ""],
     [500, "1"],
+    [200, "1"],
   ] as const) {
     const answer = () => new Response("", { status, headers: { "leat-refused": position } });
     await assert.rejects(store.deliver(answer), /has answered/);

@@ -72,6 +72,8 @@ async fn a_refusal_outside_the_batch_or_with_another_status_passes_no_event() {
             "refuses 422 first",
             "not the position of an event of the batch",
         ),
+        ("refuses 200 1", "`leat-refused` needs status 422"),
+        ("refuses 207 first", "`leat-refused` needs status 422"),
         ("refuses 503 1", "status 503"),
         ("refuses 500 1", "status 500"),
     ] {

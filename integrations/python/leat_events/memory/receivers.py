@@ -52,8 +52,9 @@ def outcome_of(result: object, positions: Sequence[int], next_position: int) -> 
     by_text: dict[str | None, int] = {str(position): position for position in positions}
     named = header_in(headers, "leat-next")
     unfinished = by_text.get(named)
-    refused = by_text.get(header_in(headers, "leat-refused")) if status == 422 else None
-    if status < 300 and unfinished is None and named in (None, str(next_position)):
+    refusal = header_in(headers, "leat-refused")
+    refused = by_text.get(refusal) if status == 422 else None
+    if status < 300 and refusal is None and unfinished is None and named in (None, str(next_position)):
         return Outcome(positions, has_failed=False)
     if refused is not None:
         if named is not None and unfinished != refused:

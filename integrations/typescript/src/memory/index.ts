@@ -202,7 +202,7 @@ function outcomeOf({ ok, status, headers }: Response, { positions, nextPosition 
   const next = namedBy("leat-next");
   const refused = status === 422 ? namedBy("leat-refused") : undefined;
   const isComplete = next === undefined && [null, String(nextPosition)].includes(headers.get("leat-next"));
-  if (ok && isComplete) return { passed: positions, hasFailed: false };
+  if (ok && isComplete && !headers.has("leat-refused")) return { passed: positions, hasFailed: false };
   // Timers do not come in the order of their positions.
   const before = (position: number) => positions.slice(0, positions.indexOf(position));
   if (refused !== undefined) {

@@ -187,6 +187,7 @@ impl Refusal {
             answer.clear();
         }
         let note = match status {
+            200..300 if refused.is_some() => "; an answer with `leat-refused` needs status 422",
             200..300 => "; an answer with `leat-next` needs the status of a failure, or 413",
             300..400 => "; Leat follows no redirects",
             _ => "",

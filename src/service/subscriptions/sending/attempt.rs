@@ -385,8 +385,8 @@ impl<'a> DeliveryAttempt<'a> {
         }
     }
 
-    /// Whether a response acknowledges the whole request: its status is 2xx, and `leat-next`, if present, is the
-    /// position after the batch.
+    /// Whether a response acknowledges the whole request: its status is 2xx, it has no `leat-refused`, and
+    /// `leat-next`, if present, is the position after the batch.
     fn is_success(&self, answer: &Answer) -> bool {
         let is_finished = match (&answer.next, self.span) {
             (Some(next), Some(span)) => {
@@ -394,7 +394,7 @@ impl<'a> DeliveryAttempt<'a> {
             }
             _ => true,
         };
-        (200..300).contains(&answer.status) && is_finished
+        (200..300).contains(&answer.status) && answer.refused.is_none() && is_finished
     }
 
     /// Reserves memory for the events of a batch and their JSON, without waiting. Returns the loan, if any, and the
