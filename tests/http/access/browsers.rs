@@ -129,14 +129,45 @@ async fn a_server_without_a_token_refuses_requests_for_other_hosts() {
     }
 }
 
+/// The status of a request with these further lines in its head.
+fn status(address: &str, headers: &str) -> u16 {
+    let request = format!(
+        "GET /health HTTP/1.1\r\nhost: {address}\r\n{headers}\r\nconnection: close\r\n\r\n"
+    );
+    raw_status(&raw(address, request.as_bytes()))
+}
+
+#[test]
+fn a_proxy_may_forward_only_clients_of_the_machine_unless_the_operator_has_published_the_server() {
+    let options = ServerOptions::on("memory:");
+    let by_default = options.clone().start();
+    let token = [("LEAT_ROOT_TOKEN".to_owned(), "0123456789abcdef".to_owned())];
+    let published = [
+        options.clone().flag("--host", "leat.test").start(),
+        options.clone().variables(&token).start(),
+        options.flag("--auth", "none").start(),
+    ];
+    for (headers, expected) in [
+        ("x-forwarded-for: 203.0.113.7", 421),
+        ("x-forwarded-for: 127.0.0.1, 203.0.113.7:5000", 421),
+        ("x-forwarded-for: 10.0.0.7\r\nx-forwarded-for: ::1", 421),
+        ("x-forwarded-for: ::ffff:203.0.113.7", 421),
+        ("x-forwarded-for: 127.0.0.1\r\nx-real-ip: 2001:db8::7", 421),
+        ("forwarded: proto=https;For=\"[2001:db8::7]:5000\"", 421),
+        ("forwarded: for=unknown", 421),
+        ("x-forwarded-for: ::1, ::ffff:127.0.0.1,127.0.0.1:5000", 200),
+        ("x-real-ip: ::1\r\nx-forwarded-host: localhost:5173", 200),
+        ("forwarded: for=\"[::1]:5000\";by=10.0.0.7", 200),
+    ] {
+        assert_eq!(status(&by_default.address, headers), expected, "{headers}");
+        for server in &published {
+            assert_eq!(status(&server.address, headers), 200, "{headers}");
+        }
+    }
+}
+
 #[test]
 fn a_proxy_cannot_publish_a_server_unless_its_operator_has_chosen_that() {
-    let status = |address: &str, headers: &str| {
-        let request = format!(
-            "GET /health HTTP/1.1\r\nhost: {address}\r\n{headers}\r\nconnection: close\r\n\r\n"
-        );
-        raw_status(&raw(address, request.as_bytes()))
-    };
     let options = ServerOptions::on("memory:");
     let by_default = options.clone().flag("--host", "leat.test").start();
     let token = [("LEAT_ROOT_TOKEN".to_owned(), "0123456789abcdef".to_owned())];

@@ -5,7 +5,8 @@
 //! same origin (DNS rebinding). Then `host` contains that name.
 //!
 //! A proxy on the same machine lets the whole network reach a loopback address, and often replaces `host` by that address.
-//! So the names in `x-forwarded-host` and `forwarded` are checked, too, unless the operator has set `--auth none`.
+//! So the forwarded host and the forwarded address of the client are checked, too, unless the operator has set `--auth none`.
+//! With `--host`, the operator has published the server under a name, so any client may use it.
 
 use std::net::IpAddr;
 
@@ -35,7 +36,7 @@ pub struct BrowserAccess {
 }
 
 /// Extension of the requests to a server with `--auth none`. Its operator may rely on a proxy to authenticate clients, so
-/// the forwarded host is not checked.
+/// the forwarded host and client are not checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrustedProxy;
 
@@ -94,12 +95,8 @@ pub(crate) fn check_names(access: &BrowserAccess, request: &Request) -> Result<(
     if let Some(other) = names().find(|name| !access.allows_host(name)) {
         return Err(wrong_host(host_of(other)));
     }
-    if access.hosts != Allowed::All
-        && request.extensions().get::<TrustedProxy>().is_none()
-        && let Some(other) =
-            forwarded_hosts(request.headers()).find(|name| !access.allows_host(name))
-    {
-        return Err(wrong_forwarded_host(host_of(other)));
+    if request.extensions().get::<TrustedProxy>().is_none() {
+        check_forwarded(access, request.headers())?;
     }
     if let Some(origin) = request.headers().get(header::ORIGIN)
         && request.method() != Method::OPTIONS
@@ -111,24 +108,58 @@ pub(crate) fn check_names(access: &BrowserAccess, request: &Request) -> Result<(
     Ok(())
 }
 
-/// All hosts for which proxies have forwarded a request. The first one is not enough, because the client can send it.
-fn forwarded_hosts(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let lines = |name: &'static str| {
-        headers
-            .get_all(name)
-            .into_iter()
-            .map(|line| line.to_str().ok())
+/// Refuses a request that a proxy has forwarded for a host that is not allowed, or for a client on another machine.
+fn check_forwarded(access: &BrowserAccess, headers: &HeaderMap) -> Result<(), HttpError> {
+    let Allowed::LocalAnd(published_names) = &access.hosts else {
+        return Ok(());
     };
-    // A line that is not text counts as an empty host, which is never allowed.
-    let listed = lines("x-forwarded-host").flat_map(|line| line.unwrap_or_default().split(','));
-    let named = lines("forwarded")
-        .flat_map(|line| line.unwrap_or("host=").split([',', ';']))
-        .filter_map(|pair| pair.split_once('='))
-        .filter(|(name, _)| name.trim().eq_ignore_ascii_case("host"))
-        .map(|(_, host)| host);
-    listed
-        .chain(named)
-        .map(|host| host.trim().trim_matches('"'))
+    let hosts = forwarded(headers, &["x-forwarded-host"], "host");
+    if let Some(other) = hosts.iter().find(|name| !access.allows_host(name)) {
+        return Err(wrong_forwarded_host(host_of(other)));
+    }
+    if !published_names.is_empty() {
+        return Ok(());
+    }
+    let clients = forwarded(headers, &["x-forwarded-for", "x-real-ip"], "for");
+    // An IPv6 address has brackets only in some of these headers.
+    let is_remote = |client: &&String| !is_local(client) && !is_local(host_of(client));
+    match clients.iter().find(is_remote) {
+        Some(other) => Err(wrong_forwarded_client(other)),
+        None => Ok(()),
+    }
+}
+
+/// All values that proxies have put into the headers `names`, or into this `parameter` of `forwarded`. The first value
+/// is not enough, because the client can send it.
+fn forwarded(headers: &HeaderMap, names: &[&str], parameter: &str) -> Vec<String> {
+    let lines = |name: &str| {
+        let lines = headers.get_all(name).iter();
+        let texts = lines.map(|line| String::from_utf8_lossy(line.as_bytes()));
+        texts.collect::<Vec<_>>()
+    };
+    let unquoted = |value: &str| value.trim().trim_matches('"').to_owned();
+    let mut values = Vec::new();
+    for line in names.iter().flat_map(|name| lines(name)) {
+        values.extend(line.split(',').map(unquoted));
+    }
+    for line in lines("forwarded") {
+        let pairs = line
+            .split([',', ';'])
+            .filter_map(|pair| pair.split_once('='));
+        let wanted = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(parameter));
+        values.extend(wanted.map(|(_, value)| unquoted(value)));
+    }
+    values
+}
+
+fn wrong_forwarded_client(client: &str) -> HttpError {
+    let client = echo(client);
+    let why = format!(
+        "this server has no root token and accepts requests from its own machine only, but a proxy has forwarded this one \
+         from `{client}`; start it with a root token, with `--auth none` if the proxy authenticates all clients, or with \
+         `--host` and the proxy's name if all who can reach that name may use the server"
+    );
+    HttpError::new(Code::MisdirectedRequest, why)
 }
 
 fn wrong_forwarded_host(host: &str) -> HttpError {
@@ -187,7 +218,7 @@ fn is_local(host: &str) -> bool {
     is_name
         || host
             .parse::<IpAddr>()
-            .is_ok_and(|address| address.is_loopback())
+            .is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 #[cfg(test)]
