@@ -335,6 +335,7 @@ fn successor(
     // Backups leave out the event index, so the stream starts a new one, which is rebuilt from its records.
     next.header
         .set_event_index(saved.header.event_index().map(EventIndex::renewed));
+    next.header.set_import_start(saved.header.import_start());
     if saved.header.has_events() && !next.header.has_events() {
         next.header.note_imported_events();
     }

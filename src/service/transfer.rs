@@ -118,6 +118,7 @@ impl Transfer<'_> {
             manifest.config = empty.config.resolve(self.context.default_storage_class);
             manifest.log.next_seq_num = empty.next_seq_num;
             manifest.log.trim_point = empty.next_seq_num;
+            manifest.header.set_import_start(empty.next_seq_num);
             manifest.log.durable = empty.content_type.clone().map(durable);
             if empty.has_events {
                 manifest.header.note_imported_events();

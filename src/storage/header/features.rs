@@ -42,6 +42,8 @@ pub struct DocumentFeatures {
     pub(super) has_default_retention: bool,
     /// Whether an import has stored events in this stream, which need not have an index.
     pub(super) has_imported_events: bool,
+    /// Sequence number at which an import has begun this stream, which never had earlier records. It is 0 otherwise.
+    pub(super) import_start: u64,
     /// Times that a sweep has raised the collection epoch of a stream with an index, only to remove orphans.
     pub(super) orphan_epochs: u64,
     /// Where events of a stream with an index were erased.
@@ -63,6 +65,7 @@ impl Features for DocumentFeatures {
             event_index: None,
             has_default_retention: false,
             has_imported_events: false,
+            import_start: 0,
             orphan_epochs: 0,
             erasure_list: None,
         }

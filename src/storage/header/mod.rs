@@ -147,6 +147,15 @@ impl DocumentHeader {
         self.features.has_imported_events = true;
     }
 
+    /// Sequence number at which an import has begun this stream, or 0. Earlier numbers look trimmed, but never had records.
+    pub(crate) fn import_start(&self) -> u64 {
+        self.features.import_start
+    }
+
+    pub(crate) fn set_import_start(&mut self, seq_num: u64) {
+        self.features.import_start = seq_num;
+    }
+
     pub(crate) fn is_followed(&self) -> bool {
         self.features.is_followed
     }
@@ -290,6 +299,7 @@ mod tests {
             event_index: Some(EventIndex::new(0)),
             has_default_retention: true,
             has_imported_events: true,
+            import_start: 4,
             orphan_epochs: 3,
             erasure_list: Some(Arc::default()),
             ..of_incarnation

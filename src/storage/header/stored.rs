@@ -54,6 +54,9 @@ pub struct DocumentHeaderProto {
     /// A commit by 0.1.15 drops this field. The stream keeps its retention, but counts as a plain one until it has an index.
     #[prost(bool, tag = "17")]
     has_imported_events: bool,
+    /// Absent in data up to 0.2.0, whose commits also drop it. An import then takes earlier lines for trimmed.
+    #[prost(uint64, tag = "18")]
+    import_start: u64,
 }
 
 impl DocumentHeader {
@@ -82,6 +85,7 @@ impl DocumentHeader {
             shortenings: self.features.shortenings,
             has_default_retention: self.features.has_default_retention,
             has_imported_events: self.features.has_imported_events,
+            import_start: self.features.import_start,
             orphan_epochs: self.features.orphan_epochs,
             erasure_list: self.erasure_list().cloned(),
             lineage: self
@@ -113,6 +117,7 @@ impl DocumentHeader {
             shortenings,
             has_default_retention,
             has_imported_events,
+            import_start,
             orphan_epochs,
             erasure_list,
         } = proto.ok_or_else(|| damaged("missing"))?;
@@ -153,6 +158,7 @@ impl DocumentHeader {
             event_index,
             has_default_retention: *has_default_retention,
             has_imported_events: *has_imported_events,
+            import_start: *import_start,
             orphan_epochs: *orphan_epochs,
             erasure_list: erasure_list.clone().map(Arc::new),
         };

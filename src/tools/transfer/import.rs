@@ -400,6 +400,13 @@ impl Import<'_> {
         let stored = match found {
             Found::Record(stored) => stored,
             Found::Gone { .. } if !entry.is_place_given => return mismatch("no record any more"),
+            Found::Gone { .. } if seq_num < stream.header.import_start() => {
+                let start = stream.header.import_start();
+                return Err(format!(
+                    "an earlier import began it at `seq_num` {start}, so it cannot take the line with {seq_num}: delete the \
+                     stream and import all its lines in the order of their numbers, or leave out the lines before {start}"
+                ));
+            }
             Found::Gone { until_ms } if !dating.explains_gone(entry, *until_ms) => {
                 return mismatch("had a record with an earlier timestamp");
             }

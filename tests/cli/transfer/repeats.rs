@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::migration::lines;
-use crate::support::client::Client;
+use crate::support::client::{Client, eventually};
 use crate::transfer::Folder;
 
 const MINUTE_MS: u64 = 60_000;
@@ -21,6 +21,43 @@ fn now_ms() -> u64 {
 fn records_at(times: &[u64]) -> String {
     let record = |time: &u64| json!({"body": "1", "timestamp": time});
     lines(times.iter().map(record))
+}
+
+/// Lets all records of a stream in `demo-basin` expire.
+async fn expire(folder: &Folder, client: &Client, stream: &str) {
+    let patch = client.patch(&format!("/streams/{stream}"));
+    let retention = json!({"retention_policy": {"age": 1}});
+    patch.json(&retention).send().await.is(200);
+    let export = format!("export demo-basin {stream}");
+    eventually("the records expire", async || {
+        folder.ok(&export, "").is_empty()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn lines_before_the_start_of_an_imported_stream_are_refused_and_expired_ones_are_skipped() {
+    let folder = Folder::new();
+    let part = |numbers: &[u64]| lines(numbers.iter().map(|n| json!({"seq_num": n, "body": "1"})));
+    let refusal = "line 1: stream `s`: an earlier import began it at `seq_num` 3";
+    for scope in ["demo-basin", "--bucket chats"] {
+        let import = format!("import {scope} s");
+        folder.ok(&import, &part(&[3, 4]));
+        folder.fails(&import, &part(&[0, 1, 2]), refusal);
+        let summary = folder.fails(&import, &part(&[2, 3, 4, 5]), refusal);
+        assert!(summary.contains("Imported 0 records"), "{summary}");
+        folder.ok(&import, &part(&[3, 4, 5]));
+    }
+    let import = "import demo-basin s";
+    folder.ok("backup --to ./backup", "");
+    folder.ok("restore --from ./backup --store ./copy --yes", "");
+    folder.fails(&format!("{import} --store ./copy"), &part(&[2]), refusal);
+
+    let server = folder.serve();
+    expire(&folder, &Client::on(&server, "demo-basin"), "s").await;
+    let summary = folder.ok(import, &part(&[3, 4, 5]));
+    assert!(summary.contains("Skipped 3 records at"), "{summary}");
+    folder.fails(import, &part(&[2]), refusal);
 }
 
 #[test]
@@ -88,18 +125,21 @@ async fn an_import_whose_timestamps_were_changed_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn an_erased_or_trimmed_record_does_not_stand_for_a_later_line() {
+async fn an_erased_or_expired_record_does_not_stand_for_a_later_line() {
     let folder = Folder::new();
     let first = now_ms() - 10 * DAY_MS;
     let line = |time: u64| json!({"seq_num": 0, "body": "1", "timestamp": time}).to_string();
     folder.ok("import demo-basin erased", &records_at(&[first]));
-    // A stream that begins at 1 counts as trimmed before.
-    let trimmed = "import demo-basin trimmed --start-at 1";
-    folder.ok(trimmed, &records_at(&[first + 1]));
+    folder.ok(
+        "import demo-basin expired",
+        &records_at(&[first, first + 1]),
+    );
     let server = folder.serve();
-    let erase = Client::on(&server, "demo-basin").post("/streams/erased/erase");
+    let client = Client::on(&server, "demo-basin");
+    expire(&folder, &client, "expired").await;
+    let erase = client.post("/streams/erased/erase");
     erase.json(&json!({"positions": [0]})).send().await.is(200);
-    for (stream, why) in [("erased", OTHER_TIME), ("trimmed", "an earlier timestamp")] {
+    for (stream, why) in [("erased", OTHER_TIME), ("expired", "an earlier timestamp")] {
         let import = format!("import demo-basin {stream}");
         let summary = folder.ok(&import, &line(first));
         assert!(summary.contains("Skipped 1 record"), "{summary}");
