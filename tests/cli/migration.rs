@@ -676,8 +676,8 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
     );
     let summary = folder.fails(
         "import demo-basin new",
-        &events_on_days(&[0, FAR_DAY, 1]),
-        "raised to that of line 2 (2249-",
+        &events_on_days(&[0, FAR_DAY]),
+        "first set `timestamping.uncapped` in the basin's `default_stream_config`",
     );
     assert!(summary.contains("created 0 streams"), "{summary}");
 

@@ -107,6 +107,9 @@ async fn binary_records_commands_and_large_timestamps_survive_the_round_trip() {
     source.append_bodies("b", &["\u{feff}\"\r\n"]).await;
 
     let exported = folder.ok("export demo-basin", "");
+    let uncapped = json!({"timestamping": {"uncapped": true}});
+    copy.create_basin(json!({"default_stream_config": uncapped}))
+        .await;
     assert!(
         folder
             .ok("import copy-basin", &exported)

@@ -1,8 +1,8 @@
 //! Opens or creates the basin or bucket of an import, and its streams.
 //!
 //! New streams keep their records for ever, unless the basin sets a retention, and begin at the sequence number of
-//! their first line. Lines are checked against the cipher and the content type before a stream is created, so that a
-//! refused import does not leave a stream with wrong settings.
+//! their first line. Lines are checked against the cipher, the content type and the timestamping before a stream is
+//! created, so that a refused import does not leave a stream with wrong settings.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::service::{EmptyStream, Service, durable};
 use crate::storage::format::{basin::BasinRecord, bucket::BucketRecord};
 use crate::tools::transfer::input::Entry;
 use crate::tools::transfer::summary::{Note, Summary};
-use crate::tools::transfer::timeline::{FUTURE_MS_MIN, Timeline};
+use crate::tools::transfer::timeline::Timeline;
 use crate::tools::transfer::{BoxError, Failure, explain};
 use crate::types::config::{BasinConfig, RetentionPolicy, StreamConfigLayer, Timestamping};
 use crate::types::{
@@ -127,22 +127,12 @@ impl Destination<'_> {
             content_type: None,
             has_events: entries.iter().any(Entry::has_event),
         };
-        let mut future = None;
         let created = match self.container {
             Container::Basin(basin) => {
                 empty.config = basin.config.default_stream_config.merge(config);
                 empty.cipher = basin.config.stream_cipher;
-                if empty.config.timestamping_uncapped.is_none() && !self.config.adjusts_times {
-                    let present = Some(self.now_ms() + FUTURE_MS_MIN);
-                    future = entries
-                        .iter()
-                        .find(|entry| entry.record.timestamp > present);
-                    empty.config.timestamping_uncapped = Some(future.is_some());
-                }
-                if future.is_some() {
-                    self.check_before_uncapping(&empty.config, entries)?;
-                }
                 self.check(empty.cipher, None, entries)?;
+                self.check_times(&empty.config, entries)?;
                 self.service
                     .transfer()
                     .create_empty::<BasinRecord>(&basin.name, stream, &empty)
@@ -155,6 +145,7 @@ impl Destination<'_> {
                     .clone()
                     .or_else(|| ContentType::new("application/json").ok());
                 self.check(None, empty.content_type.as_ref(), entries)?;
+                self.check_times(&empty.config, entries)?;
                 self.service
                     .transfer()
                     .create_empty::<BucketRecord>(&bucket.name, stream, &empty)
@@ -170,24 +161,18 @@ impl Destination<'_> {
             2.. if first.is_place_given => summary.note(Note::FromLater, first.line),
             _ => {}
         }
-        if let Some(entry) = future {
-            summary.note(Note::Uncapped, entry.line);
-        }
         Ok(version)
     }
 
-    /// Checks the timestamps before a stream is created as `uncapped`, so that one wrong date does not leave such a
-    /// stream behind. A stream that joins many others must not need that setting, because one date in the future would
-    /// date the later events of all of them.
-    fn check_before_uncapping(
-        &self,
-        config: &StreamConfigLayer,
-        entries: &[Entry],
-    ) -> Result<(), Failure> {
+    /// Checks the timestamps for a new stream with this configuration.
+    fn check_times(&self, config: &StreamConfigLayer, entries: &[Entry]) -> Result<(), Failure> {
+        if self.config.adjusts_times {
+            return Ok(());
+        }
         let timeline = Timeline {
             timestamping: Timestamping {
                 mode: config.timestamping_mode.unwrap_or_default(),
-                uncapped: self.config.stream_tag.is_none(),
+                uncapped: config.timestamping_uncapped.unwrap_or_default(),
             },
             now_ms: self.now_ms(),
             last_ms: 0,

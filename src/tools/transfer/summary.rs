@@ -16,7 +16,6 @@ pub(super) enum Note {
     Lowered,
     Replaced,
     Adjusted,
-    Uncapped,
     Gone,
     Command,
     CommandLeftOut,
@@ -111,12 +110,6 @@ impl fmt::Display for Summary {
                 ),
                 Note::Adjusted => {
                     write!(f, "Adjusted {timestamps} out of order or in the future")
-                }
-                Note::Uncapped => {
-                    write!(
-                        f,
-                        "Created {streams} as `uncapped`, to keep timestamps in the future"
-                    )
                 }
                 Note::Gone => write!(
                     f,

@@ -5,7 +5,7 @@
 //! than an hour, or keeps the original timestamp in a header.
 
 use crate::tools::transfer::Failure;
-use crate::tools::transfer::input::{Entry, ORIGINAL_TIMESTAMP};
+use crate::tools::transfer::input::{Entry, Kind, ORIGINAL_TIMESTAMP};
 use crate::types::config::{Timestamping, TimestampingMode};
 use crate::types::time::rfc3339;
 
@@ -39,7 +39,7 @@ impl Timeline {
             if let Some(given) = entry.record.timestamp
                 && given.abs_diff(stamp) > CHANGE_MS_MAX
             {
-                return Err(Failure(entry.line, self.objection(given, latest)));
+                return Err(Failure(entry.line, self.objection(entry, given, latest)));
             }
             if stamp > self.last_ms {
                 self.last_ms = stamp;
@@ -76,7 +76,7 @@ impl Timeline {
     }
 
     /// Why the stream would change the timestamp of the next line, and what the user can do.
-    fn objection(&self, given: u64, latest_line: Option<u64>) -> String {
+    fn objection(&self, entry: &Entry, given: u64, latest_line: Option<u64>) -> String {
         let date = rfc3339(given);
         let last = rfc3339(self.last_ms);
         let why = if self.timestamping.mode == TimestampingMode::Arrival {
@@ -97,8 +97,15 @@ impl Timeline {
                  order of time into a new stream"
             )
         };
+        // Durable Streams have no such setting.
+        let other_remedy = if self.is_too_late(given) && entry.kind != Kind::Message {
+            "; to import the export of an `uncapped` stream, first set `timestamping.uncapped` in the basin's \
+             `default_stream_config`, or in the stream if it exists"
+        } else {
+            ""
+        };
         format!(
-            "{why}, or use --adjust-times, which keeps the given timestamps in the header `{ORIGINAL_TIMESTAMP}`"
+            "{why}, or use --adjust-times, which keeps the given timestamps in the header `{ORIGINAL_TIMESTAMP}`{other_remedy}"
         )
     }
 

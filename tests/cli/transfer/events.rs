@@ -48,7 +48,9 @@ async fn the_lines_are_the_events_of_a_read_and_are_imported_unchanged() {
     let server = folder.serve();
     let client = Client::with_basin_on(&server, "demo-basin").await;
     let uncapped = json!({"timestamping": {"uncapped": true}});
-    client.stream_with("s", uncapped).await;
+    client.stream_with("s", uncapped.clone()).await;
+    let copy = Client::with_basin_on(&server, "copy-basin").await;
+    copy.stream_with("s", uncapped).await;
     let long = vec![b'x'; 2_000];
     let many_tags = vec![("tag", &b"x"[..]); 300];
     let input = [
