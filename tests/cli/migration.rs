@@ -742,3 +742,31 @@ fn a_timestamp_may_change_by_an_hour_and_no_more() {
     let summary = folder.ok(import, &earlier_by(hour_ms));
     assert!(summary.contains("Raised 1 timestamp"), "{summary}");
 }
+
+#[test]
+fn a_file_with_the_newest_line_first_is_refused_but_swapped_neighbours_and_exports_are_not() {
+    let folder = Folder::new();
+    let event = |&(stream, minute): &(&str, u64)| json!({"stream": stream, "type": "t", "timestamp": START_MS + minute * 60_000});
+    let file = |events: &[(&str, u64)]| lines(events.iter().map(event));
+    let one_stream = file(&[("a", 3), ("a", 2), ("a", 2), ("a", 1)]);
+    let short_streams = file(&[("a", 4), ("b", 3), ("a", 2), ("b", 1)]);
+    let over_days = events_on_days(&[3, 2, 1]);
+    for input in [&one_stream, &short_streams, &over_days] {
+        for scope in ["", " all --stream-tag=", " --unordered"] {
+            let import = format!("import demo-basin{scope}");
+            let summary = folder.fails(&import, input, "the newest line seems to come first");
+            assert!(summary.contains("created 0 streams"), "{summary}");
+        }
+    }
+    folder.ok("import adjusted-basin --adjust-times", &one_stream);
+    let swapped = file(&[("a", 2), ("a", 1), ("a", 4), ("a", 3)]);
+    folder.ok("import swapped-basin", &swapped);
+
+    let falling_streams = file(&[("a", 4), ("b", 3), ("c", 2), ("d", 1)]);
+    folder.ok("import demo-basin", &falling_streams);
+    for (stream, flags) in [("records", ""), ("events", " --events --ordered")] {
+        let exported = folder.ok(&format!("export demo-basin{flags}"), "");
+        let joining = format!("import copy-basin {stream} --stream-tag=");
+        folder.ok(&joining, &exported);
+    }
+}

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::config::tools::transfer::ImportConfig;
 use crate::runtime::text_input::LineReader;
 use crate::storage::format::placeholder::empty_trim;
+use crate::tools::transfer::direction::Direction;
 use crate::tools::transfer::dump::has_doubled_backslashes;
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::{at_line, given::Line};
@@ -107,6 +108,7 @@ pub(super) struct Input<'a> {
     counted: HashMap<StreamName, u64>,
     /// With `--start-at`: the last original sequence number of each stream in the input, to warn of gaps and disorder.
     replaced: HashMap<Option<StreamName>, u64>,
+    direction: Direction,
 }
 
 impl<'a> Input<'a> {
@@ -126,6 +128,7 @@ impl<'a> Input<'a> {
             last: None,
             counted: HashMap::new(),
             replaced: HashMap::new(),
+            direction: Direction::default(),
         }
     }
 
@@ -143,6 +146,7 @@ impl<'a> Input<'a> {
                 part.entry(stream).or_default().push(entry);
             }
         }
+        self.direction.end_part()?;
         Ok(part)
     }
 
@@ -185,6 +189,9 @@ impl<'a> Input<'a> {
             return Ok(None);
         }
         let mut line = self.parse(json)?;
+        if !self.config.adjusts_times {
+            self.direction.add(self.line, &line);
+        }
         if self.config.start_at.is_some()
             && let Some(seq_num) = line.seq_num
             && let Some(last) = self.replaced.insert(line.stream.clone(), seq_num)

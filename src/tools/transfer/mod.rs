@@ -9,6 +9,7 @@
 
 mod appender;
 mod destination;
+mod direction;
 mod dump;
 pub(crate) mod export;
 mod given;
