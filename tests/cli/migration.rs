@@ -770,3 +770,29 @@ fn a_file_with_the_newest_line_first_is_refused_but_swapped_neighbours_and_expor
         folder.ok(&joining, &exported);
     }
 }
+
+#[test]
+fn digits_that_spell_a_date_are_refused_unless_their_unit_is_known() {
+    let folder = Folder::new();
+    let minute = 202_601_151_200_u64;
+    for line in [
+        json!({"type": "t", "timestamp": minute}),
+        json!({"type": "t", "timestamp": "202601151200.0"}),
+        json!({"body": "1", "timestamp": "20260115120000"}),
+        json!({"type": "t", "due_at": minute}),
+    ] {
+        let advice = "looks like a date: write 2026-01-15T12:00:00Z";
+        folder.fails("import demo-basin s", &line.to_string(), advice);
+    }
+    let record_at = |time: u64| json!({"body": "1", "timestamp": time}).to_string();
+    folder.fails("import demo-basin s", &record_at(20_260_115), "a date");
+    folder.ok("import demo-basin counter", &record_at(2_026));
+
+    folder.ok("import demo-basin s --time-unit ms", &record_at(minute));
+    for (stream, flag) in [("records", ""), ("events", " --events")] {
+        let exported = folder.ok(&format!("export demo-basin s{flag}"), "");
+        folder.ok(&format!("import copy-basin {stream}"), &exported);
+        let copied = folder.column(&format!("export copy-basin {stream}"), "timestamp");
+        assert_eq!(copied, json!([minute]));
+    }
+}

@@ -90,7 +90,15 @@ impl Line {
         } else {
             given.record()?
         };
+        if let Some(raw) = given.due_at.filter(|_| !is_exported) {
+            value::check_is_no_date("due_at", raw)?;
+        }
         if let Some(raw) = given.timestamp {
+            if unit_ns.is_none() && !is_exported {
+                value::check_is_no_date("timestamp", raw).map_err(|Invalid(why)| {
+                    Invalid(format!("{why}, or name the unit with --time-unit"))
+                })?;
+            }
             let Time { ms, doubt } = Time::parse(raw, unit_ns)?;
             // The timestamp of a record can be any whole number, and every export must be accepted.
             let may_be_exported = !is_event && value::whole_number("timestamp", raw).is_ok();

@@ -6,7 +6,7 @@
 use serde_json::value::RawValue;
 
 use crate::tools::transfer::summary::Note;
-use crate::types::date::{parse_date, unix_ns};
+use crate::types::date::{check_is_no_date_in_digits, parse_date, unix_ns};
 use crate::types::{due::DueTime, error::Invalid};
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -71,6 +71,16 @@ fn number(text: &str) -> Option<(u64, u64)> {
 pub(super) fn has_exponent(raw: &RawValue) -> bool {
     let text = raw.get().trim_matches('"');
     text.contains(['e', 'E']) && number(text).is_some()
+}
+
+/// Refuses a number that spells a day, with or without a time, such as `202601151200`. Shorter numbers pass, because
+/// the timestamps of records can be counters.
+pub(super) fn check_is_no_date(field: &str, raw: &RawValue) -> Result<(), Invalid> {
+    match whole_number(field, raw).map(|number| number.to_string()) {
+        Ok(digits) if digits.len() >= "YYYYMMDD".len() => check_is_no_date_in_digits(&digits)
+            .map_err(|Invalid(why)| Invalid(format!("`{field}` is {digits}; {why}"))),
+        _ => Ok(()),
+    }
 }
 
 /// The timestamp of a line.
