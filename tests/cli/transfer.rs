@@ -676,7 +676,7 @@ async fn an_export_refuses_queries_and_followers_that_cannot_work() {
         ("export demo-basin --follow", "needs the name of a stream"),
         ("export demo-basin --type a,b", "repeat the flag"),
         ("export demo-basin --tag a,b", "repeat the flag"),
-        ("export demo-basin --tag=", "--tag and --type: query"),
+        ("export demo-basin --tag=", "--type and --query: query"),
     ] {
         let output = folder.run(command, "");
         assert!(

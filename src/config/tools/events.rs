@@ -8,12 +8,12 @@ use clap::{Args, Subcommand, value_parser};
 use serde_json::value::RawValue;
 
 use crate::client::Address;
-use crate::config::tools::transfer::{Cursor, parse_cursor, parse_filter};
+use crate::config::tools::query::QueryArgs;
+use crate::config::tools::transfer::{Cursor, parse_cursor};
 use crate::config::{Lookup, check::Checker};
 use crate::types::date::{TimeBound, check_is_no_date_in_digits};
 use crate::types::due::DueTime;
 use crate::types::name::{BasinName, StreamName};
-use crate::types::query::{Query, QueryItem};
 use crate::types::subscription::SubscriptionName;
 use crate::types::{error::Invalid, text::parse_json};
 
@@ -79,21 +79,6 @@ pub(crate) struct StreamArgs {
     /// The stream
     #[arg(value_parser = |text: &str| StreamName::try_from(text))]
     pub(crate) stream: StreamName,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct QueryArgs {
-    /// Only events with this tag; repeat to require several tags
-    #[arg(long = "tag", value_name = "TAG", value_parser = parse_filter)]
-    tags: Vec<String>,
-
-    /// Only events of this type; repeat to allow several types
-    #[arg(long = "type", value_name = "TYPE", value_parser = parse_filter)]
-    types: Vec<String>,
-
-    /// Only events that match this query, instead of --tag and --type
-    #[arg(long, value_name = "JSON", value_parser = parse_query, conflicts_with_all = ["tags", "types"])]
-    query: Option<Query>,
 }
 
 #[derive(Debug, Args)]
@@ -259,16 +244,6 @@ impl Action {
     }
 }
 
-impl QueryArgs {
-    /// The query of the flags, which has no items if there are none.
-    pub(crate) fn query(&self) -> Query {
-        if self.tags.is_empty() && self.types.is_empty() {
-            return self.query.clone().unwrap_or_default();
-        }
-        Query::from(QueryItem::new(self.types.clone(), self.tags.clone(), None))
-    }
-}
-
 fn parse_after(text: &str) -> Result<After, Invalid> {
     match text.trim() {
         "-1" => Ok(After::Start),
@@ -280,11 +255,6 @@ fn parse_due_time(text: &str) -> Result<DueTime, Invalid> {
     let due_time = DueTime::parse(text)?;
     check_is_no_date_in_digits(text)?;
     Ok(due_time)
-}
-
-fn parse_query(text: &str) -> Result<Query, Invalid> {
-    parse_json(text.as_bytes())
-        .map_err(|why| Invalid(format!(r#"it must be like `[{{"tags":["a"]}}]`: {why}"#)))
 }
 
 fn parse_value(text: &str) -> Result<Box<RawValue>, Invalid> {

@@ -4,6 +4,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod events;
+pub(crate) mod query;
 pub(crate) mod repair;
 pub(crate) mod retention;
 pub(crate) mod transfer;

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
-use crate::config::{args::CommonArgs, check::Checker, tools::Tool};
+use crate::config::tools::{Tool, query::QueryArgs};
+use crate::config::{args::CommonArgs, check::Checker};
 use crate::runtime::text_input::read_text;
 use crate::types::event::History;
 use crate::types::name::{ContainerName, NamePart, StreamName, StreamNamePart};
-use crate::types::query::{Query, QueryItem};
+use crate::types::query::Query;
 use crate::types::{encryption::EncryptionKey, error::Invalid};
 
 /// The largest key file. This is far more than a key with a byte order mark and line ends.
@@ -81,13 +82,8 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "TEXT", conflicts_with = "stream")]
     prefix: Option<String>,
 
-    /// Only events with this tag; repeat to require several tags
-    #[arg(long = "tag", value_name = "TAG", value_parser = parse_filter)]
-    tags: Vec<String>,
-
-    /// Only events of this type; repeat to allow several types
-    #[arg(long = "type", value_name = "TYPE", value_parser = parse_filter)]
-    types: Vec<String>,
+    #[command(flatten)]
+    selection: QueryArgs,
 
     /// Write the records of all streams in arrival order, as in a feed
     #[arg(long, conflicts_with = "stream")]
@@ -167,7 +163,7 @@ pub(crate) struct Scope {
 pub(crate) struct ExportConfig {
     pub(crate) scope: Scope,
     pub(crate) prefix: Option<StreamNamePart>,
-    /// The filter of `--tag` and `--type`. `None` selects all records, including commands.
+    /// The filter of `--tag`, `--type` or `--query`. `None` selects all records, including commands.
     pub(crate) query: Option<Query>,
     /// Whether the lines are events instead of records.
     pub(crate) writes_events: bool,
@@ -221,20 +217,19 @@ impl ExportArgs {
                 .map_err(|Invalid(why)| checker.problem(why))
                 .ok()
         });
-        let item = QueryItem::new(self.types, self.tags, None);
-        let query = Some(Query::from(item)).filter(|query| !query.is_unrestricted());
+        let query = Some(self.selection.query()).filter(|query| !query.is_unrestricted());
         if let Some(Err(Invalid(why))) = query.as_ref().map(Query::check) {
-            checker.problem(format!("--tag and --type: {why}"));
+            checker.problem(format!("--tag, --type and --query: {why}"));
         }
         if query.is_some() && self.scope.bucket {
-            checker.problem("--tag and --type do not work with --bucket, because messages of Durable Streams have no headers");
+            checker.problem("--tag, --type and --query do not work with --bucket, because messages of Durable Streams have no headers");
         }
         if self.events && self.scope.bucket {
             checker.problem("--events does not work with --bucket, because messages of Durable Streams have no type or tags");
         }
         if query.is_some() && self.scope.key_file.is_some() {
             checker.problem(
-                "--tag and --type do not work with --key-file, because encryption hides headers from queries",
+                "--tag, --type and --query do not work with --key-file, because encryption hides headers from queries",
             );
         }
         if self.follow && self.scope.stream.is_none() {
@@ -293,18 +288,6 @@ pub(super) fn parse_cursor(text: &str) -> Result<Cursor, Invalid> {
     })?;
     let history = parts.next().map(str::parse).transpose()?;
     Ok(Cursor { position, history })
-}
-
-/// Parses a type or tag that selects events. Its writer may have meant a comma as a list, which would match nothing.
-pub(super) fn parse_filter(text: &str) -> Result<String, Invalid> {
-    if text.contains(',') {
-        return Err(Invalid(
-            "a comma does not separate names: repeat the flag for each name; \
-             to select a name that has a comma, use `leat events` with --query"
-                .to_owned(),
-        ));
-    }
-    Ok(text.to_owned())
 }
 
 fn file(path: PathBuf) -> Option<PathBuf> {

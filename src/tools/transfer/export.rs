@@ -386,7 +386,7 @@ async fn begin(
     let stream = service.engine().stream(identity);
     let (records, rest) = match query {
         Some(_) if version.doc.cipher.is_some() => {
-            let why = "it is encrypted, which hides its types and tags: export it without --tag and --type";
+            let why = "it is encrypted, which hides its types and tags: export it without --tag, --type and --query";
             return Err(Failure::Stream(why.to_owned()));
         }
         Some(query) if after.is_none() => {

@@ -491,3 +491,23 @@ fn an_import_reports_a_rounded_due_time_and_timers_without_a_subscription() {
         assert!(summary.contains("unless you set its `clock`"), "{summary}");
     }
 }
+
+#[test]
+fn a_query_selects_a_name_with_a_comma_or_one_of_several_items() {
+    let folder = Folder::new();
+    let input = [
+        json!({"type": "Paid,Shop"}),
+        json!({"type": "Paid"}),
+        json!({"type": "other", "tags": ["x"]}),
+    ];
+    folder.ok("import demo-basin s", &lines(input));
+    let query = r#"--query [{"types":["Paid,Shop"]},{"tags":["x"]}]"#;
+    for scope in ["demo-basin", "demo-basin s"] {
+        let selected = folder.column(&format!("export {scope} {query}"), "seq_num");
+        assert_eq!(selected, json!([0, 2]));
+    }
+    let later = folder.column(&format!("export demo-basin s --after 0 {query}"), "seq_num");
+    assert_eq!(later, json!([2]));
+    let refused = folder.run("export demo-basin --type Paid,Shop", "");
+    assert!(stderr(&refused).contains("use --query"));
+}
