@@ -393,6 +393,7 @@ async fn bad_input_is_named_and_nothing_is_stored() {
         ("read --query [] --tag x", "cannot be used with"),
         ("erase --yes", "every event"),
         ("erase --yes --query [{}]", "every event"),
+        ("erase --yes --position 0 --tag x", "cannot be used with"),
         ("read --url localhost:1", "LEAT_URL"),
         ("read --url=", "LEAT_URL"),
         (
@@ -530,6 +531,24 @@ async fn an_erasure_shows_its_preview_and_needs_consent() {
     let after: Vec<_> = user.ok("read", "").lines().map(parse).collect();
     assert_eq!(after[0]["erased"], true);
     assert_eq!(after[1]["data"], 2);
+}
+
+#[tokio::test]
+async fn an_erasure_by_position_leaves_the_other_events_of_the_tag() {
+    let (_server, _client, user) = start().await;
+    for _ in 0..3 {
+        user.ok("append --type a --tag x --data 1", "");
+    }
+    let erase = "erase --position 0 --position 2";
+    let refusal = user.fails(erase, "", "nothing was erased");
+    assert!(refusal.contains("erase 2 events."), "{refusal}");
+    assert_eq!(parse(&user.ok(&format!("{erase} --yes"), ""))["records"], 2);
+    let read = user.ok("read", "");
+    let data: Value = read
+        .lines()
+        .map(|line| parse(line)["data"].take())
+        .collect();
+    assert_eq!(data, json!([null, 1, null]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

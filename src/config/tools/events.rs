@@ -173,6 +173,10 @@ pub(crate) struct EraseArgs {
     #[command(flatten)]
     pub(crate) selection: QueryArgs,
 
+    /// Only the event at this position, instead of a query; repeat to erase several events
+    #[arg(long = "position", value_name = "POSITION", conflicts_with_all = ["tags", "types", "query"])]
+    pub(crate) positions: Vec<u64>,
+
     /// Erase only the copies in a feed or among parked events (copies_only); the original streams keep the data
     #[arg(long)]
     pub(crate) copies_only: bool,
@@ -220,9 +224,11 @@ impl EventsArgs {
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             checker.problem("LEAT_TOKEN must consist of visible ASCII characters, without spaces");
         }
-        if matches!(&self.action, Action::Erase(args) if args.selection.query().is_unrestricted()) {
-            checker
-                .problem("this would erase every event: select some with --tag, --type or --query");
+        if let Action::Erase(args) = &self.action
+            && args.positions.is_empty()
+            && args.selection.query().is_unrestricted()
+        {
+            checker.problem("this would erase every event: select some with --tag, --type, --query or --position");
         }
         EventsConfig {
             url: url.unwrap_or_default(),

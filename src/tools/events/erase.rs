@@ -16,7 +16,8 @@ use crate::types::{display::count, query::Query};
 /// The body of an erasure or its dry run.
 #[derive(Serialize)]
 struct EraseRequest {
-    query: Query,
+    #[serde(flatten)]
+    selection: Selection,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     dry_run: bool,
     /// Omitted unless set, because servers before 0.2.0 refuse this field.
@@ -24,10 +25,23 @@ struct EraseRequest {
     copies_only: bool,
 }
 
+/// The events to erase.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Selection {
+    Query(Query),
+    Positions(Vec<u64>),
+}
+
 impl EraseRequest {
     fn new(args: &EraseArgs) -> Self {
+        let selection = if args.positions.is_empty() {
+            Selection::Query(args.selection.query())
+        } else {
+            Selection::Positions(args.positions.clone())
+        };
         Self {
-            query: args.selection.query(),
+            selection,
             dry_run: false,
             copies_only: args.copies_only,
         }
