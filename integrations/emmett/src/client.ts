@@ -10,7 +10,7 @@ import {
   isIndefiniteFailure,
   isRedirect,
 } from "./retries.js";
-import { isFrameworkSignal, isTemporaryFailure, OutageWarning, retry, withoutCache } from "./retries.js";
+import { isFrameworkSignal, isTemporaryFailure, OutageWarning, overHttp1, retry, withoutCache } from "./retries.js";
 import type { Failure } from "./retries.js";
 
 export const FOREVER = { retentionPolicy: { infinite: {} } };
@@ -82,7 +82,7 @@ export class Client {
     let failure: unknown;
     // Next.js repeats the answer to a request within a page, unless the options have a signal.
     const fetchUncached = (sent: Request) =>
-      fetch(sent, { ...withoutCache(), signal: sent.signal }).then(fromLeat, (error: unknown) => {
+      fetch(sent, { ...withoutCache(), ...overHttp1(), signal: sent.signal }).then(fromLeat, (error: unknown) => {
         failure = error;
         throw error;
       });
@@ -140,6 +140,7 @@ export class Client {
       body,
       signal: this.timeout(),
       ...withoutCache(),
+      ...overHttp1(),
     })
       .then(fromLeat)
       .then(async (response) => [response, await response.json()] as const)

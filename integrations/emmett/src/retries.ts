@@ -1,4 +1,4 @@
-// The rules for retries and caches.
+// The rules for retries, caches and connections.
 //
 // `leat-events` and `leat-emmett` each have this file, so that neither depends on the other. It imports nothing.
 // Change both copies: `.ci/lint` compares them.
@@ -29,6 +29,9 @@ export type RetryOptions = {
   wake?: AbortSignal;
 };
 
+/** What sends the requests of `fetch` in Node, which has that from the library undici. */
+type Dispatcher = { isMockActive?: boolean; dispatch(options: object, handler: object): boolean };
+
 let cacheOption: { cache?: "no-store" } | undefined;
 
 /** Keeps answers out of the caches of browsers and frameworks. Workers from before November 2024 refuse it. */
@@ -41,6 +44,24 @@ export function withoutCache(): { cache?: "no-store" } {
     cacheOption = {};
   }
   return cacheOption;
+}
+
+/**
+ * Keeps the `fetch` of Node 26 on HTTP/1.1, where a timeout closes the connection. Over HTTP/2, it would cancel only
+ * the request, so each retry would take the same dead connection. The global dispatcher still sends the request, with
+ * its proxy and certificates. Other runtimes have no such dispatcher.
+ */
+export function overHttp1(): { dispatcher?: never } {
+  const current: Dispatcher | undefined = Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.2"));
+  if (!current || current.isMockActive) return {};
+  const legacy: Dispatcher = Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1"));
+  const dispatch: Dispatcher["dispatch"] = (options, handler) => {
+    // A process can have two versions of undici, and the `fetch` of an earlier one has other handlers.
+    const dispatcher = "onRequestStart" in handler ? current : legacy;
+    return dispatcher.dispatch({ ...options, allowH2: false }, handler);
+  };
+  // The types of Node ask for a whole dispatcher, but `fetch` only calls this method.
+  return { dispatcher: { dispatch } as never };
 }
 
 /**

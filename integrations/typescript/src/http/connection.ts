@@ -17,7 +17,8 @@ import { LongPoll, WaitLimit } from "./long-poll.js";
 import { Refreshes } from "./refreshes.js";
 import type { Pause } from "./refreshes.js";
 import { attemptMs, DEFAULT_TIMEOUT_MS, dropsMethod, isFrameworkSignal, isIndefiniteFailure } from "./retries.js";
-import { describeBody, isRedirect, isTemporaryFailure, OutageWarning, pause, retry, withoutCache } from "./retries.js";
+import { describeBody, isRedirect, isTemporaryFailure, OutageWarning, pause, retry } from "./retries.js";
+import { overHttp1, withoutCache } from "./retries.js";
 import { Tab } from "./tab.js";
 import { noteThrottling } from "./throttling.js";
 
@@ -98,7 +99,7 @@ export class Connection {
     if (LOOPBACK_HOST.test(new URL(url).hostname)) this.#headersOfLargePage.set("accept-encoding", "identity");
     this.timeoutMs = timeoutMs;
     // Browsers refuse `fetch` as a method of another object.
-    this.#fetch = (url, init) => (ownFetch ?? fetch)(url, init);
+    this.#fetch = (url, init) => (ownFetch ? ownFetch(url, init) : fetch(url, { ...init, ...overHttp1() }));
   }
 
   /** The time of the store at its latest response, in whole seconds. If a browser hides it, this is the local time. */
