@@ -23,10 +23,9 @@ import type {
   ReactorOptions,
   ReadEvent,
 } from "@event-driven-io/emmett";
-import { Checkpoint } from "./checkpoint.js";
+import type { Checkpoint } from "./checkpoint.js";
 import type { LeatFeedMetadata } from "./events.js";
 import type { Feed, Position } from "./feed.js";
-import type { Stream } from "./stream.js";
 
 const WAIT_SECS = 20;
 /** A slow handler saves its position this often, so that it advances in a function that times out. */
@@ -49,11 +48,11 @@ type Job<EventType extends Event> = {
 export class LeatConsumer<EventType extends Event = Event> implements MessageConsumer<EventType> {
   readonly consumerId: string = randomUUID();
   readonly #feed: Feed;
-  readonly #openCheckpoint: (name: string) => Stream;
+  readonly #openCheckpoint: (name: string) => Checkpoint;
   readonly #jobs: Job<EventType>[] = [];
   #run: { stop: AbortController; ended: Promise<unknown> } | undefined;
 
-  constructor(feed: Feed, openCheckpoint: (name: string) => Stream) {
+  constructor(feed: Feed, openCheckpoint: (name: string) => Checkpoint) {
     this.#feed = feed;
     this.#openCheckpoint = openCheckpoint;
   }
@@ -137,9 +136,7 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
       );
     }
     // A `Checkpointer` of Emmett would be called for every event, and write to the bucket each time.
-    const checkpoint = checkpoints
-      ? undefined
-      : new Checkpoint(this.#openCheckpoint(`${processor.id}:${partition}:${version}`));
+    const checkpoint = checkpoints ? undefined : this.#openCheckpoint(`${processor.id}:${partition}:${version}`);
     this.#jobs.push({ processor, checkpoint, resumes: startFrom === "CURRENT" || startFrom === "END" });
     return processor;
   }

@@ -18,6 +18,7 @@ import type {
   ReadStreamOptions,
 } from "@event-driven-io/emmett";
 import type { AppendRecord } from "@s2-dev/streamstore";
+import { Checkpoint } from "./checkpoint.js";
 import { Client } from "./client.js";
 import type { ClientOptions } from "./client.js";
 import { LeatConsumer } from "./consumer.js";
@@ -82,7 +83,8 @@ export function getLeatEventStore(options: LeatEventStoreOptions): LeatEventStor
 
     consumer(unsupported?: object) {
       checkNoConsumerOptions(unsupported);
-      return new LeatConsumer(new Feed(open, feed, erased), (name) => new Stream(client, checkpointBasin, name));
+      const openCheckpoint = (name: string) => new Checkpoint(new Stream(client, checkpointBasin, name), basin);
+      return new LeatConsumer(new Feed(open, feed, erased), openCheckpoint);
     },
 
     streamExists: async (name) => (await open(name).tail()) > 0,

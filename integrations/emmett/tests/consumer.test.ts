@@ -187,6 +187,32 @@ test("a checkpoint notices a second process, and does not take its own lost resp
   );
 });
 
+test("a processor refuses the checkpoint of another basin, and leaves it as it is", async () => {
+  const { options, store } = await setUp(1);
+  assert.deepEqual(await consume(store, { startFrom: "END" }), []);
+  const other = getLeatEventStore({ ...freshOptions(), checkpointBasin: `${options.basin}-checkpoints` });
+  await other.setUp();
+  await other.appendToStream("a", added(7, 8, 9));
+  for (const startFrom of [undefined, "BEGINNING"] as const) {
+    await assert.rejects(consume(other, { startFrom }), new RegExp(`belongs to the basin ${options.basin}.*its own`));
+  }
+  assert.deepEqual(await consume(other, { processorId: "other" }), [7, 8, 9]);
+  await store.appendToStream("a", added(2));
+  assert.deepEqual(await consume(store), [2]);
+});
+
+test("a processor continues at a checkpoint that names no basin", async () => {
+  const { options, store } = await setUp(1);
+  await consume(store);
+  const basin = `basin=${options.basin}-checkpoints`;
+  const { streams } = await call("GET", `streams?${basin}`);
+  const path = `streams/${encodeURIComponent(streams[0].name)}/records?${basin}`;
+  const { headers, body } = (await call("GET", `${path}&tail_offset=2`)).records[0];
+  await call("POST", path, { records: [{ headers, body: JSON.stringify({ ...JSON.parse(body), basin: undefined }) }] });
+  await store.appendToStream("a", added(2));
+  assert.deepEqual(await consume(store), [2]);
+});
+
 test("setUp adds a feed with the earlier events and infinite retention, and a consumer notices its replacement", async () => {
   const options = freshOptions();
   const store = getLeatEventStore(options);
