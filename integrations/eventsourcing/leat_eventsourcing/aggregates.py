@@ -18,6 +18,7 @@ from eventsourcing.persistence import (
 from .client import Client
 from .erasure import Erasure
 from .errors import ErasedEventError, LostEventError
+from .snapshot_guard import CHECKED, Place, SnapshotGuard, Verdict
 from .stream import Record, Stream
 
 
@@ -42,6 +43,17 @@ def decode(record: Record, stream: str) -> StoredEvent:
         return StoredEvent(originator_id, int(headers[b"version"]), headers[b"topic"].decode(), record.body)
     except (KeyError, ValueError) as error:
         raise DataError(f"{stream!r} has a record that this module has not written") from error
+
+
+def checked_of(snapshot: Record | None) -> str | None:
+    value = dict(snapshot.headers).get(CHECKED.encode()) if snapshot else None
+    return value.decode() if value else None
+
+
+def newest_with_content(stream: Stream, last: Record | None) -> Record | None:
+    if last is None or last.has_content():
+        return last
+    return next(iter(deque(filter(Record.has_content, stream.scan(0, last.seq_num)), maxlen=1)), None)
 
 
 def first_version_of(stream: Stream, last: Record) -> int:
@@ -131,16 +143,24 @@ class LeatSnapshotRecorder(StreamRecorder):
     Erased and lost snapshots are left out, because the events can replace them.
     """
 
+    def __init__(self, client: Client, basin: str, application: str, erasure: Erasure, events_basin: str) -> None:
+        super().__init__(client, basin, application, erasure)
+        self._events_basin = events_basin
+
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> None:
         for snapshot in stored_events:
             stream = self._open(snapshot.originator_id)
             # Each lost race raises the stored version, so this ends.
             while True:
                 last = stream.last()
-                newest = self._select(stream, last, desc=True, limit=1)
-                if newest and newest[0].originator_version >= snapshot.originator_version:
+                newest = newest_with_content(stream, last)
+                if newest and decode(newest, stream.name).originator_version >= snapshot.originator_version:
                     break
-                if stream.try_append(last.seq_num + 1 if last else 0, [encode(snapshot)]):
+                if (checked := self._guard(stream).admit(checked_of(newest))) is None:
+                    break
+                record = encode(snapshot)
+                record.headers.append((CHECKED.encode(), checked.encode()))
+                if stream.try_append(last.seq_num + 1 if last else 0, [record]):
                     break
 
     def select_events(
@@ -152,27 +172,19 @@ class LeatSnapshotRecorder(StreamRecorder):
         desc: bool = False,
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
-        stream = self._open(originator_id)
-        return self._select(stream, stream.last(), gt=gt, lte=lte, desc=desc, limit=limit)
-
-    def _select(
-        self,
-        stream: Stream,
-        last: Record | None,
-        *,
-        gt: int | None = None,
-        lte: int | None = None,
-        desc: bool,
-        limit: int | None,
-    ) -> Sequence[StoredEvent]:
         def matches(snapshot: StoredEvent) -> bool:
             version = snapshot.originator_version
             return (gt is None or version > gt) and (lte is None or version <= lte)
 
-        if last is None:
+        stream = self._open(originator_id)
+        last = newest_with_content(stream, stream.last())
+        if last is None or self._guard(stream).review(checked_of(last)) is Verdict.UNUSABLE:
             return []
-        if desc and limit == 1 and last.has_content() and matches(newest := decode(last, stream.name)):
+        if desc and limit == 1 and matches(newest := decode(last, stream.name)):
             return [newest]
         events = (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content())
         found = filter(matches, events)
         return list(reversed(deque(found, maxlen=limit)) if desc else islice(found, limit))
+
+    def _guard(self, stream: Stream) -> SnapshotGuard:
+        return SnapshotGuard(self._client, Place(self._events_basin, stream.name), Place(self._basin, stream.name), [])

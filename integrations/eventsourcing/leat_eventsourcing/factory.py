@@ -18,8 +18,10 @@ from .notifications import LeatApplicationRecorder
 
 class Factory(settings.BaseFactory):
     def aggregate_recorder(self, purpose: str = "events") -> AggregateRecorder:
-        recorder_class = LeatAggregateRecorder if purpose == "events" else LeatSnapshotRecorder
-        return recorder_class(self._client, self._open_basin(purpose), self.env.name, self._erasure)
+        basin = self._open_basin(purpose)
+        if purpose == "events":
+            return LeatAggregateRecorder(self._client, basin, self.env.name, self._erasure)
+        return LeatSnapshotRecorder(self._client, basin, self.env.name, self._erasure, self._basin)
 
     def application_recorder(self) -> ApplicationRecorder:
         basin, feed = self._open_basin("events"), self.env.get("LEAT_FEED") or "$all"

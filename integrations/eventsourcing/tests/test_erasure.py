@@ -1,6 +1,8 @@
 """Erased events in both modules."""
 
 from unittest.mock import patch
+from urllib.parse import quote
+from warnings import catch_warnings, simplefilter
 
 from eventsourcing.application import AggregateNotFoundError, Application
 from eventsourcing.cipher import AESCipher
@@ -18,7 +20,8 @@ from leat_eventsourcing import (
     ErasedEventError,
     LostEventError,
 )
-from support import EVENTS, LeatCase, events
+from leat_eventsourcing.snapshot_guard import SnapshotGuard
+from support import EVENTS, LeatCase, call, events
 
 ENCODED = {"CIPHER_KEY": AESCipher.create_key(16), "COMPRESSOR_TOPIC": "zlib", "IS_SNAPSHOTTING_ENABLED": "yes"}
 
@@ -47,6 +50,20 @@ class BothModules:
 
     def erase(self, *positions, basin=None):
         self.post(self.stream.format(self.diary), "erase", {"positions": positions}, basin)
+
+    def path(self):
+        return f"streams/{quote(self.stream.format(self.diary), safe='')}"
+
+    def kept_snapshots(self):
+        """The number of snapshots whose bytes Leat still has."""
+        stored = call("GET", f"{self.path()}/events?basin={self.basin}-snapshots")["events"]
+        return sum(not snapshot.get("erased") for snapshot in stored)
+
+    def with_token(self, *operations):
+        scope = {"basins": {"prefix": self.basin}, "streams": {"prefix": ""}, "ops": operations}
+        token = call("POST", "access-tokens", {"id": self.basin, "scope": scope})["access_token"]
+        settings = {"LEAT_ERASED": "skip", "LEAT_TOKEN": token, "CREATE_TABLE": "no"}
+        return self.enterContext(Application(ENCODED | settings))
 
     def test_an_erased_event_is_an_error_that_names_the_way_out(self):
         self.erase(0)
@@ -82,6 +99,59 @@ class BothModules:
         self.strict.take_snapshot(self.diary)
         self.assertEqual([snapshot.originator_version for snapshot in self.strict.snapshots.get(self.diary)], [2, 4])
 
+    def test_the_snapshots_of_an_aggregate_are_erased_with_one_of_its_events(self):
+        for version in [3, 4]:
+            self.strict.take_snapshot(self.diary, version)
+        self.erase(1)
+        self.assertRaises(ErasedEventError, self.strict.repository.get, self.diary, version=3)
+        self.assertEqual(self.kept_snapshots(), 0)
+        self.assertEqual(self.skipping.repository.get(self.diary).notes, ["b", "c"])
+
+    def test_a_snapshot_of_a_state_from_before_an_erasure_is_dropped(self):
+        self.strict.take_snapshot(self.diary, 2)
+        diary = self.strict.repository.get(self.diary)
+        self.erase(3)
+        self.strict.snapshots.put([Diary.Snapshot.take(diary)])
+        self.assertEqual(self.kept_snapshots(), 1)
+        self.assertEqual(self.skipping.repository.get(self.diary).notes, ["a", "b"])
+
+    def test_a_snapshot_of_an_earlier_release_is_used_until_an_erasure(self):
+        with patch.object(SnapshotGuard, "admit", return_value=""):
+            self.strict.take_snapshot(self.diary)
+        self.assertEqual(len(list(self.strict.snapshots.get(self.diary))), 1)
+        self.erase(1)
+        self.assertEqual(self.skipping.repository.get(self.diary).notes, ["b", "c"])
+        self.assertEqual(self.kept_snapshots(), 0)
+
+    def test_a_snapshot_outlives_the_erasure_of_another_aggregate_and_spares_reading_its_events(self):
+        other = Diary()
+        self.strict.save(other)
+        self.strict.take_snapshot(self.diary)
+        self.post(self.stream.format(other.id), "erase", {"query": self.query_of(other.id), "confirm_all": True})
+        read, pages = SnapshotGuard._read, []
+        with patch.object(SnapshotGuard, "_read", lambda *given: pages.append(read(*given)) or pages[-1]):
+            self.assertEqual(len(list(self.strict.snapshots.get(self.diary))), 1)
+        self.assertEqual([event for page in pages for event in page["events"]], [])
+
+    def test_the_snapshots_of_a_deleted_stream_are_erased(self):
+        self.strict.take_snapshot(self.diary)
+        call("DELETE", f"{self.path()}?basin={self.basin}&erase=true")
+        self.assertNotIn(self.diary, self.enterContext(Application(ENCODED)).repository)
+        self.assertEqual(self.kept_snapshots(), 0)
+
+    def test_a_token_that_may_not_erase_gets_no_erased_data_but_a_warning(self):
+        limited = self.with_token("read", "append")
+        with catch_warnings(record=True) as costs:
+            simplefilter("always")
+            limited.take_snapshot(self.diary)
+        self.assertEqual(any("reconfigure" in str(cost.message) for cost in costs), self.module != EVENTS)
+        self.assertEqual(len(list(limited.snapshots.get(self.diary))), 1)
+        self.erase(1)
+        with self.assertLogs("leat_eventsourcing") as logs:
+            self.assertEqual(limited.repository.get(self.diary).notes, ["b", "c"])
+        self.assertRegex(logs.output[0], "may still have erased data.*LEAT_TOKEN")
+        self.assertEqual(self.kept_snapshots(), 1)
+
     def test_a_lost_event_is_not_skipped_with_the_erased_ones(self):
         self.post(self.stream.format(self.diary), "records", {"records": [{"headers": [["leat-lost", "true"]]}]})
         self.assertRaisesRegex(LostEventError, "is lost", self.skipping.repository.get, self.diary)
@@ -89,6 +159,14 @@ class BothModules:
 
 class StreamForEachAggregate(BothModules, LeatCase):
     stream, advice = "Application/{}", "skip"
+
+    def query_of(self, _aggregate_id):
+        return []
+
+    def test_a_basin_does_not_use_the_snapshots_of_another(self):
+        self.strict.take_snapshot(self.diary)
+        shared = {"LEAT_BASIN": f"{self.basin}-other", "LEAT_SNAPSHOT_BASIN": f"{self.basin}-snapshots"}
+        self.assertNotIn(self.diary, self.enterContext(Application(ENCODED | shared)).repository)
 
     def test_erased_events_cannot_be_delivered(self):
         self.assertRaisesRegex(
@@ -98,6 +176,9 @@ class StreamForEachAggregate(BothModules, LeatCase):
 
 class OneStream(BothModules, LeatCase):
     module, stream, advice = EVENTS, "Application", "deliver"
+
+    def query_of(self, aggregate_id):
+        return [{"tags": [f"aggregate:{aggregate_id}"]}]
 
     def test_an_aggregate_gets_a_delivered_event_if_it_has_a_method_for_that(self):
         self.erase(2)

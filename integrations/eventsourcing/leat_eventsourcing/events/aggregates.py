@@ -16,6 +16,7 @@ from eventsourcing.persistence import (
     StoredEvent,
 )
 
+from ..snapshot_guard import CHECKED, SnapshotGuard, Verdict
 from .conditions import Condition, append
 from .event import Event, Query, any_tag
 from .readers import Reader, newest
@@ -127,9 +128,38 @@ class LeatSnapshotRecorder(LeatAggregateRecorder):
                 reader = Reader(self._stream, Selection(query, backwards=True, expected=1))
                 if (last := next(reader, None)) and version_of(last) >= snapshot.originator_version:
                     break
-                with suppress(IntegrityError):
-                    append(self._stream, [encode(snapshot, self._history_tag())], Condition(query, reader.head))
+                checked = self._guard(snapshot.originator_id).admit(last.metadata.get(CHECKED) if last else None)
+                if checked is None:
                     break
+                event = encode(snapshot, self._history_tag())
+                event.metadata[CHECKED] = checked
+                with suppress(IntegrityError):
+                    append(self._stream, [event], Condition(query, reader.head))
+                    break
+
+    def select_events(
+        self,
+        originator_id: UUID | str,
+        *,
+        gt: int | None = None,
+        lte: int | None = None,
+        desc: bool = False,
+        limit: int | None = None,
+    ) -> Sequence[StoredEvent]:
+        # The snapshots of another history are not used, but an erasure must reach them, too.
+        last = newest(self._stream, any_tag(aggregate_tag(originator_id)))
+        if last is None:
+            return []
+        is_current = self._history_tag() in last.tags
+        if self._guard(originator_id).review(last.metadata.get(CHECKED) if is_current else None) is Verdict.UNUSABLE:
+            return []
+        if is_current and desc and limit == 1 and gt is None and (lte is None or version_of(last) <= lte):
+            return [decode(last)]
+        return super().select_events(originator_id, gt=gt, lte=lte, desc=desc, limit=limit)
+
+    def _guard(self, originator_id: UUID | str) -> SnapshotGuard:
+        query = any_tag(aggregate_tag(originator_id))
+        return SnapshotGuard(self._stream.client, self._events.place, self._stream.place, query)
 
     def _with_tag(self, tag: str) -> Query:
         return [{"tags": [tag, self._history_tag()]}]

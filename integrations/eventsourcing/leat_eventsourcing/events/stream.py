@@ -16,6 +16,7 @@ from ..basins import warn_if_finite
 from ..client import Client, Json, Request, library_errors, stream_path
 from ..erasure import Erasure
 from ..errors import LostEventError, RequestError
+from ..snapshot_guard import Place
 from .event import Event, Query
 
 __all__ = ["EventStream", "Selection", "SnapshotStream", "number_of"]
@@ -42,6 +43,7 @@ class EventStream:
     def __init__(self, client: Client, basin: str, name: str, erasure: Erasure, *, skips_lost: bool) -> None:
         self.client = client
         self.name = name
+        self.place = Place(basin, name)
         self.erasure = erasure
         self._path = stream_path(name)
         self._routes = Routes(client.api, basin, name, erased="deliver", lost="skip", warnings=self._log)
