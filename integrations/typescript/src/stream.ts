@@ -16,7 +16,7 @@ import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendedBatch, AppendOptions, Batch, Cursor } from "./common/types.js";
 import type { CatchUpOptions, DecideOptions, Decision, DirectedOptions } from "./common/types.js";
 import type { Erasure, FollowOptions, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
-import type { Query, RangeOptions, ReadEvent, StateOptions, WatchOptions } from "./common/types.js";
+import type { Positions, Query, RangeOptions, ReadEvent, StateOptions, WatchOptions } from "./common/types.js";
 import { Warnings } from "./common/warnings.js";
 import { checkArray, checkOptions, checkWholeNumber } from "./errors.js";
 import { withFirstId, Writer } from "./events/append.js";
@@ -586,9 +586,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Removes the data and metadata of the events that match, for good. It returns when no read has them any more.
-   * Name the `views` that have these events. They take the erasure at once, and the tables of their other versions are
-   * dropped.
+   * Removes the data and metadata of the events that match a query, or of those at up to 1,000 positions, for good. It
+   * returns when no read has them any more. Name the `views` that have these events. They take the erasure at once, and
+   * the tables of their other versions are dropped.
    *
    * On a feed, it needs `copiesOnly`, because the streams keep the data. `forStream(name).erase` reaches both the
    * stream and the feed, and the tables that the views have for either. It builds no view, and warns about one that has
@@ -596,13 +596,14 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    *
    * @example
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);
+   * await shop.erase({ positions: [41] });
    * @throws {LeatError} `erasure_incomplete` if the erasure may have begun, or a view may still have the data: call it
    * again. `invalid` for a query that matches every event without `confirmAll`, or for a feed without `copiesOnly`.
    * @throws {TypeError} at an unknown option.
    */
-  erase(query: Query<E["type"]>, options: EraseWithViewsOptions<E> = {}): Promise<Erasure> {
-    this.#reads.checkTags(query);
-    return this.#views.erase(query, options);
+  erase(selection: Query<E["type"]> | Positions, options: EraseWithViewsOptions<E> = {}): Promise<Erasure> {
+    if (Array.isArray(selection)) this.#reads.checkTags(selection);
+    return this.#views.erase(selection, options);
   }
 
   /**

@@ -25,6 +25,24 @@ test("a dry run only counts, and an erasure goes on until it is complete", async
   assert.equal((await stream.erase(PERSON)).events, 0);
 });
 
+test("an erasure by position reaches only those events", async () => {
+  const { stream, open } = await setUp();
+  await stream.append(added(1, 2, 3));
+  const preview = { events: 1, copies: 0, isComplete: true, types: { added: 1 }, otherTags: { [TAG]: 1 } };
+  assert.deepEqual(await stream.erase({ positions: [1] }, { dryRun: true }), preview);
+  for (const positions of [[], [1, 3], range(1_001).fill(1)]) {
+    await assert.rejects(stream.erase({ positions }), { code: "invalid" });
+  }
+  const mistakes = [[1, undefined], [-1], [0.5], ["1"], 1, undefined].map((positions) => ({ positions }));
+  for (const selection of [...mistakes, { positions: [1], dryRun: true }, { position: 1 }, undefined]) {
+    await assert.rejects(stream.erase(selection as never), TypeError);
+  }
+  assert.deepEqual(numbers(await stream.read()), [1, 2, 3]);
+  assert.deepEqual(await stream.erase({ positions: [2, 0, 2] }), { events: 2, copies: 0, isComplete: true });
+  assert.deepEqual(numbers(await open({ erased: "skip" }).read()), [2]);
+  assert.equal((await stream.erase({ positions: [0] })).events, 0);
+});
+
 test("an erasure that may have begun says so, and a refused one does not", async () => {
   const { stream, open, faulty } = await setUp();
   await stream.append([personal]);

@@ -327,10 +327,14 @@ export type Options<OnErased extends "deliver" = never> = {
   undeclared?: "error" | "deliver";
   /**
    * Replaces the global `fetch`, for example to sign requests. It must not repeat them, or the client misses that an
-   * outcome is unknown.
+   * outcome is unknown. In Node 26, give it an `Agent` of undici with `allowH2: false`, because over HTTP/2 each retry
+   * takes the same connection, even if that is dead.
    */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 };
+
+/** Selects up to 1,000 events for `erase`, in place of a query. */
+export type Positions = { positions: readonly number[] };
 
 /** The options of `erase` that do not concern views. */
 export type EraseOptions = {

@@ -1,8 +1,8 @@
 // Erases events, and repeats the request until the erasure is complete.
 
 import { isBuiltIn } from "../common/built-ins.js";
-import type { EraseOptions, Erasure, Query } from "../common/types.js";
-import { checkArray, LeatError } from "../errors.js";
+import type { EraseOptions, Erasure, Positions, Query } from "../common/types.js";
+import { checkArray, checkOptions, checkWholeNumber, isOptions, LeatError } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Client } from "./client.js";
 import type { Declarations } from "./stored-form.js";
@@ -21,12 +21,12 @@ type Answer = {
   has_more_tags?: boolean;
 };
 
-export async function erase(client: Client, query: Query, options: EraseOptions): Promise<Erasure> {
+export async function erase(client: Client, selection: Query | Positions, options: EraseOptions): Promise<Erasure> {
   const { connection, declarations } = client;
-  checkArray(query, "The query of an erasure");
+  const { query, positions } = checkSelection(selection);
   const { dryRun, confirmAll, copiesOnly, signal } = options;
   const flags = { dry_run: dryRun, confirm_all: confirmAll, copies_only: copiesOnly };
-  const body = JSON.stringify({ query: declarations.expand(query), ...flags });
+  const body = JSON.stringify({ query: query && declarations.expand(query), positions, ...flags });
   const request = {
     path: `${client.path}/erase`,
     parameters: { basin: client.options.basin },
@@ -57,7 +57,7 @@ export async function erase(client: Client, query: Query, options: EraseOptions)
       if (answer.is_complete) return { events: answer.records, copies: answer.copies, isComplete: true };
     }
   } catch (cause) {
-    if (!hasBegun) throw declarations.explainDenial(cause, query);
+    if (!hasBegun) throw declarations.explainDenial(cause, query ?? []);
     const reason = isAbort(cause, signal) || !isBuiltIn(cause, "Error") ? "The signal has aborted." : cause.message;
     throw new LeatError(
       STALLED,
@@ -65,6 +65,17 @@ export async function erase(client: Client, query: Query, options: EraseOptions)
       { cause },
     );
   }
+}
+
+function checkSelection(selection: Query | Positions): Partial<Positions> & { query?: Query } {
+  if (!isOptions(selection) || !("positions" in selection)) {
+    checkArray(selection, "The query of an erasure");
+    return { query: selection as Query };
+  }
+  checkOptions("The first argument of erase", selection, ["positions"]);
+  checkArray(selection.positions, "The positions of an erasure");
+  for (const position of selection.positions) checkWholeNumber("A position", position ?? NaN, 0);
+  return selection;
 }
 
 function previewOf(answer: Answer, declarations: Declarations): Erasure {

@@ -192,8 +192,14 @@ export class Log {
   }
 
   erase(body: unknown): object {
-    const given = fieldsOf(body, { query: "list", dry_run: "flag", confirm_all: "flag", copies_only: "flag" });
-    if (!given.query) throw invalid("an erasure in memory needs a `query`");
+    const given = fieldsOf(body, {
+      query: "list",
+      positions: "list",
+      dry_run: "flag",
+      confirm_all: "flag",
+      copies_only: "flag",
+    });
+    if (!given.query === !given.positions) throw invalid("an erasure needs either `positions` or a `query`");
     const query = parseQuery(given.query);
     this.checkQuery(query);
     if (this.isFeed && !given.copies_only) {
@@ -203,10 +209,11 @@ export class Log {
       );
     }
     if (!this.isFeed && given.copies_only) throw invalid("this stream holds no copies: leave `copies_only` out");
-    if (matchesEverything(query) && !given.confirm_all && !given.dry_run) {
+    if (given.query && matchesEverything(query) && !given.confirm_all && !given.dry_run) {
       throw invalid('this query matches every event: to erase all of them, add `"confirm_all":true`');
     }
-    const entries = this.matching(query, 0).filter(({ event }) => !event.erased && event.type !== null);
+    const selected = given.positions ? this.#entriesAt(given.positions) : this.matching(query, 0);
+    const entries = selected.filter(({ event }) => !event.erased && event.type !== null);
     const copied = entries.flatMap(({ copy }) => (copy && !copy.event.erased ? copy : []));
     const copies = this.#feed?.exists ? copied.length : 0;
     const numbers = { records: entries.length, copies, searched: this.tail, is_complete: true };
@@ -218,6 +225,15 @@ export class Log {
     this.#eraseEntries(entries);
     if (this.#feed) this.#feed.#eraseEntries(copied);
     return numbers;
+  }
+
+  #entriesAt(positions: readonly unknown[]): Entry[] {
+    checkRange("the positions of an erasure", positions.length, 1, BATCH_EVENTS_MAX);
+    return [...new Set(positions)].map((position) => {
+      const entry = typeof position === "number" && this.#entries[position];
+      if (!entry) throw invalid(`the stream has no position ${position}`);
+      return entry;
+    });
   }
 
   #eraseEntries(entries: readonly Entry[]): void {

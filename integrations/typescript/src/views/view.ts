@@ -1,7 +1,7 @@
 // What a stream knows of views. Unlike the other files in this folder, it does not need Node.
 
 import { shareClass, shared } from "../common/shared.js";
-import type { AnyEvent, ErasedEvent, EraseOptions, Erasure, Query, StoredEvent } from "../common/types.js";
+import type { AnyEvent, ErasedEvent, EraseOptions, Erasure, Positions, Query, StoredEvent } from "../common/types.js";
 import { checkArray, checkOptions, hasCode, LeatError, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { erase } from "../events/erase.js";
@@ -173,16 +173,16 @@ export class OpenViews {
   }
 
   /** No view can keep events from being erased: erasing a bad event is one way to get a stopped view going. */
-  async erase<E extends AnyEvent>(query: Query, given: EraseWithViewsOptions<E>): Promise<Erasure> {
+  async erase<E extends AnyEvent>(selection: Query | Positions, given: EraseWithViewsOptions<E>): Promise<Erasure> {
     checkOptions("erase", given, ["dryRun", "confirmAll", "copiesOnly", "views", "signal"]);
     const { views = [], ...options } = given;
     checkArray(views, "The views of an erasure");
     const opened = views.map((view) => this.open("erase", view));
-    if (options.dryRun) return erase(this.#client, query, options);
+    if (options.dryRun) return erase(this.#client, selection, options);
     const { signal } = options;
     // A failure that lasts comes again afterwards.
     for (const view of opened) await view.beforeErasure(signal).catch(() => undefined);
-    const erasure = await erase(this.#client, query, options);
+    const erasure = await erase(this.#client, selection, options);
     const failures: LeatError[] = [];
     for (const view of views) {
       const noteFailure = (cause: unknown) => void failures.push(incompleteErasure(view.name, cause));
