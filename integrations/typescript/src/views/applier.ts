@@ -8,7 +8,7 @@ import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Session } from "./driver.js";
 import { isPassing, withCauses, within } from "./failures.js";
-import { Lease } from "./guards.js";
+import { erasing, Lease } from "./guards.js";
 import { BrokenRule } from "./view.js";
 
 /** A transaction takes no further event after this time, so that short calls make progress, too. */
@@ -118,7 +118,7 @@ export class Applier<Db> {
     this.#lease.isOpen = true;
     try {
       if (!event.erased) result = apply(this.#db, event);
-      else result = erase ? erase(this.#db, event as ErasedEvent) : "rebuild";
+      else result = erase ? erasing.run(true, erase, this.#db, event as ErasedEvent) : "rebuild";
     } finally {
       this.#lease.isOpen = isThenable(result);
     }

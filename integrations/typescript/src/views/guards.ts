@@ -13,6 +13,9 @@ const BODY = /\b(?:CREATE\s+(?:TEMP\w*\s+)?TRIGGER\b[^;]*\bBEGIN|BEGIN\s+ATOMIC)
 
 const leases = shared("leases", new AsyncLocalStorage<Pick<Lease, "callback" | "isOpen">>());
 
+/** Has a value within the calls of `erase`. */
+export const erasing = new AsyncLocalStorage<true>();
+
 callbacks.current = () => {
   const lease = leases.getStore();
   return lease?.isOpen ? lease.callback : undefined;
@@ -48,6 +51,14 @@ export function checkStatements(sql: string): void {
   const keyword = controlIn(sql);
   if (!keyword) return;
   throw new BrokenRule(`A view cannot run ${keyword}, because the client owns its transaction. Use a SAVEPOINT.`);
+}
+
+/** `pg` binds `undefined` as NULL, so a deletion by the missing data would match no row, and seem to succeed. */
+export function checkValuesOfErase(values: unknown): void {
+  if (!erasing.getStore() || !Array.isArray(values) || !values.flat().includes(undefined)) return;
+  throw new TypeError(
+    "A statement of erase has the value undefined. An erased event has no data, so delete by position.",
+  );
 }
 
 export function checkSchema(sql: string): void {

@@ -6,7 +6,7 @@ import { messageOf } from "../errors.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
 import { judged, Repeatable, within } from "./failures.js";
-import { checkStatements } from "./guards.js";
+import { checkStatements, checkValuesOfErase } from "./guards.js";
 import type { Lease } from "./guards.js";
 import { COMPARED_AS_TEXT, CREATED_OUTSIDE, WRITTEN_OUTSIDE } from "./postgres-catalog.js";
 import { BrokenRule } from "./view.js";
@@ -147,6 +147,7 @@ export class PostgresSession implements Session<Db> {
         throw new BrokenRule("The db of a view takes no callback and no cursor. Await the rows of query instead.");
       }
       checkStatements(typeof statement === "string" ? statement : String(statement.text));
+      checkValuesOfErase(values ?? Object(statement).values);
       const result = this.#run(this.#withOwnName(statement, build), values, this.#userMs);
       this.#last = result;
       // `settle` reports the failure if the user does not await it.

@@ -8,15 +8,22 @@ import { checkStatements } from "./guards.js";
 import type { Lease } from "./guards.js";
 import { classified } from "./sqlite-errors.js";
 import { keepRowids, wordsOf } from "./sqlite-search.js";
+import { callWithValues } from "./sqlite-values.js";
 import { BrokenRule } from "./view.js";
 
 /** Has a row for each transaction whose erased bytes may still be in the files. It outlives the other tables. */
 export const UNSCRUBBED = "leat_unscrubbed";
 const CACHED_STATEMENTS_MAX = 200;
+/** The methods of a statement or tag store that run it. */
+const RUNNING: unknown[] = ["run", "get", "all", "iterate"];
+/** The session shares its statements among calls, so the user cannot close them. Node 24 lacks these methods. */
+const NEVER_CLOSED = { close: () => undefined, [Symbol.dispose]: () => undefined };
 
 type Method = (...values: unknown[]) => unknown;
 /** Calls a method of the driver for the user. */
 type Guard = (method: Method, values: unknown[]) => unknown;
+/** Returns the method that the user gets in place of one of the driver. */
+type Adapt = (name: string | symbol, method: Method) => Method;
 /** `present` converts each row for the user. */
 type Lending = { guard: Guard; present?: (row: unknown) => unknown };
 
@@ -95,10 +102,12 @@ export class SqliteSession implements Session<DatabaseSync> {
     };
     // Rows of SQLite have no prototype, which React refuses in the properties of a Client Component.
     const present = lease.callback === "select" ? asPlainObject : undefined;
-    return guarded(this.#connection, guard, (name, method) => {
+    const db: DatabaseSync = guarded(this.#connection, guard, (name, method) => {
       if (name === "prepare") {
         return (sql, ...options) => this.#prepare(sql as string, options, method, { guard, present });
       }
+      if (name === "createTagStore") return (...size) => this.#lendTagStore(method(...size), db, { guard, present });
+      if (name === "createSession") return (...options) => guarded(method(...options) as object, guard);
       if (name === "close" || name === Symbol.dispose) return refuseToClose;
       if (name !== "exec") return method;
       return (sql) => {
@@ -106,6 +115,7 @@ export class SqliteSession implements Session<DatabaseSync> {
         return method(sql);
       };
     });
+    return db;
   }
 
   settle(): undefined {
@@ -123,25 +133,45 @@ export class SqliteSession implements Session<DatabaseSync> {
   }
 
   /** Compiles each text once for all events of the transaction. */
-  #prepare(sql: string, options: unknown[], compile: Method, { guard, present }: Lending): StatementSync {
+  #prepare(sql: string, options: unknown[], compile: Method, lending: Lending): StatementSync {
     const cached = options.length === 0 ? this.#statements.get(sql) : undefined;
     if (cached) return cached;
     checkStatements(String(sql));
-    const statement = guarded(compile(sql, ...options) as StatementSync, guard, (name, method) => {
-      if (present && name === "get") return (...values) => present(method(...values));
-      if (present && name === "all") return (...values) => (method(...values) as unknown[]).map(present);
-      if (name === "run" || name === "get" || name === "all") return method;
+    const adapt: Adapt = (name, method) => {
+      const isRunning = RUNNING.includes(name);
       return (...values) => {
         // The statement now has settings or a position, which its next user would not expect.
-        this.#statements.delete(sql);
-        const result = method(...values);
-        if (name !== "iterate") return result;
-        this.#iterators.add(result as Iterator<unknown>);
-        return guardedRows(result as Iterator<unknown>, { guard, present });
+        if (!isRunning || name === "iterate") this.#statements.delete(sql);
+        return isRunning ? this.#lendResult(name, callWithValues(method, values), lending) : method(...values);
       };
-    });
+    };
+    const statement = guarded(compile(sql, ...options) as StatementSync, lending.guard, adapt, NEVER_CLOSED);
     if (options.length === 0 && this.#statements.size < CACHED_STATEMENTS_MAX) this.#statements.set(sql, statement);
     return statement;
+  }
+
+  /** A tag store has statements of this connection, so the rules for statements hold for it, too. */
+  #lendTagStore(store: unknown, db: DatabaseSync, lending: Lending): object {
+    const adapt: Adapt = (name, method) => {
+      if (!RUNNING.includes(name)) return method;
+      return (strings, ...values) => {
+        if (Array.isArray(strings)) checkStatements(strings.join("?"));
+        const result = callWithValues((...bound) => method(strings, ...bound), values);
+        return this.#lendResult(name, result, lending);
+      };
+    };
+    return guarded(store as object, lending.guard, adapt, { db });
+  }
+
+  /** Converts what one of the `RUNNING` methods has returned. */
+  #lendResult(name: string | symbol, result: unknown, lending: Lending): unknown {
+    const { present } = lending;
+    if (name === "iterate") {
+      this.#iterators.add(result as Iterator<unknown>);
+      return guardedRows(result as Iterator<unknown>, lending);
+    }
+    if (!present || name === "run") return result;
+    return name === "all" ? (result as unknown[]).map(present) : present(result);
   }
 
   /** The first two databases are `main` and `temp`. */
@@ -159,16 +189,18 @@ export class SqliteSession implements Session<DatabaseSync> {
   }
 }
 
-/** Stands for an object whose methods are called by `guard`. `adapt` can replace them. */
+/** Stands for an object whose methods are called by `guard`. The members of `own` replace the object's, unguarded. */
 function guarded<Target extends object>(
   target: Target,
   guard: Guard,
-  adapt: (name: string | symbol, method: Method) => Method,
+  adapt: Adapt = (_name, method) => method,
+  own: object = {},
 ): Target {
   const methods = new Map<string | symbol, Method>();
   const get = (_: Target, name: string | symbol) => {
     const known = methods.get(name);
     if (known) return known;
+    if (Object.hasOwn(own, name)) return Reflect.get(own, name);
     const value: unknown = Reflect.get(target, name);
     if (typeof value !== "function" || name === "constructor") return value;
     const adapted = adapt(name, value.bind(target));
