@@ -194,7 +194,12 @@ class States:
         snapshot = folded.snapshot
         if not self._cache_if_sound(folded) or not folded.identity.is_saved:
             return False
-        if snapshot.unsaved < SAVE_AFTER_EVENTS or len(snapshot.json) > STATE_BYTES_MAX:
+        if len(snapshot.json) > STATE_BYTES_MAX:
+            fact = "has a state that is too large to be saved, so each process folds its events again"
+            remedy = "To stay below 1 MiB of JSON, split the model by entity, or keep the data in a view"
+            self._warn(f"large state of {folded.identity.model.name}", folded.identity, f"{fact}. {remedy}")
+            return False
+        if snapshot.unsaved < SAVE_AFTER_EVENTS:
             return False
         self._cache.put(folded.identity.key, snapshot._replace(unsaved=0))
         return True

@@ -141,9 +141,11 @@ export class States {
   /** Caches a state, and returns its data if the caller must save it. Other calls then count it as saved. */
   #cacheForSaving(folded: Folded): Saved | undefined {
     const { identity, json, sample, timestamp, cursor, edition, unsaved } = folded;
-    if (!this.#cacheIfSound(folded) || !identity.isSaved || unsaved < SAVE_AFTER_EVENTS) return undefined;
+    if (!this.#cacheIfSound(folded) || !identity.isSaved) return undefined;
+    if (json.length > STATE_BYTES_MAX) return this.#warnAboutSize(identity);
+    if (unsaved < SAVE_AFTER_EVENTS) return undefined;
     const data: Saved = { state: JSON.parse(json), sample, timestamp };
-    if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return undefined;
+    if (new Blob([JSON.stringify(data)]).size > STATE_BYTES_MAX) return this.#warnAboutSize(identity);
     this.#cache.set(identity.key, { json, sample, timestamp, cursor, edition, unsaved: 0 });
     // A link can only read.
     return this.#client.connection.link.text ? undefined : data;
@@ -362,6 +364,14 @@ export class States {
     const fact = `has folded ${LONG_FOLD_EVENTS.toLocaleString("en")} events, and each new process folds them again.`;
     const remedy = "To save its state, give it a version, and change that with all code that apply calls.";
     this.#warn(`long fold of ${identity.model.name}`, identity, `${fact} ${remedy}`);
+  }
+
+  /** A link would not save a smaller state either. */
+  #warnAboutSize(identity: Identity): undefined {
+    if (this.#client.connection.link.text) return;
+    const fact = "has a state that is too large to be saved, so each process folds its events again.";
+    const remedy = "To stay below 1 MiB of JSON, split the model by entity, or keep the data in a view.";
+    this.#warn(`large state of ${identity.model.name}`, identity, `${fact} ${remedy}`);
   }
 
   #warn(kind: string, { model }: Identity, text: string): void {
