@@ -1,7 +1,8 @@
 """Changes that raise no version: a further field, type or tag, a default, and an erasure. Also mistakes with times."""
 
 import logging
-from dataclasses import dataclass, field
+import time
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from functools import partial
 from itertools import product
@@ -11,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 from uuid import UUID, uuid4
 
-from pydantic import BaseModel, Field
+from pydantic import AliasChoices, BaseModel, Field, model_validator
 from support import ClientCase, InMemory
 
 from leat_events import Event, Model, event_type
@@ -43,6 +44,23 @@ class Returned(BaseModel):
     lines: list[Line] = []
     on: date = Field(default_factory=date.today, alias="day")
     note: str | None = None
+
+
+@dataclass
+class Postdated:
+    day: date | None = None
+
+    def __post_init__(self):
+        self.day = self.day or date.today()
+
+
+class Validated(BaseModel):
+    day: date | None = None
+
+    @model_validator(mode="after")
+    def fill(self):
+        self.day = self.day or date.today()
+        return self
 
 
 PAID = event_type("paid", Paid)
@@ -182,10 +200,76 @@ class Additions(InMemory, WarningCase):
         self.assertRaisesRegex(TypeError, "or the time .* data.id", tools.append, [Event("stamped")])
 
     def test_a_missing_field_whose_factory_gives_equal_values_is_reported_once(self):
-        self.stream.append([Event("lent", data={})] * 2)
-        for kind in [Lent, Returned]:
-            self.new_stream(events=event_type("lent", kind)).read()
+        @dataclass
+        class Price:
+            currency: str = field(default_factory=lambda: "EUR")
+            since: date = field(default_factory=lambda: date(2020, 1, 1))
+
+        @dataclass
+        class Priced:
+            price: Price
+
+        self.stream.append([Event("priced", data={"price": {}})] * 2)
+        for kind in [Price, Priced]:
+            self.assertEqual(len(self.new_stream(events=event_type("priced", kind)).read().events), 2)
             self.assert_warnings("each read can get another value")
+
+    def test_a_missing_field_that_gets_the_day_fails_each_read(self):
+        def this_year():
+            return datetime.now(UTC).year
+
+        factories = [date.today, this_year, lambda: str(this_year()), lambda: date.today().isoformat()]
+        factories += [partial(time.strftime, "%Y"), lambda: time.gmtime().tm_year]
+        kinds = [make_dataclass("Dated", [("day", Any, field(default_factory=one))]) for one in factories]
+        self.stream.append([Event("lent", data={})])
+        for kind in [*kinds, Lent, Returned, Postdated, Validated]:
+            error = self.assert_fails("bad_event", self.stream.read, event_type("lent", kind).query())
+            self.assertRegex(str(error), r"position 0 gets .* the time .* in data\.(day|on),.*constant default")
+        self.assert_warnings()
+
+    def test_a_missing_field_that_gets_the_day_is_found_at_any_depth(self):
+        @dataclass
+        class Nested:
+            one: Lent = field(default_factory=Lent)
+            many: list[Returned] = field(default_factory=list)
+            named: dict[str, Lent] = field(default_factory=dict)
+
+        dated = {"day": "2026-03-31"}
+        whole = {"one": dated, "many": [dated], "named": {"a": dated}}
+        lacking = [{}, whole | {"one": {}}, whole | {"many": [dated, {}]}, whole | {"named": {"a": {}}}]
+        nested = event_type("nested", Nested).query()
+        self.stream.append([Event("nested", data=whole)])
+        self.assertEqual(self.stream.last(nested).data.one.day, date(2026, 3, 31))
+        for data, path in zip(lacking, ["one.day", "one.day", "many[…].on", "named[…].day"], strict=True):
+            self.stream.append([Event("nested", data=data)])
+            self.assertIn(f"data.{path},", str(self.assert_fails("bad_event", self.stream.last, nested)))
+
+    def test_a_class_may_check_a_given_day_and_find_it_under_a_former_name(self):
+        class Checked(BaseModel):
+            day: date = Field(default_factory=date.today, validation_alias=AliasChoices("day", "on"))
+            year: int = 0
+
+            def model_post_init(self, _):
+                assert self.day <= date.today()
+                self.year = self.day.year
+
+        self.stream.append([Event("checked", data={"on": "2020-03-31"})])
+        self.assertEqual(self.stream.last(event_type("checked", Checked).query()).data.year, 2020)
+        self.assert_warnings()
+
+    def test_a_day_that_cannot_be_stored_is_refused(self):
+        kind = make_dataclass("Dated", [("day", date, field(default_factory=date.today, init=False))])
+        tools = self.new_stream(events=event_type("dated", kind))
+        for data in [None, kind()]:
+            self.assertRaisesRegex(TypeError, "or the time .* data.day", tools.append, [Event("dated", data=data)])
+
+    def test_a_state_that_is_too_large_to_save_is_reported_once_for_each_model(self):
+        self.stream.append([Event("paid")] * 10)
+        for size, version, expected in [(100_000, 1, 0), (110_000, None, 0), (110_000, 1, 1)]:
+            large = Model("large", [], "", lambda text, _, size=size: text + "x" * size, version=version)
+            for _ in range(2):
+                self.assertEqual(len(self.stream.state(large)), 10 * size)
+            self.assert_warnings(*["'large' has a state that is too large to be saved.*split"] * expected)
 
     def test_each_read_fails_if_two_loads_give_a_missing_field_different_values(self):
         whole = {"day": "2026-03-31", "lines": [{"id": str(uuid4())}]}

@@ -214,10 +214,22 @@ test("a client stops at an undeclared type, which then waits for the next releas
 });
 
 const isPast = (text: string) => new Date(text) < new Date();
+/** Node 24 has no `Temporal`. */
+const Now = Reflect.get(globalThis, "Temporal")?.Now;
 const VARYING = {
   "the time": z.object({ at: z.string().default(() => new Date().toISOString()) }),
   "the year": v.object({ at: v.optional(v.number(), () => new Date().getFullYear()) }),
   "seconds as a bigint": z.object({}).transform(() => BigInt(Math.floor(Date.now() / 1_000))),
+  "the day from a call of Date": z.object({ at: z.string().default(() => Date().slice(0, 15)) }),
+  "the day from Intl": z.object({ at: z.string().default(() => new Intl.DateTimeFormat("sv").format()) }),
+  "the parts of the day": z.object({}).transform(() => new Intl.DateTimeFormat("sv").formatToParts()),
+  ...(Now && {
+    "the day from Temporal": z.object({}).transform(() => Now.plainDateISO()),
+    "the hour from Temporal": z.object({}).transform(() => Now.plainTimeISO("Asia/Tokyo").hour),
+    "the month from Temporal": z.object({}).transform(() => Now.plainDateTimeISO().month),
+    "the year in a zone": z.object({}).transform(() => Now.zonedDateTimeISO("UTC").year),
+    "the day of an instant": z.object({}).transform(() => String(Now.instant()).slice(0, 10)),
+  }),
   "Date.now itself": z.object({ at: z.number().default(Date.now) }),
   "a Date in a Set": z.object({}).transform(() => new Set([new Date()])),
   "the day beside a check of the past": z.object({
@@ -230,14 +242,15 @@ const YESTERDAY = { type: "lent", data: { since: new Date(Date.now() - 86_400_00
 for (const [what, schema] of Object.entries(VARYING)) {
   test(`a schema that adds ${what} always fails an append, and each read of a stored event`, async () => {
     const store = new MemoryStore();
-    const clock = Date;
+    const clocks = () => [Date, Now?.instant, Intl.DateTimeFormat.prototype.formatToParts];
+    const before = clocks();
     const tools = open(store, { lent: { schema } });
     for (let attempt = 0; attempt < 20; attempt++) await assert.rejects(tools.append([YESTERDAY]), /or the time/);
     await store.open().append([YESTERDAY, YESTERDAY]);
     for (const read of [() => tools.read(), () => tools.read(), () => tools.state(count)]) {
       await assert.rejects(read, { code: "bad_event", position: 0, message: /each read would get another/ });
     }
-    assert.equal(Date, clock);
+    assert.deepEqual(clocks(), before);
   });
 }
 
@@ -256,4 +269,30 @@ test("a schema may convert and check a given time, also while the clock stands s
   await tools.append([{ type: "lent", data: { at: 1_900_000_000 } }]);
   assert.deepEqual([(await tools.last()).event?.data, warnings()], [{ at: new Date() }, ""]);
   await assert.rejects(tools.append([{ type: "lent", data: {} }]), /or the time/);
+});
+
+test("a schema may format a given time, and check it with Temporal", async () => {
+  const isOver = (day: string) => !Now || day < String(Now.plainDateISO());
+  const format = (day: string) => new Intl.DateTimeFormat("de", { timeZone: "UTC" }).format(new Date(day));
+  const tools = open(new MemoryStore(), { lent: { schema: z.string().refine(isOver).transform(format) } });
+  await tools.append([{ type: "lent", data: "2020-03-31" }]);
+  assert.equal((await tools.read()).events[0]?.data, "31.3.2020");
+});
+
+test("a state that is too large to save gets one warning", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  const stream = new MemoryStore().open();
+  await stream.append(Array.from({ length: 10 }, () => ({ type: "lent" })));
+  const cases = [
+    { name: "small", text: "x".repeat(100_000), version: 1 },
+    { name: "unsaved", text: "x".repeat(110_000) },
+    { name: "long", text: "x".repeat(110_000), version: 1 },
+    { name: "wide", text: "€".repeat(40_000), version: 1 },
+  ];
+  for (const { text, ...identity } of [...cases, ...cases]) {
+    const state = await stream.state({ ...identity, query: [], initial: "", apply: (all: string) => all + text });
+    assert.equal(state.length, 10 * text.length);
+  }
+  const named = warn.mock.calls.map(({ arguments: [text] }) => /"(.*)" has a state that is too large/.exec(text)?.[1]);
+  assert.deepEqual(named, ["long", "wide"]);
 });

@@ -16,7 +16,7 @@ from ..common.types import Event, StoredEvent
 from ..errors import ErrorCode, LeatError
 from .command_tag import COMMAND_PREFIX
 from .conversion import changed_path, conversion_of, may_be_equal
-from .defaults import Completed, form_of, lacks_computed_scalar, with_computed
+from .defaults import Completed, clock_path, filled_fields, form_of, with_computed
 from .event_json import check_keys, has_data
 
 VERSION_KEY = "client-event-version"
@@ -105,6 +105,8 @@ class Declared:
                 fact = f"The new event {self.name!r} does not fit the class {self.kind.__name__}"
                 raise TypeError(f"{fact}: {error}") from error
             data = self._completed(data, instance)
+        if path := clock_path(instance, data):
+            raise self._varying(path)
         own = check_names(self._tags(instance), f"The tags of the type {self.name!r}")
         tags = list(dict.fromkeys([*own, *event.tags]))
         due_at = self._due_at(instance) if event.due_at is None else event.due_at
@@ -155,12 +157,12 @@ class Declared:
         except (TypeError, ValueError) as error:
             fact = f"has version {found} of {event.type!r}, and does not fit the class {self.kind.__name__}"
             raise refusal("bad_event", event, f"{fact}: {error}") from error
-        if path:
+        if path := path or clock_path(instance, data):
             fact = f"gets a random value or the time from the class {self.kind.__name__} in {path}"
             remedy = "Give that field a constant default, such as None, or fill it in an upcast"
             raise refusal("bad_event", event, f"{fact}, so each read would get another. {remedy}")
-        if lacks_computed_scalar(instance, data if isinstance(data, dict) else ()):
-            # A coarse clock differs only in some pairs of loads, so each such event is tested.
+        if any(filled.may_vary() for filled in filled_fields(instance, data)):
+            # Such a value can differ only in some pairs of loads, so each such event is tested.
             self._warn_about_defaults(event)
         elif len(self._steady_forms) < STEADY_FORMS_MAX:
             self._steady_forms.add(form)
@@ -174,9 +176,12 @@ class Declared:
             if data != fields and not self._varying_path(data, instance):
                 return Completed(data, fields)
         if path := self._varying_path(given, instance):
-            fact = f"The new event {self.name!r} gets a random value or the time from its class in {path}"
-            raise TypeError(f"{fact}, and each read would get another")
+            raise self._varying(path)
         return given
+
+    def _varying(self, path: str) -> TypeError:
+        fact = f"The new event {self.name!r} gets a random value or the time from its class in {path}"
+        return TypeError(f"{fact}, and each read would get another")
 
     def _varying_path(self, data: Any, instance: Any) -> str | None:
         return changed_path(instance, self._load(deepcopy(data)), "data")

@@ -2,6 +2,7 @@
 
 import { copyOf, pathText } from "./data.js";
 import type { EventType, SchemaIssue } from "./define.js";
+import { withShiftedClock } from "./shifted-clock.js";
 
 /** Changes each part of a date, from its year to its millisecond. */
 const CLOCK_SHIFT_MS = Date.UTC(1971, 4, 3, 13, 31, 31, 1);
@@ -42,7 +43,7 @@ export function varies(type: EventType, data: unknown): boolean {
   const first = run();
   const input = textOf(data) ?? "";
   if (first === undefined || first === input) return false;
-  // `Temporal`, and a `Date.now` that the schema has kept, do not see a shifted clock.
+  // A function that the schema has kept, such as `Date.now`, does not see a shifted clock.
   if (showsTimeSince(startMs, first) && !showsTimeSince(startMs, input)) spinToNextMillisecond();
   if (run() !== first) return true;
   // A check such as "lies in the past" fails in one direction.
@@ -82,21 +83,5 @@ function spinToNextMillisecond(): void {
   const startMs = Date.now();
   for (let reads = 0; reads < CLOCK_READS_MAX; reads++) {
     if (Date.now() !== startMs) return;
-  }
-}
-
-/** Waiting would not reveal a default such as "today". `run` is synchronous, so no other code sees this clock. */
-function withShiftedClock<Result>(shiftMs: number, run: () => Result): Result {
-  const real = Date;
-  const now = () => real.now() + shiftMs;
-  const shifted = new Proxy(real, {
-    construct: (_target, given, kind) => Reflect.construct(real, given.length > 0 ? given : [now()], kind),
-    get: (_target, name) => (name === "now" ? now : Reflect.get(real, name)),
-  });
-  Reflect.set(globalThis, "Date", shifted);
-  try {
-    return run();
-  } finally {
-    Reflect.set(globalThis, "Date", real);
   }
 }
