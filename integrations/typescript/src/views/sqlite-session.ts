@@ -14,7 +14,7 @@ import { BrokenRule } from "./view.js";
 /** Has a row for each transaction whose erased bytes may still be in the files. It outlives the other tables. */
 export const UNSCRUBBED = "leat_unscrubbed";
 const CACHED_STATEMENTS_MAX = 200;
-/** The methods of a statement or tag store that run it. */
+/** The methods of a statement that run it. A tag store has them, too. */
 const RUNNING: unknown[] = ["run", "get", "all", "iterate"];
 /** The session shares its statements among calls, so the user cannot close them. Node 24 lacks these methods. */
 const NEVER_CLOSED = { close: () => undefined, [Symbol.dispose]: () => undefined };
@@ -106,7 +106,7 @@ export class SqliteSession implements Session<DatabaseSync> {
       if (name === "prepare") {
         return (sql, ...options) => this.#prepare(sql as string, options, method, { guard, present });
       }
-      if (name === "createTagStore") return (...size) => this.#lendTagStore(method(...size), db, { guard, present });
+      if (name === "createTagStore") return (...size) => lendTagStore(method(...size) as object, db, guard);
       if (name === "createSession") return (...options) => guarded(method(...options) as object, guard);
       if (name === "close" || name === Symbol.dispose) return refuseToClose;
       if (name !== "exec") return method;
@@ -148,19 +148,6 @@ export class SqliteSession implements Session<DatabaseSync> {
     const statement = guarded(compile(sql, ...options) as StatementSync, lending.guard, adapt, NEVER_CLOSED);
     if (options.length === 0 && this.#statements.size < CACHED_STATEMENTS_MAX) this.#statements.set(sql, statement);
     return statement;
-  }
-
-  /** A tag store has statements of this connection, so the rules for statements hold for it, too. */
-  #lendTagStore(store: unknown, db: DatabaseSync, lending: Lending): object {
-    const adapt: Adapt = (name, method) => {
-      if (!RUNNING.includes(name)) return method;
-      return (strings, ...values) => {
-        if (Array.isArray(strings)) checkStatements(strings.join("?"));
-        const result = callWithValues((...bound) => method(strings, ...bound), values);
-        return this.#lendResult(name, result, lending);
-      };
-    };
-    return guarded(store as object, lending.guard, adapt, { db });
   }
 
   /** Converts what one of the `RUNNING` methods has returned. */
@@ -208,6 +195,22 @@ function guarded<Target extends object>(
     return methods.get(name);
   };
   return new Proxy(target, { get });
+}
+
+/**
+ * Runs the statements of a tag store with the `prepare` of the lent handle, so that all its rules hold. In Node 24, the
+ * store's own statements would also keep a closed connection in its transaction, and the file locked.
+ */
+function lendTagStore(store: object, db: DatabaseSync, guard: Guard): object {
+  const adapt: Adapt = (name, method) => {
+    if (!RUNNING.includes(name)) return method;
+    return (strings, ...values) => {
+      if (!Array.isArray(strings)) return method(strings, ...values);
+      // A template has no named values, for which a statement would take a first value that is an object.
+      return Reflect.get(db.prepare(strings.join("?")), name)({}, ...values);
+    };
+  };
+  return guarded(store, guard, adapt, { db });
 }
 
 function* guardedRows(rows: Iterator<unknown>, { guard, present }: Lending): Generator<unknown, void> {

@@ -106,6 +106,21 @@ test("a tag store that is kept for a later transaction stops the view, and sets 
   await assert.rejects(names(client, view), { code: "view_stopped", message: /Prepare statements in each call/ });
 });
 
+test("a transaction that has used a tag store and fails leaves no lock", async (context) => {
+  context.mock.method(console, "warn", () => {});
+  const kept: TagStore[] = [];
+  const apply: Definition["apply"] = (db, { position, data }) => {
+    const store = (db as Db).createTagStore();
+    // Without a reference, the garbage collector could end the lock.
+    kept.push(store);
+    return store.run`INSERT INTO people VALUES (${position}, ${data})`;
+  };
+  const schema = "CREATE TABLE people (at INTEGER, name TEXT UNIQUE)";
+  const { client, view, add } = await setUpView("temporary", { schema, apply, badEvents: "set-aside" });
+  await add("ann", "ann", "bob");
+  assert.deepEqual(await names(client, view), ["ann", "bob"]);
+});
+
 test("a tag store can end no transaction, and nothing of a read works after it", async () => {
   const select = await setUpSelect();
   await assert.rejects(
