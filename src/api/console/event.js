@@ -2,7 +2,7 @@
 
 import { linkTo } from "./containers.js"
 import { h, visible } from "./dom.js"
-import { command, decode, row, textOf } from "./record.js"
+import { command, decode, isErased, row, textOf } from "./record.js"
 
 /**
  * @import { Decoded, Stream } from "./scan.js"
@@ -80,8 +80,8 @@ function fromMessage({ text }) {
  * @param {FeedEvent} event
  * @returns {{ name: string, text: string } | null}
  */
-function summary({ type, at, next, data }) {
-  if (type === "record") return null
+function summary({ type, at, next, headers, data }) {
+  if (type === "record" || (type === "reference" && isErased(headers))) return null
   if (type === "reference") return { name: type, text: `Record ${at} is in its stream` }
   if (type === "lost") return { name: type, text: `Records ${at} to ${next - 1} were damaged or gone` }
   return data.length > 0 ? command([[new Uint8Array(), encoder.encode(type)]], data) : { name: type, text: "" }

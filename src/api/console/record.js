@@ -101,6 +101,9 @@ const terms = (headers, wanted) =>
 /** Whether a record is an event, which has a type. */
 export const hasType = ({ headers }) => terms(headers, "type").length > 0
 
+/** Whether a record without a body has lost it by an erasure. */
+export const isErased = (headers) => terms(headers, "leat-erased").includes("true")
+
 /** A type or tag, which leads to the events that have it, if the stream has queries. */
 const term = (key, name, linkToTerm) => h(linkToTerm ? "a" : "span", { class: key, href: linkToTerm?.(key, name), title: name }, visible(name))
 
@@ -127,7 +130,7 @@ export function row(record, { format, ontoggle = undefined, column = undefined, 
     column,
     command
       ? h("span", { class: "body" }, badge(command.name, "accent"), command.text)
-      : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length > 0 ? preview(record, format) : terms(headers, "leat-erased").includes("true") ? "erased" : "empty"),
+      : h("span", { class: `body${data.length === 0 ? " soft" : ""}` }, data.length > 0 ? preview(record, format) : isErased(headers) ? "erased" : "empty"),
     dueMark(record.dueAt),
     marks,
     headers.length > 0 && !command && badge(headers.length === 1 ? "1 header" : `${headers.length} headers`),

@@ -244,8 +244,8 @@ async fn reason(source: &TopicSource, doc: &Subscription, event: &Event) -> Resu
     let (Some(failed), Some(error)) = (failed, &progress.last_error) else {
         return Ok("parked on request".to_owned());
     };
-    // For an event without content, the receiver reads the record from its own stream. An erasure there does not change
-    // the feed, so the epoch check below would miss it.
+    // For an event without content, the receiver reads the record from its own stream. An erasure there changes the
+    // feed only later, and never if release 0.2.0 runs it, so the epoch check below could miss it.
     let is_reference_in_feed = source.feed.is_some()
         && matches!(event, Event::Change(event, _) if event.kind == EventKind::Reference);
     let may_be_erased = is_reference_in_feed || failed.collection_epoch < source.collection_epoch();

@@ -82,7 +82,8 @@ impl Form {
                 // A `lost` event of a feed keeps one more header, which says where its stream continues.
                 (kept_headers(record, OWN_HEADERS + 1)?, Bytes::new())
             }
-            (_, Some(event)) if has_content(&event, record) => {
+            (_, Some(event)) if matches!(event.kind, EventKind::Record | EventKind::Reference) => {
+                // A reference has no content, but needs the mark, or its readers would go on missing the data.
                 (kept_headers(record, own_headers(record))?, Bytes::new())
             }
             (_, Some(_)) => return None,
@@ -204,13 +205,6 @@ fn kept_headers(record: &SequencedRecord, leading: usize) -> Option<Vec<Header>>
         erased.headers.truncate(unmarked);
     }
     Some(erased.headers)
-}
-
-/// Whether a copy has more than terms. A reference can have the mark of a placeholder, or the reason why it was parked.
-fn has_content(event: &FeedEvent, copy: &SequencedRecord) -> bool {
-    event.kind == EventKind::Record
-        || event.kind == EventKind::Reference
-            && copy.headers.len() > own_headers(copy) + terms(&copy.headers).count()
 }
 
 fn is_command(record: &SequencedRecord) -> bool {
