@@ -72,7 +72,7 @@ info:
     | 409 | `basin_deletion_pending` | the basin is being deleted |
     | 409 | `resource_already_exists` | the name is in use |
     | 409 | `transaction_conflict` | a concurrent change was committed first; send the request again |
-    | 409 | `id_in_use` | an event has the id of the first event, but the request is no repeat. With `skip_stored`, the event at `index` has the id of a different event |
+    | 409 | `id_in_use` | an event has the id of the first event, but the request is no repeat, or cannot be compared (`reason` is `erased`). With `skip_stored`, the event at `index` has the id of a different event |
     | 409 | `beyond_end` | `after` of the condition is a position that the stream does not have |
     | 409 | `other_history` | the stream was created again, restored or recovered since the read |
     | 409 | `other_edition` | events were erased, repaired, trimmed or have expired since a state was folded |
@@ -840,8 +840,11 @@ paths:
         A stream that this request creates has infinite retention even if its basin has another default. `s2-stream-config` overrides that.
 
         - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON, but `5.0` differs from `5`.
-          The `metadata` and the condition may differ, and the stored `metadata` is kept. An erased event is compared only by its id,
-          type and tags. A request with only a part of the earlier events is a repeat, too, because all of its events are stored.
+          The `metadata` and the condition may differ, and the stored `metadata` is kept. A request with only a part of the earlier
+          events is a repeat, too, because all of its events are stored.
+        - The data of an erased event cannot be compared. A request that has data for one, and is a repeat in all else, gets 409
+          `id_in_use` with the `reason` `erased`. After an attempt with an unknown outcome, take its `position` as `first`.
+          With `skip_stored`, an erased event is compared without its data.
         - A repeat keeps the stored `due_at`. While the timer waits, the new time must lie from a minute before the stored time, to a
           minute plus the age of the stored event after it, as the same computation from a later clock does. Any other difference gets
           409 `id_in_use`. Once the timer has fired, another time only gets a `warning`.
@@ -3436,6 +3439,7 @@ components:
       properties:
         first: { $ref: '#/components/schemas/Number' }
         last: { $ref: '#/components/schemas/Number' }
+        timestamp: { type: integer, format: int64, description: 'The timestamp of the events, in milliseconds since 1970. Not with `skip_stored`' }
         positions:
           type: array
           description: Only with `skip_stored`. The position of each event. A skipped event has that of the earlier event with its id
@@ -3456,6 +3460,7 @@ components:
         message: { type: string }
         position: { type: integer, format: int64, description: 'With `condition_failed`, and with `id_in_use` unless both events are in the request' }
         index: { type: integer, format: int64, description: Index of the event in the request. With `id_in_use` and `skip_stored` }
+        reason: { type: string, description: '`erased` with `id_in_use`, if the request has data for an erased event and is a repeat in all else' }
         after: { type: integer, format: int64, description: With `beyond_end` }
         events: { type: integer, format: int64, description: Number of positions of the stream. With `beyond_end` }
         oldest: { type: integer, format: int64, description: With `events_gone` }

@@ -150,8 +150,8 @@ use leat_events::client;
 #[doc(inline)]
 pub use leat_events::{
     AppendAck, AppendError, Appended, AppendedBatch, Cipher, Command, CommandInput, Condition,
-    Declined, DenialReason, Direction, Erase, Erased, Error, EventRead, FencingToken, Header,
-    History, Incarnation, IndexStatus, Invalid, Matches, Model, NewEvent, OpenStore, Query,
+    Decided, Declined, DenialReason, Direction, Erase, Erased, Error, EventRead, FencingToken,
+    Header, History, Incarnation, IndexStatus, Invalid, Matches, Model, NewEvent, OpenStore, Query,
     QueryItem, ReadStream, Record, Records, Result, SequencedRecord, Source, StoredEvent, Stream,
     StreamPosition, typed,
 };

@@ -88,7 +88,7 @@ def reactions(shop: AsyncEventStream, send_mail: SendMail) -> Reactions:
             if is_refused_address(error, registration.data.email):
                 raise BadEventError(f"the address of {receipt.customer} is refused ({codes})") from None
             raise UnavailableError(f"the mail service has failed ({codes})") from None
-        await shop.append([SHOP.event(receipt, id=key)])
+        await shop.append_skipping_stored([SHOP.event(receipt, id=key)])
 
     async def end_deadline(event: StoredEvent[Ordered], _: ReactionContext) -> None:
         await cancel_if_unpaid(shop, event.data.order)

@@ -67,7 +67,7 @@ async function send(shop: Shop, { text, receipt }: Letter, sendMail: SendMail, c
     if (isRefusedAddress(error)) throw new BadEventError(`the address of ${data.customer} is refused (${codes})`);
     throw new UnavailableError(`the mail service has failed (${codes})`);
   }
-  await shop.append([receipt]);
+  await shop.appendSkippingStored([receipt]);
 }
 
 /** Stops waiting for an action that ignores the signal, as Nodemailer does. */

@@ -271,7 +271,8 @@ async fn what_a_read_prints_can_be_appended_with_the_same_numbers() {
         .is(200);
     let data = r#"{"z":1.10,"a":123456789012345678901234567890}"#;
     let first = format!("append --type a --tag x --data {data}");
-    assert_eq!(user.ok(&first, ""), "{\"first\":0,\"last\":0}\n");
+    let receipt = user.ok(&first, "");
+    assert!(receipt.starts_with(r#"{"first":0,"last":0,"timestamp":"#));
     let more = "\u{feff}{\"type\":\"a\",\"data\":[1,\n2],\"metadata\":{\"m\":\"n\"}}\r\n\r\n\
         {\"type\":\"a\",\"data\":null}\n{\"type\":\"a\",\"data_base64\":\"/w==\"}\n{\"type\":\"a\"}";
     user.ok("append", more);
@@ -404,6 +405,18 @@ async fn bad_input_is_named_and_nothing_is_stored() {
         user.fails(words, "", part);
     }
     assert_eq!(user.ok("read", ""), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_takes_erased_events_for_its_own_only_after_an_unknown_outcome() {
+    let erased = r#"{"code":"id_in_use","message":"erased","reason":"erased","position":4}"#;
+    let events = r#"[{"type":"a","id":"x"},{"type":"a"}]"#;
+    let script = Script::of(&[(502, ""), (409, erased)]).await;
+    let receipt = parse(&script.user.ok("append", events));
+    assert_eq!(receipt, json!({"first": 4, "last": 5}));
+
+    let script = Script::of(&[(429, ""), (409, erased)]).await;
+    script.user.fails("append", events, "id_in_use");
 }
 
 #[tokio::test(flavor = "multi_thread")]

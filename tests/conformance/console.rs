@@ -64,7 +64,7 @@ fn the_console_queries_and_appends_events() {
         .env("LEAT_INTEGRATIONS", integrations)
         .env("LEAT_TSC", packages.join("node_modules/.bin/tsc"))
         .env("LEAT_PYTHON", python.get_program());
-    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 19);
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 20);
 }
 
 #[test]

@@ -86,6 +86,6 @@ async fn mail_ticket(
         .await
         .map_err(|_| ReactionError::unavailable("the mail service has timed out"))??;
     let receipt = EventDraft::new(ShopEvent::Mailed(sale)).with_id(id);
-    shop.append([receipt]).await?;
+    shop.append_skipping_stored([receipt]).await?;
     Ok(())
 }

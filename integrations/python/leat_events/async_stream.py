@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
-from .commands.command import HOLD_SHARE, AsyncDecision, Command, Decided
+from .commands.command import HOLD_SHARE, AsyncDecision, Command, DecisionResult
 from .commands.input_hash import hash_input
 from .commands.query_command import QueryCommand, as_query
 from .commands.repeats import CommandId
@@ -34,6 +34,7 @@ from .common.types import (
     Condition,
     Cursor,
     D,
+    Decided,
     Erasure,
     Event,
     Link,
@@ -406,49 +407,49 @@ class AsyncEventStream(Handlers):
     async def decide(
         self,
         models: Model[A],
-        decision: Callable[[A], Decided],
+        decision: Callable[[A], DecisionResult],
         *,
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     async def decide(
         self,
         models: tuple[Model[A], Model[B]],
-        decision: Callable[[A, B], Decided],
+        decision: Callable[[A, B], DecisionResult],
         *,
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     async def decide(
         self,
         models: tuple[Model[A], Model[B], Model[C]],
-        decision: Callable[[A, B, C], Decided],
+        decision: Callable[[A, B, C], DecisionResult],
         *,
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     async def decide(
         self,
         models: Query | TypedQuery[D],
-        decision: Callable[[list[StoredEvent[D]]], Decided],
+        decision: Callable[[list[StoredEvent[D]]], DecisionResult],
         *,
         command_id: str | None = None,
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     async def decide(
@@ -460,7 +461,7 @@ class AsyncEventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     async def decide(
         self,
@@ -471,10 +472,11 @@ class AsyncEventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None:
+    ) -> Decided | None:
         """Appends the events that `decision` returns for the states of the models. It may be a coroutine function.
 
-        With a query in place of the models, `decision` gets the list of the events that match.
+        The result has the stored `events`, and is `None` if there are none. With a query in place of the models,
+        `decision` gets the list of the events that match.
 
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.

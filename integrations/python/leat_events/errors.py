@@ -63,6 +63,8 @@ class LeatError(Exception):
         """The index of the new event whose id is in use, if `append_skipping_stored` has failed with `id_in_use`."""
         self.oldest: int | None = self.answer.get("oldest")
         """The first position that the stream still has, if the code is `events_gone`."""
+        self.reason: str | None = self.answer.get("reason")
+        """Tells apart some errors of Leat that have the same code, such as `erased` for `id_in_use`."""
         self.follows_unseen_attempt = False
         """Whether the client in the option `http` has repeated the request by itself."""
 
@@ -89,6 +91,8 @@ class PendingAppend(NamedTuple):
     has_own_id: bool
     """Whether the caller has chosen the id. A random one can only be found again by an attempt of the same call."""
     skips_stored: bool = False
+    only_searches: bool = False
+    """Whether its condition always fails, so that it can only find an earlier append with its id."""
 
 
 class UnknownOutcomeError(Exception):
@@ -146,6 +150,11 @@ def origins_of(error: BaseException) -> list[BaseException]:
     is_interrupted_again = not isinstance(error, Exception) and type(error.__context__) is type(error)
     origin = error.__context__ if is_interrupted_again else error.__cause__
     return [] if origin is None else [origin]
+
+
+def is_id_of_erased(error: LeatError) -> bool:
+    """Whether an append equals a stored one, apart from data that was erased and so cannot be compared."""
+    return error.code == "id_in_use" and error.reason == "erased"
 
 
 def is_indefinite(error: BaseException) -> bool:

@@ -17,6 +17,7 @@ from .common.types import (
     Condition,
     Cursor,
     D,
+    Decided,
     Erasure,
     Event,
     Link,
@@ -342,7 +343,7 @@ class EventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     def decide(
@@ -354,7 +355,7 @@ class EventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     def decide(
@@ -366,7 +367,7 @@ class EventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     def decide(
@@ -378,7 +379,7 @@ class EventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     @overload
     def decide(
@@ -390,7 +391,7 @@ class EventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None: ...
+    ) -> Decided | None: ...
 
     def decide(
         self,
@@ -401,25 +402,22 @@ class EventStream(Handlers):
         command_name: str | None = None,
         input: object = None,
         input_key: str | EllipsisType = ...,
-    ) -> Appended | None:
+    ) -> Decided | None:
         """Calls `decision` with the state of each model, and appends the events that it returns.
 
         If a conflicting event came meanwhile, it calls `decision` again, which therefore must have no other effect.
-        It returns `None` if there are no new events. With a query in place of the models, `decision` gets the list of
-        the events that match.
+        The result has the stored `events`, and is `None` if there are none. With a query in place of the models,
+        `decision` gets the list of the events that match.
 
         Of all commands with one `command_id`, only one appends. Unless a later call has the same `input`, `decision`
         gets the states from before that command. It must then return the same types, tags and data, or the call fails
-        with `id_in_use`.
+        with `id_in_use`. A retry returns the events of the first call.
 
         `input` is what the caller has asked for, as JSON, a dataclass or a Pydantic model. A call with the same
         `command_id`, `command_name` and `input` is a retry, and gets the first result. Its decision runs only if it
         reads a tag such as `account:bob`, and the stored events have only other `account:` tags, which it must then
         yield. So include the caller, unless the id is unique to them. The events keep a hash of the input, so one with
         personal data needs the secret `input_key`.
-
-        A retry returns only the positions of the first call. To get a random value that this call has stored, read its
-        events with `read([], backwards=True, before=last + 1, limit=last - first + 1)`.
 
         Raises what `state`, `decision` or `append` does, `TypeError` if a model cannot apply the new events, and
         `LeatError` with `condition_failed` or `timed_out` if other commands take all of its time.

@@ -198,7 +198,7 @@ class Client(ClientCase):
         ]:
             self.assertEqual(self.assert_fails("id_in_use", self.stream.append, events).position, 0)
         self.stream.erase(A)
-        self.assertTrue(self.stream.append([replace(first, data=1)]).is_repeat)
+        self.assertEqual(self.assert_fails("id_in_use", self.stream.append, [first]).reason, "erased")
         # Leat looks for the id only after the cursor of a condition.
         self.assertEqual(self.stream.append([first], Condition(A, Cursor(0, None))).first, 2)
 

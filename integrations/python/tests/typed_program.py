@@ -7,9 +7,9 @@ from typing import Any, assert_type
 from pydantic import BaseModel
 
 from leat_events import (
-    Appended,
     AsyncEventStream,
     Batch,
+    Decided,
     Event,
     EventStream,
     Model,
@@ -94,6 +94,6 @@ async def book(seats: int) -> list[Event]:
 async def with_asyncio(stream: AsyncEventStream) -> None:
     async for batch in stream.catch_up(TICKETS.query()):
         assert_type(batch.events[0].data, Booked | Cancelled)
-    assert_type(await stream.decide(SEATS, book), Appended | None)
+    assert_type(await stream.decide(SEATS, book), Decided | None)
     assert_type(await stream.select(TAKEN, lambda db: db.total_changes), int)
     await stream.decide((SEATS, PLAIN), lambda seats, plain: [TICKETS.event(Booked(seats + plain))])

@@ -113,6 +113,7 @@ pub mod types;
 pub use library::{
     backend::OpenStore,
     command_input::CommandInput,
+    decided::Decided,
     error::{DenialReason, Error, Result, Source},
     matches::Matches,
     model::Model,

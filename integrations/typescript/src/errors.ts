@@ -66,7 +66,7 @@ export class LeatError extends Error {
   readonly oldest: number | undefined;
   /** Stands for the prefix that the token puts before the names of streams, if the error is an answer. */
   readonly namespace: string | undefined;
-  /** Tells apart some errors of Leat that have the same code, such as `read_only` for `permission_denied`. */
+  /** Tells apart some errors of Leat that have the same code, such as `erased` for `id_in_use`. */
   readonly reason: string | undefined;
 
   constructor(code: ErrorCode, message: string, details: Details = {}) {
@@ -119,6 +119,11 @@ export function messageOf(error: unknown): string {
 
 export function hasCode(error: unknown, code: ErrorCode): boolean {
   return error instanceof LeatError && error.code === code;
+}
+
+/** Whether an append equals a stored one, apart from data that was erased and so cannot be compared. */
+export function isIdOfErased(error: unknown): boolean {
+  return hasCode(error, "id_in_use") && (error as LeatError).reason === "erased";
 }
 
 export function checkArray(value: unknown, what: string): void {

@@ -14,7 +14,7 @@ import type { BySubject, ModelFor, OfType, Subject, TypedQuery } from "./common/
 import { shareClass } from "./common/shared.js";
 import { Turns } from "./common/turns.js";
 import type { AnyEvent, Appended, AppendedBatch, AppendOptions, Batch, Cursor } from "./common/types.js";
-import type { CatchUpOptions, DecideOptions, Decision, DirectedOptions } from "./common/types.js";
+import type { CatchUpOptions, Decided, DecideOptions, Decision, DirectedOptions } from "./common/types.js";
 import type { Erasure, FollowOptions, Link, LinkOptions, Model, Models, NewEvent, Options } from "./common/types.js";
 import type { Positions, Query, RangeOptions, ReadEvent, StateOptions, WatchOptions } from "./common/types.js";
 import { Warnings } from "./common/warnings.js";
@@ -170,9 +170,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * console.log(event?.data.email);
    * @throws {TypeError} if the query is empty, or an item names no type.
    */
-  matching<Type extends E["type"]>(query: TypedQuery<Type>): Matching<OfType<E, Type>, OnErased, In> {
+  matching<Type extends E["type"]>(query: TypedQuery<Type>): Matching<OfType<E, Type>, OnErased, In, E> {
     checkTypedQuery(query);
-    const methods: Matching<E, OnErased, In> = {
+    const methods: Matching<E, OnErased, In, E> = {
       read: (options) => this.read(query, options),
       readBackwards: (options) => this.readBackwards(query, options),
       last: (options) => this.last(query, options),
@@ -180,7 +180,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
       follow: (options) => this.follow(query, options),
       decide: (decision, options) => this.decide(query, decision, options),
     };
-    return methods as unknown as Matching<OfType<E, Type>, OnErased, In>;
+    return methods as unknown as Matching<OfType<E, Type>, OnErased, In, E>;
   }
 
   /**
@@ -398,9 +398,9 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   /**
    * Appends the events that `decision` returns for the state of a model, unless a conflicting event has come meanwhile.
    *
-   * In that case it calls `decision` again, which therefore must have no side effects. It returns nothing if there are
-   * no new events. If the `commandId` was used before, and the `input` does not show a retry, `decision` gets the state
-   * from before that command.
+   * In that case it calls `decision` again, which therefore must have no side effects. The result has the stored
+   * `events`, and is `undefined` if there are none. If the `commandId` was used before, and the `input` does not show a
+   * retry, `decision` gets the state from before that command.
    *
    * @example
    * await bank.decide(wallet("ann"), (cents) => (cents >= 900 ? [{ type: "paid", tags, data: { cents: 900 } }] : []));
@@ -413,7 +413,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     model: Model<State, E, OnErased>,
     decision: Decision<State, In>,
     options?: DecideOptions,
-  ): Promise<Appended | undefined>;
+  ): Promise<Decided<E> | undefined>;
   /**
    * Decides on several models at once, and appends on one condition. `decision` gets each state under the key of its
    * model.
@@ -428,12 +428,13 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     models: Models<States, E, OnErased>,
     decision: Decision<States, In>,
     options?: DecideOptions,
-  ): Promise<Appended | undefined>;
+  ): Promise<Decided<E> | undefined>;
   /**
    * Reads the events that match, and appends those that `decision` returns, unless another match has come meanwhile.
    *
-   * In that case it calls `decision` again, which therefore must have no side effects. It returns nothing if there are
-   * no new events. If the `commandId` was used before, `decision` gets the events from before that command.
+   * In that case it calls `decision` again, which therefore must have no side effects. The result has the stored
+   * `events`, and is `undefined` if there are none. If the `commandId` was used before, `decision` gets the events from
+   * before that command.
    *
    * @throws {UnknownOutcomeError} if the events may be stored. Retry the command with its `commandId`.
    * @throws {LeatError} `id_in_use`, `condition_failed`, and the codes of {@link read}.
@@ -443,7 +444,7 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     query: Query<E["type"]>,
     decision: Decision<ReadEvent<E, OnErased>[], In>,
     options?: DecideOptions,
-  ): Promise<Appended | undefined>;
+  ): Promise<Decided<E> | undefined>;
   /**
    * Takes any of the three forms, and also models that apply only the types of their queries.
    *
@@ -456,15 +457,15 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
     subject: Subject<State, States, Items, Queries, E, OnErased>,
     decision: Decision<BySubject<Items, Queries, State, States, ReadEvent<E, OnErased>[]>, In>,
     options?: DecideOptions,
-  ): Promise<Appended | undefined>;
+  ): Promise<Decided<E> | undefined>;
   async decide(
     subject: unknown,
     decision: Decision<never, In>,
     options: DecideOptions = {},
-  ): Promise<Appended | undefined> {
+  ): Promise<Decided<E> | undefined> {
     checkNotNested("decide", ["apply"]);
     checkCallOptions(this.#client, "decide", options);
-    return decide(this.#client, subject, decision, options);
+    return decide(this.#client, subject, decision, options) as Promise<Decided<E> | undefined>;
   }
 
   /**

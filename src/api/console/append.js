@@ -88,6 +88,8 @@ function eventForm(stream, found) {
     if (data !== "") parseJson(data, "The data")
     return { type: form.get("type").trim(), tags: parseNames(form.get("tags")), id: form.get("id"), data, metadata: metadataOf(form.get("version")), dueAt: dueTime.value() }
   }
+  /** The bodies that were sent without a definite response. */
+  const mayBeStored = new Set()
   const expires = found?.config.retention_policy.age !== undefined
   return {
     content: [
@@ -108,7 +110,13 @@ function eventForm(stream, found) {
     },
     showPrograms: (event) => showEventAppend(stream, event),
     async send(event) {
-      const { first, isRepeat, warning } = await appendEvents(stream, eventsBody(event))
+      const body = eventsBody(event)
+      const { first, isRepeat, warning } = await appendEvents(stream, body).catch((error) => {
+        // An earlier attempt has stored the event, and it was erased before this retry.
+        if (error.body?.reason === "erased" && mayBeStored.has(body)) return { first: error.body.position, isRepeat: true, warning: undefined }
+        if (isIndefinite(error)) mayBeStored.add(body)
+        throw error
+      })
       // A toast could disappear before it is read.
       if (warning) dialog(`Warning about event ${first}`, h("p", { class: "notice" }, warning), { close: "Close" })
       return isRepeat ? `This was already stored as event ${first}` : `Appended event ${first}`

@@ -268,6 +268,7 @@ fn receipt(
     Appended {
         first,
         last,
+        timestamp,
         is_repeat,
         history,
         retention_secs,
@@ -280,6 +281,8 @@ fn receipt(
     struct Body<'a> {
         first: u64,
         last: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        timestamp: Option<u64>,
         #[serde(flatten)]
         each: Option<EachEvent<'a>>,
         #[serde(flatten)]
@@ -290,6 +293,7 @@ fn receipt(
         &Body {
             first,
             last,
+            timestamp,
             each,
             warnings: WarningsJson::new([due_warning, retention_secs.map(Warning::of_retention)]),
         },

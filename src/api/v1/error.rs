@@ -55,6 +55,8 @@ enum ConditionBody<'a> {
 struct DeclinedBody {
     code: &'static str,
     message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
     #[serde(flatten)]
     numbers: BTreeMap<&'static str, u64>,
 }
@@ -65,6 +67,7 @@ impl From<Declined> for DeclinedBody {
         Self {
             code,
             message: declined.to_string(),
+            reason: declined.reason(),
             numbers,
         }
     }

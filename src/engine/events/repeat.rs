@@ -6,13 +6,16 @@
 //!
 //! Metadata does not count, because a client that builds its request again may put another time or trace id there. Due times
 //! may differ as far as [`DueComparison`] allows.
+//!
+//! The data of an erased event cannot be compared. An append with `skip_stored` skips such an event, as its caller has
+//! asked. Any other append that brings data for it is declined, because that data may be new.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use crate::types::due::{DueComparison, DueTime};
-use crate::types::event::StoredEvent;
+use crate::types::event::{StoredEvent, is_erased};
 use crate::types::query::{ID, RecordLayout};
 use crate::types::record::{Header, Record, SequencedRecord};
 use crate::types::same_json::is_same_json;
@@ -44,6 +47,11 @@ pub(super) fn compare_events(
         && (stored.is_erased || is_same_data(&sent.data, &stored.data));
     let due_of = |event: &StoredEvent| event.due_at.map(|ms| DueTime::from_second(ms / 1_000));
     DueComparison::of(due_of(&stored), due_of(&sent), stored.timestamp, now_ms).filter(|_| is_same)
+}
+
+/// Whether an event has data that cannot be compared, because the stored event is erased.
+pub(super) fn has_data_for_erased(sent: &Record, stored: &SequencedRecord) -> bool {
+    !sent.body.is_empty() && is_erased(stored)
 }
 
 fn is_same_data(sent: &[u8], stored: &[u8]) -> bool {

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
 use crate::engine::events::id_search::IdSearch;
-use crate::engine::events::repeat::{compare_events, id_of};
+use crate::engine::events::repeat::{compare_events, has_data_for_erased, id_of};
 use crate::engine::events::selection::Selection;
 use crate::engine::freshness::Ticket;
 use crate::engine::query::{Effort, Limit, Search};
@@ -44,7 +44,7 @@ use crate::types::id::ObjectId;
 use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::overload;
 use crate::types::query::{Guard, Pattern, Query, RecordLayout};
-use crate::types::record::{AppendInput, Header, Rejection, SequencedRecord};
+use crate::types::record::{AppendAck, AppendInput, Header, Rejection, SequencedRecord};
 use crate::types::time::Deadline;
 
 /// A request to append events.
@@ -236,8 +236,7 @@ impl StreamEvents<'_> {
                     match self.0.append_until(deadline, guarded, None).await {
                         Ok(ack) => {
                             let known = versions.known().map(|known| known.doc.header.history());
-                            let positions = ack.start.seq_num..ack.end.seq_num;
-                            return Ok(EventOutcome::Appended(passed.outcome(positions, known)));
+                            return Ok(EventOutcome::Appended(passed.outcome(&ack, known)));
                         }
                         // Events were committed after the search, and the guard could not rule them out. Search again.
                         Err(Error::GuardFailed { .. }) => {}
@@ -320,18 +319,17 @@ impl Passed<'_> {
             .is_some_and(|selection| selection.first_stored().is_some())
     }
 
-    /// The result of the append, after a commit has stored the guarded events at these positions. `known` is the history
-    /// that the process knows now.
-    fn outcome(&self, positions: Range<u64>, known: Option<History>) -> AppendedBatch {
+    /// The result of the append, after a commit has stored the guarded events. `known` is the history that the process
+    /// knows now.
+    fn outcome(&self, ack: &AppendAck, known: Option<History>) -> AppendedBatch {
         let history = known.filter(|known| *known == self.history);
         if let Some(selection) = &self.selection {
-            return selection.outcome(positions.start, history, self.retention_secs);
+            return selection.outcome(ack.start.seq_num, history, self.retention_secs);
         }
-        AppendedBatch::in_a_row(Appended::new(
-            positions.start..=positions.end - 1,
-            history,
-            self.retention_secs,
-        ))
+        let positions = ack.start.seq_num..=ack.end.seq_num - 1;
+        let mut appended = Appended::new(positions, history, self.retention_secs);
+        appended.timestamp = Some(ack.start.timestamp);
+        AppendedBatch::in_a_row(appended)
     }
 }
 
@@ -577,6 +575,7 @@ impl<'a> Check<'a, '_> {
         let mut timestamp = None;
         let now_ms = self.stream.shared().clock.now_ms();
         let mut due_times = DueComparison::Retry;
+        let mut has_uncompared_data = false;
         let mut rest = first..self.version.doc.log.next_seq_num.min(last + 1);
         while !rest.is_empty() {
             let limit = Limit {
@@ -594,6 +593,7 @@ impl<'a> Check<'a, '_> {
                 if position != stored.seq_num || !has_same_time {
                     return in_use;
                 }
+                has_uncompared_data |= has_data_for_erased(sent, &stored);
                 let Some(due_time) = compare_events(sent, stored, now_ms) else {
                     return in_use;
                 };
@@ -604,11 +604,16 @@ impl<'a> Check<'a, '_> {
         if unmatched.next().is_some() {
             return in_use;
         }
+        // This comes last, because a client concludes from it that its retry equals the stored events in all else.
+        if has_uncompared_data {
+            return Ok(CheckOutcome::Declined(Declined::id_of_erased_event(first)));
+        }
         let mut appended = Appended::new(
             first..=last,
             Some(self.version.doc.header.history()),
             self.retention_secs(),
         );
+        appended.timestamp = timestamp;
         appended.is_repeat = true;
         appended.has_other_due_time = due_times == DueComparison::Doubtful;
         Ok(CheckOutcome::Repeat(AppendedBatch::in_a_row(appended)))

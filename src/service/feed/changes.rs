@@ -27,6 +27,8 @@ use crate::storage::format::feed::checkpoint::Position;
 use crate::storage::format::feed::position::{end, is_deleted, last_change_ms};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::header_fields::feed_role::{FeedCoverage, Membership, Repeats};
+use crate::types::erasure::{ERASED, LOST};
+use crate::types::event::is_erased;
 use crate::types::feed::{EventForm, EventKind, FeedEvent};
 use crate::types::id::{ObjectId, StreamHash};
 use crate::types::limits::RECORD_METERED_BYTES_MAX;
@@ -367,10 +369,11 @@ impl ChangeReader<'_> {
     }
 }
 
-/// A record with only its type, tags and id, and the header that marks it as lost, if it has that.
+/// A record with only its type, tags and id, and the header that marks it as lost or erased, if it has that.
 fn terms_only(record: &SequencedRecord) -> SequencedRecord {
+    let mark = if is_erased(record) { ERASED } else { LOST };
     let headers = record.headers.iter().filter(|header| {
-        [TYPE, TAG, ID, "leat-lost"]
+        [TYPE, TAG, ID, LOST, mark]
             .iter()
             .any(|name| header.name == name)
     });

@@ -9,7 +9,8 @@ use std::io::{self, ErrorKind, IsTerminal};
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
-use serde_json::{Value, value::RawValue};
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
 
 use crate::config::stores::BoxError;
 use crate::config::tools::events::{AppendArgs, Data};
@@ -161,6 +162,14 @@ impl<'a> Append<'a> {
         let call = client.call::<AppendResponse>("events", "", Some(&body), Patience::Short);
         let answer = match call.await {
             Ok(answer) => answer,
+            Err(failure) if let Some(first) = failure.stored_before_erasure => {
+                let last = first + self.events.len() as u64 - 1;
+                note(
+                    "An attempt whose response was lost has stored this, and it was erased since.",
+                );
+                let receipt = to_raw_value(&json!({"first": first, "last": last}))?;
+                return Ok(print(&receipt, &[describe_positions(first, last)])?);
+            }
             Err(failure) if failure.is_indefinite => {
                 return Err(self.unknown(&failure.to_string()));
             }
@@ -188,12 +197,7 @@ impl<'a> Append<'a> {
         if is_repeat && self.random_id.is_none() {
             note("An earlier request has stored this already, so it was not stored again.");
         }
-        let line = if first == last {
-            format!("Stored at position {first}.")
-        } else {
-            format!("Stored at positions {first} to {last}.")
-        };
-        Ok(print(&answer.json, &[line])?)
+        Ok(print(&answer.json, &[describe_positions(first, last)])?)
     }
 
     /// The error for an append that may have been stored.
@@ -201,6 +205,14 @@ impl<'a> Append<'a> {
         let flag = self.random_id.as_ref().map(|id| format!(" with --id {id}"));
         let flag = flag.unwrap_or_default();
         format!("it is unknown whether the events are stored: {why}; you can safely repeat the command{flag}").into()
+    }
+}
+
+fn describe_positions(first: u64, last: u64) -> String {
+    if first == last {
+        format!("Stored at position {first}.")
+    } else {
+        format!("Stored at positions {first} to {last}.")
     }
 }
 

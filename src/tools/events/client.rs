@@ -44,6 +44,8 @@ pub(super) struct Failure {
     pub(super) is_temporary: bool,
     /// For a long poll that a gateway may have cut off, the time for which it had waited.
     pub(super) cut_after: Option<Duration>,
+    /// For an append, the position at which an earlier attempt has stored events that are erased by now.
+    pub(super) stored_before_erasure: Option<u64>,
 }
 
 impl<'a> Client<'a> {
@@ -108,6 +110,7 @@ impl<'a> Client<'a> {
             is_indefinite: failure.is_indefinite,
             is_temporary: failure.is_temporary(),
             cut_after,
+            stored_before_erasure: failure.stored_before_erasure(),
         })
     }
 

@@ -632,4 +632,30 @@ await step("encrypted streams and Durable Streams offer neither queries nor even
   await dialog.getByText("It is unknown whether this was stored.").waitFor()
 })
 
+await step("the id of an erased event is refused, unless the form retries its own append", async () => {
+  const erase = () => ask("POST", "/v1/streams/people/erase", { positions: [1] }, IN_BASIN)
+  async function register() {
+    await press("Append")
+    await dialog.getByLabel(/^Type/).fill("registered")
+    await dialog.getByLabel(/^Data/).fill('"Ann"')
+    await dialog.getByLabel(/^Id/).fill("registered:7")
+    await press("Append", dialog)
+  }
+  await page.keyboard.press("Escape")
+  await append("people", [{ type: "opened" }])
+  await go(`${STREAMS}/people`)
+  const eraseAndLose = (route) =>
+    route
+      .fetch()
+      .then(erase)
+      .then(() => route.abort())
+  await page.route(/people\/events$/, eraseAndLose, { times: 1 })
+  await register()
+  await dialog.getByText("It is unknown whether this was stored.").waitFor()
+  await press("Append", dialog)
+  await seen("This was already stored as event 1")
+  await register()
+  await dialog.getByText("was erased and cannot be compared").waitFor()
+})
+
 await leave()

@@ -261,7 +261,8 @@ def events() -> None:
     path = f"/streams/{leat.append('first')}/events"
     # Enough for a segment of the index.
     seats = [{"type": "booked", "tags": [f"seat:{seat}"]} for seat in range(600)]
-    assert leat.call("POST", path, {"events": seats}) == {"first": 1, "last": 600}
+    receipt = leat.call("POST", path, {"events": seats})
+    assert (receipt["first"], receipt["last"]) == (1, 600)
     wait_for("the index", lambda: leat.call("PUT", path.replace("/events", "/index"))["is_complete"])
     page = leat.call("GET", f"{path}?tag=seat:7")
     assert [event["position"] for event in page["events"]] == [8], page

@@ -472,3 +472,62 @@ async fn a_batch_never_takes_the_response_to_an_ordinary_append_for_its_own() {
     let failed = shop.append_skipping_stored([payment(1)]).await.unwrap_err();
     assert!(failed.is_indefinite(), "{failed}");
 }
+
+/// Runs a call of which the first `passed` requests succeed. The response to the next one never arrives, and the events
+/// of order 1 are erased before its retry.
+async fn with_erasure_before_retry<T>(
+    (gateway, embedded): (&Gateway, &Shop),
+    passed: usize,
+    call: impl Future<Output = T>,
+) -> T {
+    gateway.plan([vec![None; passed], vec![Some(Fault::HangAfterApply)]].concat());
+    let erase = async {
+        sleep(5 * SECOND).await;
+        let request = Erase::matching(Query::tag("order:1"));
+        embedded.erase(request).await.expect("erased");
+    };
+    tokio::join!(call, erase).0
+}
+
+#[apply(simulated_test!)]
+async fn a_call_completes_although_its_events_are_erased_before_its_retry() {
+    let (shop, gateway, embedded) = connect().await;
+    let sides = (&*gateway, &embedded);
+    let own = EventDraft::new(paid(1)).with_id("own");
+    let append = shop.append([own.clone(), paid(1).into()]);
+    let appended = with_erasure_before_retry(sides, 0, append).await.unwrap();
+    assert_eq!((appended.first, appended.last), (1, 2));
+
+    let stock = stock_of(2, 9).without_saved_state();
+    let decided = with_erasure_before_retry(sides, 1, Box::pin(shop.decide(&stock, pay))).await;
+    let decided = decided.unwrap().unwrap();
+    assert_eq!((decided.first, decided.is_repeat), (3, false));
+    assert!(decided.events.unwrap()[0].data.is_err());
+
+    // This command only searches for its id, so the erased event cannot be its own.
+    gateway.plan([None, Some(Fault::AnswerAfterApply(502))]);
+    let refused = shop.decide(&stock, |_| Ok::<_, !>(vec![own.clone()])).await;
+    assert_matches!(
+        refused,
+        Err(CommandError::Failed(EventError::Declined(
+            Declined::IdOfErasedEvent { position: 1, .. }
+        )))
+    );
+}
+
+#[apply(simulated_test!)]
+async fn a_command_reads_its_events_if_the_receipt_has_no_timestamp() {
+    let (shop, gateway, embedded) = connect().await;
+    embedded.append([paid(1)]).await.unwrap();
+    let stock = stock_of(1, 9).without_saved_state();
+    let receipt = Some(Fault::AnswerBody(r#"{"first":1,"last":1}"#));
+    gateway.plan([None, receipt]);
+    let decided = shop.decide(&stock, pay).await.unwrap().unwrap();
+    let stored = embedded.last(Query::all()).await.unwrap().unwrap();
+    assert_eq!(decided.events.unwrap(), [stored]);
+
+    gateway.plan([None, receipt, Some(Fault::Answer(403))]);
+    let decided = shop.decide(&stock, pay).await.unwrap().unwrap();
+    assert_eq!(decided.first, 1);
+    assert!(decided.events.is_err());
+}

@@ -1,6 +1,7 @@
 //! The library for Rust, with a store of its own or connected to a server: typed events, models, views (read models) and handlers.
 
 mod batches;
+mod command_results;
 mod connection_sample;
 mod connections;
 mod declarations;

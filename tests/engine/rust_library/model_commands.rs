@@ -307,7 +307,8 @@ impl Call {
             let is_retry = !must_decide || written == stored;
             match stream.decide_with_input(id, input, &model, decide).await {
                 Ok(appended)
-                    if !is_retry || appended.map(|stored| stored.first) != Some(position) =>
+                    if !is_retry
+                        || appended.as_ref().map(|stored| stored.first) != Some(position) =>
                 {
                     return Outcome::Misjudged("a call with its id gets a wrong position");
                 }

@@ -48,7 +48,7 @@ async fn end_trial(
     };
     // An event can come twice, and the id stores the end only once.
     let ended = EventDraft::new(TrialEvent::Ended { trial }).with_id(format!("ended:{trial}"));
-    context.stream.append([ended]).await?;
+    context.stream.append_skipping_stored([ended]).await?;
     Ok(())
 }
 

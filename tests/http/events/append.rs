@@ -14,10 +14,8 @@ async fn a_condition_fails_with_the_first_match_after_its_position() {
     let (_, [one, other]) = servers().await;
     let after =
         |after: Value| guarded(&json!({"fail_if_events_match": [{"tags": ["x"]}], "after": after}));
-    assert_eq!(
-        post(&one, after(Value::Null)).await.is(200).json(),
-        json!({"first": 0, "last": 0})
-    );
+    let receipt = post(&one, after(Value::Null)).await.is(200).json();
+    assert_eq!(receipt, super::receipt(&one, 0, 0).await);
     add(&one, "a", &["y"]).await;
     assert_eq!(
         post(&other, after(json!(0))).await.is(200).json()["first"],
@@ -41,7 +39,7 @@ async fn a_repeat_gets_the_earlier_positions() {
     let body = |second: &str| json!({"events": [{"type": "a", "id": "one"}, {"type": "a", "id": second}], "condition": {}});
     for (client, is_repeat) in [(&one, false), (&other, true), (&one, true)] {
         let answer = post(client, body("two")).await.is(200);
-        assert_eq!(answer.json(), json!({"first": 0, "last": 1}));
+        assert_eq!(answer.json(), super::receipt(client, 0, 1).await);
         assert_eq!(answer.headers.contains_key("leat-repeat"), is_repeat);
         let history = super::page(client, "").await["history"].take();
         assert_eq!(history, answer.header("leat-history"));
@@ -102,11 +100,49 @@ async fn only_the_same_event_is_a_repeat() {
         .send()
         .await
         .is(200);
-    send(stored).await.is(200);
-    send(r#""type":"b","tags":["x","y"]"#)
-        .await
-        .refused(409, "id_in_use", "types");
+    let other = send(r#""type":"b","tags":["x","y"],"data":1"#).await;
+    let other = other.refused(409, "id_in_use", "types").json();
+    assert_eq!(other.get("reason"), None);
     assert_eq!(client.tail("s").await, 1);
+}
+
+#[apply(simulated_test!)]
+async fn data_for_the_id_of_an_erased_event_is_refused_unless_stored_events_are_skipped() {
+    let (_, [client, other]) = servers().await;
+    add(&client, "a", &[]).await;
+    let opened = json!({"type": "opened", "id": "opened:7", "data": 7});
+    let moved = |street: &str| json!({"type": "moved", "id": "moved:7", "data": street});
+    let first = json!({"events": [opened, moved("Old Street")]});
+    post(&client, first.clone()).await.is(200);
+    let erase = other.post("/streams/s/erase");
+    erase.json(&json!({"positions": [2]})).send().await.is(200);
+
+    for (body, position) in [
+        (first, 1),
+        (json!({"events": [moved("New Street")]}), 2),
+        (json!({"events": [moved("New Street")], "condition": {}}), 2),
+    ] {
+        let refused = post(&client, body).await;
+        let refusal = refused.refused(409, "id_in_use", "was erased").json();
+        assert_eq!(refusal["reason"], "erased");
+        assert_eq!(refusal["position"], position);
+    }
+    // A client must not take an append that differs in more than the erased data for its own.
+    let longer = json!({"events": [moved("Old Street"), event("a", &[])]});
+    assert_eq!(
+        post(&client, longer).await.is(409).json().get("reason"),
+        None
+    );
+
+    for repeat in [
+        json!({"events": [opened]}),
+        json!({"events": [opened, {"type": "moved", "id": "moved:7"}]}),
+        json!({"events": [moved("Old Street")], "skip_stored": true}),
+    ] {
+        let answer = post(&client, repeat).await.is(200);
+        assert_eq!(answer.header("leat-repeat"), "true");
+    }
+    assert_eq!(client.tail("s").await, 3);
 }
 
 #[apply(simulated_test!)]

@@ -64,7 +64,7 @@ async fn a_retry_keeps_the_first_due_time_and_a_waiting_timer_cannot_be_moved() 
 
     tokio::time::sleep(Duration::from_millis(HOUR_MS / 2)).await;
     let retry = append("a", in_hours(1)).await.is(200).json();
-    assert_eq!(retry, json!({"first": 0, "last": 1}));
+    assert_eq!(retry, super::receipt(&client, 0, 1).await);
     for (id, due_at, position) in [
         ("a", in_hours(0), 0),
         ("a", in_hours(8), 0),
@@ -74,7 +74,9 @@ async fn a_retry_keeps_the_first_due_time_and_a_waiting_timer_cannot_be_moved() 
         let refusal = append(id, due_at).await.is(409).json();
         assert_eq!(refusal["code"], "id_in_use");
         assert_eq!(refusal["position"], position);
-        assert!(refusal["message"].to_string().contains("use a new id"));
+        let message = refusal["message"].to_string();
+        assert!(message.contains("keep the id, and compute the time of a timer from the event"));
+        assert!(message.contains("use a new id"));
     }
 
     // The timer has fired, and the reaction that has set it is retried.

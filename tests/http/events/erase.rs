@@ -74,7 +74,7 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
         (vec![0, 2], vec![r#""street of b""#.to_owned()])
     );
     assert_eq!(
-        post(&other, moved("3", "a")).await.is(200).json()["first"],
+        post(&other, moved("3", "a")).await.is(409).json()["position"],
         2
     );
     post(
@@ -424,6 +424,50 @@ async fn the_feed_of_a_bucket_drops_the_copies_of_a_stream() {
         json!([events[1]["type"], events[1]["data"], events[3]["data"]]),
         json!(["reference", null, "text of b"])
     );
+}
+
+/// Whether each reference to an event `moved` in the feed is marked as erased.
+async fn erased_references(client: &Client) -> Vec<bool> {
+    let page = client.get("/streams/$all/events?type=moved").send().await;
+    let page = page.is(200).json();
+    let events = page["events"].as_array().expect("a page").iter();
+    events
+        .filter(|event| event["metadata"]["leat-type"] == "reference")
+        .map(|event| event["erased"] == true)
+        .collect()
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_marks_the_reference_to_a_large_event() {
+    for selector in [
+        json!({"query": [{"tags": ["ann"]}]}),
+        json!({"positions": [0]}),
+    ] {
+        let client = server().await;
+        let forever = json!({"retention_policy": {"infinite": {}}});
+        client.put(FEED).json(&forever).send().await.is(200);
+        for tag in ["ann", "bob"] {
+            let large = json!({"type": "moved", "tags": [tag], "data": "x".repeat(1_048_500)});
+            post(&client, json!({"events": [large]})).await.is(200);
+        }
+        assert_eq!(erased_references(&client).await, [false, false]);
+        for erased in [1, 0] {
+            let answer = erase(&client, "s", selector.clone()).await;
+            assert_eq!(counts(answer), json!([erased, erased]));
+            assert_eq!(erased_references(&client).await, [true, false]);
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_later_feed_without_bodies_marks_its_references_to_erased_events() {
+    let client = server().await;
+    post(&client, moved("1", "ann")).await.is(200);
+    post(&client, moved("2", "bob")).await.is(200);
+    erase(&client, "s", json!({"positions": [0]})).await.is(200);
+    let feed = json!({"bodies": false, "history": true, "retention_policy": {"infinite": {}}});
+    client.put(FEED).json(&feed).send().await.is(200);
+    assert_eq!(erased_references(&client).await, [true, false]);
 }
 
 #[apply(simulated_test!)]

@@ -78,6 +78,12 @@ async fn page(client: &Client, query: &str) -> Value {
     get(client, query).await.is(200).json()
 }
 
+/// The response to the append of the events at these positions.
+async fn receipt(client: &Client, first: u64, last: u64) -> Value {
+    let stored = page(client, &format!("backwards=true&before={}", last + 1)).await;
+    json!({"first": first, "last": last, "timestamp": stored["events"][0]["timestamp"]})
+}
+
 #[track_caller]
 fn positions(page: &Value) -> Vec<u64> {
     let events = page["events"]

@@ -65,7 +65,10 @@ async fn without_the_flag_only_the_first_id_counts() {
     for (first, flag) in [(1, json!(false)), (3, Value::Null)] {
         let body = json!({"events": [reading(first), reading(0)], "skip_stored": flag});
         let stored = post(&client, body).await.is(200);
-        assert_eq!(stored.json(), json!({"first": first, "last": first + 1}));
+        assert_eq!(
+            stored.json(),
+            super::receipt(&client, first, first + 1).await
+        );
     }
     let batch = send(&client, [0, 3].map(reading)).await.is(200).json();
     assert_eq!(batch["positions"], json!([0, 3]), "the oldest event counts");

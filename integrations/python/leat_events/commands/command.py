@@ -19,20 +19,21 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from ..common.turns import Turns
-from ..common.types import Appended, Cursor, Event
-from ..errors import LeatError
+from ..common.types import Cursor, Decided, Event
+from ..errors import LeatError, is_id_of_erased
 from ..events.append import check_events, prepared, with_first_id
 from ..events.queries import matches
-from ..events.routes import Routes, condition_of, count_up_to
+from ..events.routes import Receipt, Routes, condition_of, count_up_to
 from ..models.fold import Folded
 from ..models.model import Model
 from ..models.states import Bounds, Planned, States
 from .repeats import CommandId, EarlierCommand, Search
+from .results import Results
 from .trial import Conflict, try_events
 
 Decision = Callable[..., Sequence[Event]]
-Decided = Sequence[Event] | Awaitable[Sequence[Event]]
-AsyncDecision = Callable[..., Decided]
+DecisionResult = Sequence[Event] | Awaitable[Sequence[Event]]
+AsyncDecision = Callable[..., DecisionResult]
 
 # The share of the timeout for which a command may hold its turn. A waiter stops waiting when this share is left.
 HOLD_SHARE = 1 / 6
@@ -79,6 +80,7 @@ class Command:
         self._turns = turns
         self._identities = [states.identify(model) for model in models]
         self._query = [item for identity in self._identities for item in identity.model.query]
+        self._results = Results(routes, [identity.model.bound_query for identity in self._identities])
         self._turn_names = {repr(routes.name) + one.query_json + one.model.name for one in self._identities}
         # Whether the condition can miss events that change a state.
         self._is_narrowed = any(model.is_narrowed for model in models)
@@ -91,7 +93,7 @@ class Command:
         self._is_first_attempt = True
         self._is_deciding = False
 
-    async def run(self) -> Appended | None:
+    async def run(self) -> Decided | None:
         """Decides until the events are stored, or the decision has none."""
         for outer in DECIDING.get():
             if outer._is_deciding and outer._turns is self._turns and outer._turn_names & self._turn_names:
@@ -104,7 +106,7 @@ class Command:
                 last = conflict.error
         raise last
 
-    async def _attempt(self) -> Appended | None:
+    async def _attempt(self) -> Decided | None:
         with ExitStack() as turn:
             arrived_at = time.monotonic()
             has_waited = await self._turns.take(self._turn_names, turn, self._waits_until - arrived_at)
@@ -117,7 +119,7 @@ class Command:
             self._is_first_attempt = False
             return await self._decide(turn, AGE_AFTER_WAIT_MS if may_be_old else None)
 
-    async def _decide(self, turn: ExitStack, max_age_ms: int | None) -> Appended | None:
+    async def _decide(self, turn: ExitStack, max_age_ms: int | None) -> Decided | None:
         states, search = await self._read(max_age_ms)
         if search and search.earlier:
             turn.close()
@@ -222,7 +224,7 @@ class Command:
         )
         return [self._id.tagged(event) for event in events] if self._id else events
 
-    async def _refuse(self, refusal: Refusal, states: list[Folded], search: Search | None) -> Appended | None:
+    async def _refuse(self, refusal: Refusal, states: list[Folded], search: Search | None) -> Decided | None:
         # A concurrent attempt with the same id may have committed after the search, and have caused this refusal.
         if self._id and search and any(folded.end > count_up_to(search.cursor.position) for folded in states):
             later = await self._id.search(search.cursor, waited=self._waited)
@@ -232,16 +234,16 @@ class Command:
             raise refusal.error
         return None
 
-    async def _repeat(self, search: Search) -> Appended:
+    async def _repeat(self, search: Search) -> Decided:
         """Handles a command whose id is already stored.
 
-        It returns the stored positions for a duplicate, and fails with `id_in_use` otherwise. If the input does not
+        It returns the stored events for a duplicate, and fails with `id_in_use` otherwise. If the input does not
         settle that, the decision runs on the states from before the stored command.
         """
         assert self._id, "only a command with an id searches"
         earlier = EarlierCommand(self._routes, self._id, search, self._query)
         if recognised := earlier.recognise():
-            return recognised
+            return self._results.of_stored(recognised, search.earlier)
         bounds = Bounds(self._waited, before=search.earlier[0].position)
         states = [await self._states.read(identity, bounds) for identity in self._identities]
         self._check_one_history(states, [search.cursor])
@@ -249,9 +251,9 @@ class Command:
             decided = await self._call_decision(states)
         except Exception as refusal:
             raise earlier.other_command() from refusal
-        return earlier.confirm(decided)
+        return self._results.of_stored(earlier.confirm(decided), search.earlier)
 
-    async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Appended:
+    async def _append(self, turn: ExitStack, approval: Approval, states: list[Folded], after: Cursor) -> Decided:
         events, has_own_id, conflicts = approval
         strict = approval._replace(conflicts=[Conflict(conflict.item) for conflict in conflicts])
         # A stream without an index has no edition, and gets a strict condition.
@@ -265,14 +267,15 @@ class Command:
         if self._id:
             items.append(self._id.item)
         try:
-            if has_own_id and (earlier := await self._find_by_id(events, states, after)):
-                return earlier
-            condition = condition_of(items, after)
-            return await self._routes.append(events, condition, has_own_id=has_own_id, waited=self._waited)
+            earlier = await self._find_by_id(events, states, after) if has_own_id else None
+            receipt = earlier or await self._routes.append_with_receipt(
+                events, condition_of(items, after), has_own_id=has_own_id, waited=self._waited
+            )
         except LeatError as error:
-            if error.code in ("condition_failed", "other_history"):
+            if is_lost_race(error, self._id) or error.code == "other_history":
                 raise ConflictError(error) from None
             raise
+        return await self._results.of_receipt(receipt, events, after.history)
 
     async def _save(self) -> None:
         """Saves the states that are due for a snapshot.
@@ -282,7 +285,7 @@ class Command:
         while self._unsaved:
             await self._states.save(self._unsaved.pop())
 
-    async def _find_by_id(self, events: Sequence[Event], states: list[Folded], after: Cursor) -> Appended | None:
+    async def _find_by_id(self, events: Sequence[Event], states: list[Folded], after: Cursor) -> Receipt | None:
         """Leat looks for an id only after the cursor of a condition, and a later command has a later cursor.
 
         So the events first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
@@ -291,7 +294,9 @@ class Command:
         while count_up_to(after.position) > oldest:
             any_event = condition_of([{}], Cursor(oldest - 1 if oldest else None, after.history))
             try:
-                return await self._routes.append(events, any_event, has_own_id=True, waited=self._waited)
+                return await self._routes.append_with_receipt(
+                    events, any_event, has_own_id=True, only_searches=True, waited=self._waited
+                )
             except LeatError as error:
                 if error.code == "condition_failed":
                     break
@@ -304,6 +309,14 @@ class Command:
         if len({cursor.history for cursor in [*cursors_of(states), *searched]}) > 1:
             message = f"The history of {self._routes.name!r} has changed between two reads"
             raise ConflictError(LeatError(message, code="other_history"))
+
+
+def is_lost_race(error: LeatError, command_id: CommandId | None) -> bool:
+    """Whether another append came first, so that the next attempt must read again.
+
+    Erased events that equal those of a command with an id have its tag, by which that attempt finds them.
+    """
+    return error.code == "condition_failed" or (command_id is not None and is_id_of_erased(error))
 
 
 def timed_out(seconds: float) -> LeatError:

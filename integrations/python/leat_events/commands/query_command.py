@@ -9,15 +9,16 @@ from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from typing import Any, cast
 
-from ..common.types import START, Appended, Event, Query, TypedQuery
+from ..common.types import START, Decided, Event, Query, TypedQuery
 from ..errors import LeatError
 from ..events.append import check_events, prepared, with_first_id
 from ..events.queries import without_copied_tag
 from ..events.read import Span
 from ..events.routes import Routes, condition_of
 from ..http.api import Json
-from .command import AsyncDecision
+from .command import AsyncDecision, is_lost_race
 from .repeats import CommandId, EarlierCommand
+from .results import Results
 
 
 def as_query(subject: object) -> Query | TypedQuery[Any] | None:
@@ -41,6 +42,7 @@ class QueryCommand:
         self._routes = routes
         self._bound = routes.bind(query)
         self._query = [without_copied_tag(item) for item in self._bound.items]
+        self._results = Results(routes, [self._bound])
         self._decision = decision
         self._id = command_id
         self._metadata = metadata
@@ -49,7 +51,7 @@ class QueryCommand:
         self._unread = Span(boundary, START)
         self._found: list[Json] = []
 
-    async def run(self) -> Appended | None:
+    async def run(self) -> Decided | None:
         """Decides until the events are stored, or the decision has none."""
         for seconds in self._routes.api.pauses_after_first(lambda: 0):
             await self._routes.api.pause(seconds)
@@ -61,12 +63,15 @@ class QueryCommand:
                 return None
             condition = condition_of(list(self._unread.query), self._unread.after)
             has_own_id = decided[0].id is not None
+            events = with_first_id(decided)
             try:
-                return await self._routes.append(with_first_id(decided), condition, has_own_id=has_own_id)
+                receipt = await self._routes.append_with_receipt(events, condition, has_own_id=has_own_id)
             except LeatError as error:
-                if error.code != "condition_failed":
+                if not is_lost_race(error, self._id):
                     raise
                 last = error
+            else:
+                return await self._results.of_receipt(receipt, events, self._unread.after.history)
         raise last
 
     async def _read(self) -> None:
@@ -84,18 +89,18 @@ class QueryCommand:
         complete = prepared(checked, self._query, self._routes.declarations, self._metadata)
         return [self._id.tagged(event) for event in complete] if self._id else complete
 
-    async def _repeat(self, command_id: CommandId) -> Appended:
-        """Returns the stored positions for a duplicate, and fails with `id_in_use` for another command."""
+    async def _repeat(self, command_id: CommandId) -> Decided:
+        """Returns the stored events for a duplicate, and fails with `id_in_use` for another command."""
         search = await command_id.search(waited=0)
         if not search.earlier:
             raise self._routes.other_edition()
         earlier = EarlierCommand(self._routes, command_id, search, self._query)
         if recognised := earlier.recognise():
-            return recognised
+            return self._results.of_stored(recognised, search.earlier)
         # The condition of the earlier command has ensured that it has seen exactly these events.
         first = search.earlier[0].position
         try:
             decided = await self._decide([event for event in self._found if event["position"] < first])
         except Exception as refusal:
             raise earlier.other_command() from refusal
-        return earlier.confirm(decided)
+        return self._results.of_stored(earlier.confirm(decided), search.earlier)

@@ -92,7 +92,7 @@ def takes_too_much(model: Model[Any], event: Event, units: float, allowed: float
 
 
 def as_stored(event: Event, position: int, timestamp: int) -> StoredEvent:
-    """The event as a read would return it. Its position and time are provisional."""
+    """A new event as a read would return it, if it had this position and time."""
     found = json.loads(compact(encode_event(event)))
     if isinstance(event.data, bytes):
         del found["data_base64"]

@@ -127,6 +127,37 @@ class Appended:
     """Whether Leat had these events already, under the `id` or `command_id` that the caller gave."""
 
 
+class Decided(Appended):
+    """The result of a command that has stored events.
+
+    The events are no field of the dataclass, so a program that logs the result or sends it to its caller reveals no
+    data. It equals an `Appended` with the same positions.
+    """
+
+    def __init__(
+        self, first: int, last: int, is_repeat: bool = False, *, events: Sequence[StoredEvent] | Exception = ()
+    ) -> None:
+        super().__init__(first, last, is_repeat)
+        self._events = events
+
+    @property
+    def events(self) -> Sequence[StoredEvent]:
+        """The stored events, as a read returns them. A retry gets those of the first call, which may be `erased`.
+
+        It raises an error if the events could not be fetched or decoded, as when a later release has stored them. The
+        command has still succeeded.
+        """
+        if isinstance(self._events, Exception):
+            raise self._events
+        return self._events
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Appended) and (self.first, self.last) == (other.first, other.last)
+
+    def __hash__(self) -> int:
+        return super().__hash__()
+
+
 @dataclass(frozen=True, kw_only=True)
 class AppendedBatch(Appended):
     """The result of `append_skipping_stored`. Its `first` and `last` are the lowest and the highest position."""

@@ -14,6 +14,11 @@ LATEST = datetime(2200, 1, 1, tzinfo=UTC)
 EXAMPLE = "a datetime with a time zone, such as datetime.now(UTC) + timedelta(days=1)"
 # Allows for the clock of the caller, and for the time that its first request took.
 RETRY_SLACK_MS = 60_000
+# For a retry whose timer has another time, as with random jitter. A new id would set a second timer.
+ADVICE_FOR_RETRY = (
+    "For a retry, keep the id, and compute the time of a timer from the event or request that causes it, without "
+    "random values"
+)
 
 
 def due_ms_of(moment: datetime, event_type: str) -> int:
@@ -60,7 +65,7 @@ class OtherDueTime(NamedTuple):
     def __str__(self) -> str:
         stored_time = describe_due_time(due_ms_in(self.stored))
         fact = f"the stored due time is {stored_time}, and the new one is {describe_due_time(self.sent_ms)}"
-        return f"{fact}. The stored time stays. Another timer needs an id of its own"
+        return f"{fact}. The stored time stays. {ADVICE_FOR_RETRY}. Another timer needs an id of its own"
 
 
 def other_due_time(sent: Sequence[Event], stored: Sequence[StoredEvent], now_ms: int) -> OtherDueTime | None:

@@ -29,6 +29,10 @@ class BoundQuery(Generic[D]):
         event = self.decode_for_client(stored)
         return self._typed.decode(event) if self._typed else event
 
+    def has_class_for(self, stored_type: str) -> bool:
+        """Whether the query itself declares this type."""
+        return bool(self._types and self._types.declarations.named(stored_type))
+
     def decode_for_model(self, stored: StoredEvent) -> StoredEvent[D]:
         """Like `decode`, but the data of a feed's reference fails when it is read."""
         event = guarded(self.decode_for_client(stored))

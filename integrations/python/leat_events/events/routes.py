@@ -8,8 +8,12 @@ chosen otherwise.
 A write whose response is lost may have taken effect. An append is retried with the same bytes and event id, so Leat
 stores it at most once. If no attempt settles the outcome, the caller gets an `UnknownOutcomeError`. An erasure that may
 have begun fails with `erasure_incomplete`.
+
+Leat refuses a duplicate whose data was erased, because it cannot compare that. After an attempt that may have been
+stored, the client takes those events for its own, and the append succeeds.
 """
 
+import json
 import logging
 import threading
 import time
@@ -34,7 +38,7 @@ from ..common.types import (
     StoredEvent,
     TypedQuery,
 )
-from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_indefinite
+from ..errors import LeatError, PendingAppend, UnknownOutcomeError, is_id_of_erased, is_indefinite
 from ..http.api import (
     REQUEST_BYTES_MAX,
     Api,
@@ -73,6 +77,15 @@ class FirstRead(NamedTuple):
     query: Query
     after: Cursor
     state: str | None = None
+
+
+class Receipt(NamedTuple):
+    """A successful append."""
+
+    appended: Appended
+    pending: PendingAppend
+    timestamp: int | None = None
+    """That of the events, if Leat has sent it, and the last attempt has stored them."""
 
 
 class Routes:
@@ -283,16 +296,26 @@ class Routes:
                 )
                 raise self._without_content(found, "erased", f"Your state may depend on it. {remedy}")
 
-    async def append(
-        self, events: Sequence[Event], condition: Json | None, *, has_own_id: bool, waited: float = 0
-    ) -> Appended:
+    async def append(self, events: Sequence[Event], condition: Json | None, *, has_own_id: bool) -> Appended:
         """Appends events at most once. The first must have an id, and `has_own_id` says whether the user chose it."""
+        return (await self.append_with_receipt(events, condition, has_own_id=has_own_id)).appended
+
+    async def append_with_receipt(
+        self,
+        events: Sequence[Event],
+        condition: Json | None,
+        *,
+        has_own_id: bool,
+        only_searches: bool = False,
+        waited: float = 0,
+    ) -> Receipt:
         body = append_body(events, {"condition": condition})
-        pending = PendingAppend(self.basin, self.name, body, has_own_id)
+        pending = PendingAppend(self.basin, self.name, body, has_own_id, only_searches=only_searches)
         try:
             return await self._send(pending, may_be_stored=False, waited=waited)
         except LeatError as error:
-            if error.code == "id_in_use" and any(isinstance(event.type, StoredName) for event in events):
+            has_declared = any(isinstance(event.type, StoredName) for event in events)
+            if error.code == "id_in_use" and has_declared and not is_id_of_erased(error):
                 raise self._id_in_use(error, events) from None
             items = condition["fail_if_events_match"] if condition else []
             explain_denial(error, [*(event.type for event in events), *types_in(items)])
@@ -303,7 +326,7 @@ class Routes:
         body = append_body(events, {"skip_stored": True})
         pending = PendingAppend(self.basin, self.name, body, has_own_id=True, skips_stored=True)
         try:
-            return cast("AppendedBatch", await self._send(pending, may_be_stored=False))
+            return cast("AppendedBatch", (await self._send(pending, may_be_stored=False)).appended)
         except LeatError as error:
             is_declared = error.index is not None and isinstance(events[error.index].type, StoredName)
             if is_declared and error.position is not None:
@@ -332,30 +355,40 @@ class Routes:
         if (pending.basin, pending.stream) != (self.basin, self.name):
             fact = f"The append was for {pending.stream!r} of {pending.basin!r}"
             raise ValueError(f"{fact}, and this is a client of {self.name!r} of {self.basin!r}")
-        return await self._send(pending, may_be_stored=True)
+        return (await self._send(pending, may_be_stored=True)).appended
 
-    async def _send(self, pending: PendingAppend, *, may_be_stored: bool, waited: float = 0) -> Appended:
+    async def _send(self, pending: PendingAppend, *, may_be_stored: bool, waited: float = 0) -> Receipt:
         expected = "skipped" if pending.skips_stored else "last"
         request = Request("POST", f"{self.path}/events", {"basin": self.basin}, pending.body, expects=expected)
         append = Append(self.api, lambda: self.api.exchange(request), may_be_stored=may_be_stored)
         try:
             receipt, headers = await append.send(waited)
         except LeatError as error:
-            if append.may_be_stored:
+            if not append.may_be_stored or (is_id_of_erased(error) and pending.only_searches):
+                raise
+            if not is_id_of_erased(error):
                 raise self._unknown_outcome(pending, str(error)) from error
-            raise
+            first = error.answer["position"]
+            last = first + len(json.loads(pending.body)["events"]) - 1
+            return Receipt(Appended(first, last, pending.has_own_id), pending)
         except BaseException as interruption:
             if append.may_be_stored:
-                cause = f"The call was ended by {type(interruption).__name__}"
-                self._unknown_outcome(pending, cause).attach_to(interruption)
+                self.note_interruption(pending, interruption)
             raise
         is_repeat = headers.get("leat-repeat") == "true"
         if receipt.get("warning"):
             self._pass_on_warning(receipt)
         first, last = receipt["first"], receipt["last"]
         if pending.skips_stored:
-            return AppendedBatch(first, last, is_repeat, positions=receipt["positions"], skipped=receipt["skipped"])
-        return Appended(first, last, pending.has_own_id and is_repeat)
+            batch = AppendedBatch(first, last, is_repeat, positions=receipt["positions"], skipped=receipt["skipped"])
+            return Receipt(batch, pending)
+        timestamp = None if is_repeat else receipt.get("timestamp")
+        return Receipt(Appended(first, last, pending.has_own_id and is_repeat), pending, timestamp)
+
+    def note_interruption(self, pending: PendingAppend, interruption: BaseException) -> None:
+        """Lets `unknown_outcome` find out that a cancelled call may have stored its events."""
+        cause = f"The call was ended by {type(interruption).__name__}"
+        self._unknown_outcome(pending, cause).attach_to(interruption)
 
     def _pass_on_warning(self, receipt: Json) -> None:
         message = f"Leat warns about the stream {self.name!r} of {self.basin}: {receipt['warning']}"

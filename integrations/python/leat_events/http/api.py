@@ -30,7 +30,7 @@ from weakref import WeakKeyDictionary
 
 from ..common.runtime import GUARD, Background, Runtime, Signal
 from ..common.surrogates import mended
-from ..errors import LeatError, is_indefinite
+from ..errors import LeatError, is_id_of_erased, is_indefinite
 from .connections import Message, Response, Sender
 from .long_poll import LongPolls
 from .pools import is_loopback
@@ -414,7 +414,7 @@ class Append:
             return await self._exchange()
         except LeatError as error:
             # Leat looks for the id before the condition, and an attempt that is under way will meet the same event.
-            is_settled = error.code in ("condition_failed", "id_in_use")
+            is_settled = error.code in ("condition_failed", "id_in_use") and not is_id_of_erased(error)
             self.may_be_stored = not is_settled and (earlier_may_be_stored or is_indefinite(error))
             raise
 

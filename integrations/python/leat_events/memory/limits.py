@@ -21,7 +21,7 @@ QUERY_BYTES_MAX = 64 << 10
 class RefusalError(Exception):
     """Becomes the answer to a request."""
 
-    def __init__(self, status: int, code: str, message: str, **fields: int) -> None:
+    def __init__(self, status: int, code: str, message: str, **fields: int | str) -> None:
         super().__init__(message)
         self.status = status
         self.answer = {"code": code, "message": message, **fields}

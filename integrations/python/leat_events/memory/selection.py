@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ..common.types import Event, StoredEvent
-from ..events.due_time import other_due_time, rounded_up
+from ..events.due_time import ADVICE_FOR_RETRY, other_due_time, rounded_up
 from ..events.event_json import is_same_event
 from ..http.api import Json
 from .limits import RefusalError, invalid
@@ -52,5 +52,6 @@ def is_duplicate(event: Event, earlier: StoredEvent, now_ms: int) -> bool:
 def id_in_use(earlier: str, **numbers: int) -> RefusalError:
     fact = f"event {numbers['index']} has the `id` of {earlier}"
     difference = "another type, other tags, other data or another `due_at`"
-    message = f"{fact}, but {difference}, so nothing was stored: give it a new id, or leave it out"
+    remedy = f"{ADVICE_FOR_RETRY}. Otherwise give it a new id, or leave it out"
+    message = f"{fact}, but {difference}, so nothing was stored. {remedy}"
     return RefusalError(409, "id_in_use", message, **numbers)

@@ -8,7 +8,7 @@ from os import urandom
 from typing import NamedTuple
 
 from ..common.types import Event, Query, StoredEvent
-from ..events.due_time import other_due_time
+from ..events.due_time import ADVICE_FOR_RETRY, other_due_time
 from ..events.event_json import FEED_KEYS, encode_event, is_same_event
 from ..events.queries import matches
 from ..events.read import LARGE_PAGE_EVENTS
@@ -99,7 +99,7 @@ class MemoryStream:
         check_condition(items, later)
         first = len(self.events)
         self._store(events, sizes, clock)
-        return {"first": first, "last": len(self.events) - 1}, False
+        return {"first": first, "last": len(self.events) - 1, "timestamp": self.events[first].timestamp}, False
 
     def _store(self, events: Sequence[Event], sizes: Sequence[int], clock: Clock) -> None:
         arrival_ms, timestamp = clock.stamp()
@@ -236,11 +236,18 @@ class MemoryStream:
         if not is_same or (difference and not difference.has_fired):
             message = (
                 f"{fact}, but the earlier append had other ids, types, tags, data or `due_at`. If this request is a "
-                "retry, its events are already stored: keep the id. To store new events or to move a timer, use a "
-                "new id"
+                f"retry, its events are already stored. {ADVICE_FOR_RETRY}. To store new events or to move a timer, "
+                "use a new id"
             )
             raise RefusalError(409, "id_in_use", message, position=first.position)
-        receipt: Json = {"first": first.position, "last": first.position + len(events) - 1}
+        if any(earlier.erased and event.data is not None for event, earlier in zip(events, stored, strict=True)):
+            message = (
+                f"{fact}, but the data of its append was erased and cannot be compared, so nothing was stored. If this "
+                "request is a retry, keep the id, and let code that can run twice, such as a reaction, use "
+                "append_skipping_stored. To store new data, use a new id"
+            )
+            raise RefusalError(409, "id_in_use", message, position=first.position, reason="erased")
+        receipt: Json = {"first": first.position, "last": stored[-1].position, "timestamp": first.timestamp}
         if difference:
             receipt["warning"] = f"{fact}, but another `due_at`: {difference}"
             receipt["warning_details"] = [{"code": "other_due_time", "position": difference.stored.position}]

@@ -131,6 +131,11 @@ class Model(Generic[S]):
         self.uses = None if self.uses is None else expand(self.uses)
 
     @property
+    def bound_query(self) -> BoundQuery[Any]:
+        """The query with the declarations that decode its events."""
+        return self._events
+
+    @property
     def code(self) -> tuple[object, ...]:
         """The functions that make a state, the classes whose methods they can call, and the declared types."""
         if not self.is_typed and not self._events.declarations.all:

@@ -8,7 +8,8 @@ use serde::Deserialize;
 
 use crate::client::address::Address;
 use crate::runtime::crypto::explain_connection_error;
-use crate::types::{error::Invalid, event::Declined};
+use crate::types::error::Invalid;
+use crate::types::event::{Declined, ERASED_REASON};
 
 /// How many characters an error message quotes from a response that is not from Leat.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -137,6 +138,15 @@ impl Failure {
         }
     }
 
+    /// The position of an append's first event, if an attempt with an unknown outcome has stored the events, and they
+    /// were erased before its retry. The append has then succeeded.
+    pub fn stored_before_erasure(&self) -> Option<u64> {
+        match self.declined()? {
+            Declined::IdOfErasedEvent { position } if self.is_indefinite => Some(position),
+            _ => None,
+        }
+    }
+
     /// Why Leat has declined the last attempt, if the reason is a condition, an id or a position.
     pub(crate) fn declined(&self) -> Option<Declined> {
         let body = &self.body;
@@ -148,6 +158,9 @@ impl Failure {
                 Some(index) => Declined::IdInUseInBatch {
                     index,
                     position: body.position,
+                },
+                None if self.reason_code() == Some(ERASED_REASON) => Declined::IdOfErasedEvent {
+                    position: body.position?,
                 },
                 None => Declined::IdInUse {
                     position: body.position?,

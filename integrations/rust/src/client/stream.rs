@@ -57,6 +57,16 @@ pub struct RemoteStream {
     has_warned_of_uncollected: Arc<AtomicBool>,
 }
 
+/// Makes the failure of an append definite if its last attempt proves that no earlier one has stored anything.
+///
+/// Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
+fn settled(mut failure: Failure) -> Failure {
+    if matches!(failure.code(), "condition_failed" | "id_in_use") {
+        failure.is_indefinite = false;
+    }
+    failure
+}
+
 impl RemoteStream {
     pub(crate) fn new(connection: Connection, basin: BasinName, name: StreamName) -> Arc<Self> {
         Arc::new(Self {
@@ -100,10 +110,23 @@ impl RemoteStream {
             first.id.get_or_insert_with(random_hex);
         }
         let json = append_json(&events, condition.as_ref())?;
-        let response = self.send_append::<Receipt>(json).await?;
-        let mut appended = response.body.to_appended(response.history());
+        let mut appended = match self.send_append::<Receipt>(json).await {
+            Ok(response) => Appended {
+                is_repeat: response.is_repeat(),
+                ..response.body.to_appended(response.history())
+            },
+            Err(failure) => {
+                let Some(first) = failure.stored_before_erasure() else {
+                    return Err(settled(failure));
+                };
+                Appended {
+                    is_repeat: true,
+                    ..Appended::new(first..=first + events.len() as u64 - 1, None, None)
+                }
+            }
+        };
         // Only an attempt of this call can have stored a random id.
-        appended.is_repeat = has_own_id && response.is_repeat();
+        appended.is_repeat &= has_own_id;
         if appended.has_other_due_time {
             tracing::warn!(
                 basin = %self.basin,
@@ -121,7 +144,8 @@ impl RemoteStream {
         events: &[NewEvent],
     ) -> Result<AppendedBatch, Failure> {
         let json = skip_stored_json(events)?;
-        let response = self.send_append::<BatchReceipt>(json).await?;
+        let sent = self.send_append::<BatchReceipt>(json).await;
+        let response = sent.map_err(settled)?;
         let history = response.history();
         let batch = response.body.into_batch(history);
         if batch.summary.has_other_due_time {
@@ -136,14 +160,7 @@ impl RemoteStream {
 
     async fn send_append<T: DeserializeOwned>(&self, json: String) -> Result<Response<T>, Failure> {
         let request = Request::new(self.path("events"), Some(json));
-        self.send(request).await.map_err(|mut failure| {
-            // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
-            // No other refusal proves that an earlier attempt has stored nothing.
-            if matches!(failure.code(), "condition_failed" | "id_in_use") {
-                failure.is_indefinite = false;
-            }
-            failure
-        })
+        self.send(request).await
     }
 
     /// The first pages of forward reads without an end, with one request for up to eight. A read that gets `None` must

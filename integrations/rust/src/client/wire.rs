@@ -191,6 +191,7 @@ fn retention_secs_in(warnings: &[Warning]) -> Option<u64> {
 pub(super) struct Receipt {
     first: u64,
     last: u64,
+    timestamp: Option<u64>,
     #[serde(default)]
     warning_details: Vec<Warning>,
 }
@@ -201,6 +202,7 @@ impl Receipt {
         Appended {
             first: self.first,
             last: self.last,
+            timestamp: self.timestamp,
             is_repeat: false,
             has_other_due_time: self.warning_details.contains(&Warning::OtherDueTime),
             history,

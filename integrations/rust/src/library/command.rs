@@ -22,6 +22,8 @@ use crate::library::command_id::{
     CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
 };
 use crate::library::command_queues::{HOLD_TIME_MAX, Turn};
+use crate::library::copies::drop_feed_metadata;
+use crate::library::decided::Decided;
 use crate::library::error::Error;
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::folding::{Bounds, FoldPlan, FoldState, Folding, turn_key};
@@ -64,7 +66,7 @@ pub(super) trait TypedEvents: Sync {
 
 /// How an attempt has ended, unless it has failed.
 enum DecisionOutcome<E> {
-    Appended(Appended),
+    Stored(Decided),
     /// The decision has no events, or has failed.
     Refused(Option<E>),
     /// The decision refused on a state that may be stale. No condition checks a refusal, so it must run again on a
@@ -151,7 +153,7 @@ impl<'a, S> Command<'a, S> {
     pub(super) async fn decide<E>(
         &self,
         mut decide: impl FnMut(&S) -> Decision<E>,
-    ) -> EventResult<Result<Option<Appended>, E>> {
+    ) -> EventResult<Result<Option<Decided>, E>> {
         let parts = self.model.parts.iter();
         let mut keys: Vec<_> = parts.map(|part| turn_key(self.stream, part)).collect();
         keys.sort();
@@ -176,7 +178,7 @@ impl<'a, S> Command<'a, S> {
             };
             needs_current_state = true;
             let conflict = match Priority::inherit(self.attempt(turn, max_age, &mut decide)).await {
-                Ok(DecisionOutcome::Appended(appended)) => return Ok(Ok(Some(appended))),
+                Ok(DecisionOutcome::Stored(decided)) => return Ok(Ok(Some(decided))),
                 Ok(DecisionOutcome::Refused(error)) => return Ok(error.map_or(Ok(None), Err)),
                 Ok(DecisionOutcome::RefusedOnOldState) => continue,
                 Ok(DecisionOutcome::Misaligned) => self.keeps_changing(),
@@ -185,6 +187,12 @@ impl<'a, S> Command<'a, S> {
                         Declined::ConditionFailed { .. } | Declined::OtherHistory,
                     ),
                 ) => conflict,
+                // The erased events have the tag of this command, so the next attempt finds them.
+                Err(conflict @ EventError::Declined(Declined::IdOfErasedEvent { .. }))
+                    if self.id.is_some() =>
+                {
+                    conflict
+                }
                 Err(error) => return Err(error),
             };
             if self.deadline.has_passed() {
@@ -213,9 +221,7 @@ impl<'a, S> Command<'a, S> {
                 .await?
             {
                 drop(turn);
-                return Ok(DecisionOutcome::Appended(
-                    self.repeat(earlier, decide).await?,
-                ));
+                return Ok(DecisionOutcome::Stored(self.repeat(earlier, decide).await?));
             }
             // The search has just loaded the stream, so the next reads need not ask the store again.
             bounds.max_age = AGE_AFTER_WAIT;
@@ -230,9 +236,7 @@ impl<'a, S> Command<'a, S> {
                 .await?
         {
             drop(turn);
-            return Ok(DecisionOutcome::Appended(
-                self.repeat(earlier, decide).await?,
-            ));
+            return Ok(DecisionOutcome::Stored(self.repeat(earlier, decide).await?));
         }
         let mut parts = parts?;
         // The parts were read at different moments. Usually the append condition catches any change in between. They
@@ -262,10 +266,10 @@ impl<'a, S> Command<'a, S> {
             }
             should_align = true;
         };
-        let appended = self.append(approval, &parts, turn).await;
+        let decided = self.append(approval, &parts, turn).await;
         // The turn has ended, so the next command does not wait for the queue.
         self.stream.announce_appends().await;
-        Ok(DecisionOutcome::Appended(appended?))
+        Ok(DecisionOutcome::Stored(decided?))
     }
 
     async fn fold(&self, bounds: Bounds) -> EventResult<Vec<FoldState>> {
@@ -359,9 +363,20 @@ impl<'a, S> Command<'a, S> {
         }
     }
 
-    /// Handles a command whose id is already stored: returns the stored positions for a retry, and fails otherwise. If
-    /// the input does not settle that, the decision runs on the state from before the stored command.
+    /// Handles a command whose id is already stored: returns the stored events for a retry, and fails otherwise.
     async fn repeat<E>(
+        &self,
+        earlier: StoredCommand,
+        decide: &mut impl FnMut(&S) -> Decision<E>,
+    ) -> EventResult<Decided> {
+        let events = Ok(earlier.events.clone());
+        let appended = self.confirm_retry(earlier, decide).await?;
+        Ok(Decided { appended, events })
+    }
+
+    /// Fails unless the call is a retry of the stored command. If the input does not settle that, the decision runs on the
+    /// state from before that command.
+    async fn confirm_retry<E>(
         &self,
         mut earlier: StoredCommand,
         decide: &mut impl FnMut(&S) -> Decision<E>,
@@ -408,7 +423,7 @@ impl<'a, S> Command<'a, S> {
         approval: Approval,
         parts: &[FoldState],
         turn: Turn<'_>,
-    ) -> EventResult<Appended> {
+    ) -> EventResult<Decided> {
         let Approval {
             mut events,
             mut items,
@@ -431,19 +446,26 @@ impl<'a, S> Command<'a, S> {
         let condition = Condition::no_match(Query::from_iter(items))
             .after(parts.iter().map(|part| part.head).min().flatten())
             .in_history(parts.first().and_then(|part| part.history));
+        let history = condition.history;
+        events.iter_mut().for_each(drop_feed_metadata);
         let has_own_id = events.first().is_some_and(|first| first.id.is_some());
         if has_own_id {
             let oldest = parts.iter().map(|part| part.oldest).max().unwrap_or(0);
             if let Some(appended) = self.find_event_id(&events, &condition, oldest).await? {
-                return Ok(appended);
+                let earlier = Decided::of_append(self.stream, &events, appended, history).await;
+                return unless_erased(earlier, &events);
             }
-        } else if is_tolerant && let Some(first) = events.first_mut() {
+        } else if (is_tolerant || self.stream.backend.adds_event_id())
+            && let Some(first) = events.first_mut()
+        {
             first.id = Some(random_hex());
         }
-        let mut appended = self.stream.append_as_given(events, Some(condition)).await?;
+        let append = self.stream.append_as_given(events.clone(), Some(condition));
+        let appended = append.await?;
+        let mut decided = Decided::of_append(self.stream, &events, appended, history).await;
         // Only a request of this call, whose response was lost, can have stored a random id.
-        appended.is_repeat &= has_own_id;
-        Ok(appended)
+        decided.appended.is_repeat &= has_own_id;
+        Ok(decided)
     }
 
     /// Looks for an earlier append with the id of the first event.
@@ -478,6 +500,17 @@ impl<'a, S> Command<'a, S> {
     fn keeps_changing(&self) -> EventError {
         Error::TransactionConflict(self.stream.target.name.to_string()).into()
     }
+}
+
+/// Refuses events whose data cannot be compared with that of the `earlier` append with their id.
+///
+/// After a lost response, a connection takes such an append for its own. But the search for an id never stores anything.
+fn unless_erased(earlier: Decided, events: &[NewEvent]) -> EventResult<Decided> {
+    let mut pairs = earlier.events.iter().flatten().zip(events);
+    if pairs.any(|(stored, event)| stored.is_erased && !event.data.is_empty()) {
+        return Err(Declined::id_of_erased_event(earlier.first).into());
+    }
+    Ok(earlier)
 }
 
 /// Whether the search of a page has included all events in a state.

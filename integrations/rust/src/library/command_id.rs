@@ -158,6 +158,7 @@ impl CommandId {
         let appended = Appended {
             first,
             last: events.last().map_or(first, |last| last.position),
+            timestamp: Some(timestamp),
             is_repeat: true,
             has_other_due_time: false,
             history: last_page.history,

@@ -4,7 +4,7 @@
 //! [`Error::Invalid`].
 
 use crate::library::error::Error;
-use crate::types::event::{Declined, cure_for_gone, why_gone};
+use crate::types::event::{ADVICE_FOR_DUE_TIME, Declined, cure_for_gone, why_gone};
 
 /// The result of a call with events.
 pub type EventResult<T> = Result<T, EventError>;
@@ -136,7 +136,7 @@ pub enum EventError {
     /// Another command has stored other events under the id of this command.
     #[error(
         "the command at position {position} has this command id, but other events: {}",
-        if *differs_only_in_order { ADVICE_FOR_ORDER } else { ADVICE_FOR_OTHER_EVENTS }
+        if *differs_only_in_order { ADVICE_FOR_ORDER.to_owned() } else { format!("{ADVICE_FOR_OTHER_EVENTS}; {ADVICE_FOR_DUE_TIME}") }
     )]
     #[non_exhaustive]
     CommandIdInUse {

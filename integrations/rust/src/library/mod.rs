@@ -10,6 +10,7 @@ mod command_id;
 pub(crate) mod command_input;
 mod command_queues;
 mod copies;
+pub(crate) mod decided;
 pub(crate) mod error;
 pub mod event_error;
 mod folding;

@@ -471,7 +471,7 @@ fn apply_naming_failure(
 }
 
 /// The event as it would be stored.
-fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
+pub(super) fn as_stored(event: &NewEvent, position: u64, timestamp: u64) -> StoredEvent {
     let event = event.clone();
     StoredEvent {
         position,

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use crate::client::{Connection, FEED_NAME, RemoteStream};
 use crate::library::backend::{Backend, PageReader, RemoteBackend};
 use crate::library::command::Command;
-use crate::library::command_id::{CommandId, query_without_copied_tags, without_copied_tags};
+use crate::library::command_id::{
+    CommandId, query_without_copied_tags, unmark, without_copied_tags,
+};
 use crate::library::copies::drop_feed_metadata;
+use crate::library::decided::Decided;
 use crate::library::error::{Error, Result};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
@@ -192,7 +195,7 @@ impl Stream {
     /// Appends up to 1,000 events and 1 MiB, all or none, unless an event matches the condition. Gives the stream its index.
     ///
     /// If the first event has an id, the same call can be repeated after [`Error::Indefinite`]. It then returns the positions of
-    /// the earlier append, if that was stored. A handle with a fencing token cannot append events.
+    /// the earlier append, if that was stored, or [`Declined::IdOfErasedEvent`] if its data was erased since. A handle with a fencing token cannot append events.
     ///
     /// ```
     /// # use leat::{AppendError, BasinConfig, Condition, Declined, Leat, NewEvent, Query};
@@ -349,7 +352,8 @@ impl Stream {
     }
 
     /// Passes the state of a model to `decide`, and appends the events that it returns, unless other events have made the decision
-    /// wrong meanwhile. Then it decides again, for up to 30 seconds. Yields `None` if the decision has no events.
+    /// wrong meanwhile. Then it decides again, for up to 30 seconds. Yields the stored events, or `None` if the
+    /// decision has none.
     ///
     /// `decide` can run several times, so it should change nothing else. After [`Error::Indefinite`], the events may be stored.
     ///
@@ -358,9 +362,9 @@ impl Stream {
         &self,
         model: &Model<S>,
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
-    ) -> std::result::Result<Option<Appended>, E> {
+    ) -> std::result::Result<Option<Decided>, E> {
         let command = Command::new(self, model, None).map_err(AppendError::of)?;
-        command.decide(decide).await.map_err(AppendError::of)?
+        run(command, decide).await
     }
 
     /// Like [`decide`](Self::decide), but of all commands with this id only one appends, also among those of other clients. Its
@@ -388,10 +392,10 @@ impl Stream {
         command_id: &str,
         model: &Model<S>,
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
-    ) -> std::result::Result<Option<Appended>, E> {
+    ) -> std::result::Result<Option<Decided>, E> {
         let id = CommandId::new(command_id, None).map_err(AppendError::from)?;
         let command = Command::new(self, model, Some(id)).map_err(AppendError::of)?;
-        command.decide(decide).await.map_err(AppendError::of)?
+        run(command, decide).await
     }
 
     /// Like [`decide_once`](Self::decide_once), but a call with the same id and input is a retry, and gets the first result without
@@ -421,10 +425,10 @@ impl Stream {
         input: &CommandInput,
         model: &Model<S>,
         decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
-    ) -> std::result::Result<Option<Appended>, E> {
+    ) -> std::result::Result<Option<Decided>, E> {
         let id = CommandId::new(command_id, Some(input)).map_err(AppendError::from)?;
         let command = Command::new(self, model, Some(id)).map_err(AppendError::of)?;
-        command.decide(decide).await.map_err(AppendError::of)?
+        run(command, decide).await
     }
 
     /// Drops the saved states of the stream. Each process then folds its models again, beginning with its next read.
@@ -488,6 +492,22 @@ impl Stream {
         let built = self.backend.build_index(&self.target).await;
         built.map_err(EventError::into_untyped)
     }
+}
+
+/// Runs a command, and gives its events the form that an untyped read returns.
+async fn run<S, E: From<AppendError>>(
+    command: Command<'_, S>,
+    decide: impl FnMut(&S) -> std::result::Result<Vec<NewEvent>, E>,
+) -> std::result::Result<Option<Decided>, E> {
+    let outcome = Box::pin(command.decide(decide)).await;
+    let mut decided = outcome.map_err(AppendError::of)??;
+    if let Some(Decided {
+        events: Ok(events), ..
+    }) = &mut decided
+    {
+        events.iter_mut().for_each(unmark);
+    }
+    Ok(decided)
 }
 
 /// A plain `StreamNotFound` has no room for this advice, and would suggest that there is nothing to erase.

@@ -28,6 +28,11 @@ use crate::types::state::{Edition, SavedState, StateName};
 
 /// Name of the header that marks an erased record. Its value is `true`.
 pub const ERASED: &str = "leat-erased";
+/// The `reason` of [`Declined::IdOfErasedEvent`] in the HTTP API.
+pub(crate) const ERASED_REASON: &str = "erased";
+/// For a retry whose timer has another time, as with random jitter. A new id would set a second timer.
+pub(crate) const ADVICE_FOR_DUE_TIME: &str =
+    "compute the time of a timer from the event or request that causes it, without random values";
 
 /// An untyped event to append; typed calls take a [`DomainEvent`](crate::typed::DomainEvent) or an
 /// [`EventDraft`](crate::typed::EventDraft).
@@ -258,10 +263,7 @@ impl StoredEvent {
         let due_at = DueTime::in_tags(&tags).map(DueTime::ms);
         let own_tags = tags.into_iter().filter(|tag| !due::is_reserved(tag));
         let tags = own_tags.map(text).collect();
-        let is_erased = record.body.is_empty()
-            && headers
-                .iter()
-                .any(|header| header.name == ERASED && header.value == "true");
+        let is_erased = is_erased_content(headers, &record.body);
         Self {
             position: record.seq_num,
             timestamp: record.timestamp,
@@ -276,6 +278,17 @@ impl StoredEvent {
             due_at,
         }
     }
+}
+
+/// Whether a record has lost its content by an erasure.
+pub fn is_erased(record: &SequencedRecord) -> bool {
+    is_erased_content(&record.headers, &record.body)
+}
+
+/// A writer of plain records can set the header, too, so it counts only without a body.
+fn is_erased_content(headers: &[Header], body: &[u8]) -> bool {
+    let is_mark = |header: &Header| header.name == ERASED && header.value == "true";
+    body.is_empty() && headers.iter().any(is_mark)
 }
 
 /// Identifies a period in which each position of a stream names the same event. It changes if the stream is created
@@ -353,6 +366,8 @@ pub struct Appended {
     pub first: u64,
     /// Position of the last event.
     pub last: u64,
+    /// Timestamp of the events. It is `None` for an append that skips stored events, and if the server has not sent it.
+    pub timestamp: Option<u64>,
     /// Whether this was an idempotent retry: an earlier append had stored the events, and this one stored nothing.
     pub is_repeat: bool,
     /// Whether this retry has asked for another due time than a stored timer that has already fired. It has set no new timer.
@@ -375,6 +390,7 @@ impl Appended {
         Self {
             first: *positions.start(),
             last: *positions.end(),
+            timestamp: None,
             is_repeat: false,
             has_other_due_time: false,
             history,
@@ -455,15 +471,25 @@ pub enum Declined {
     },
     /// The id of the first event is in use by an append with other events.
     #[error(
-        "the event at position {position} has the `id` of the first event, but the earlier append had other ids, types, tags, data or `due_at`. If this request is a retry, its events are already stored: keep the id. To store new events or to move a timer, use a new id"
+        "the event at position {position} has the `id` of the first event, but the earlier append had other ids, types, tags, data or `due_at`. If this request is a retry, its events are already stored: keep the id, and {ADVICE_FOR_DUE_TIME}. To store new events or to move a timer, use a new id"
     )]
     IdInUse {
         /// Position of the event with that id.
         position: u64,
     },
+    /// The events look like a retry of an earlier append, but their data cannot be compared, because the stored data was
+    /// erased. Over HTTP, this is `id_in_use` with the reason `erased`.
+    #[error(
+        "the event at position {position} has the `id` of the first event, but the data of its append was erased and cannot be compared, so nothing was stored. If this request is a retry, its events were stored before the erasure: keep the id, and let code that can run twice, such as a reaction, skip stored events (`skip_stored`). To store new data, use a new id"
+    )]
+    #[non_exhaustive]
+    IdOfErasedEvent {
+        /// Position of the event with that id.
+        position: u64,
+    },
     /// In an append that skips stored events, an event has the id of an earlier one, but another type, tags, data or due time.
     #[error(
-        "event {index} has the `id` of {}, but another type, other tags, other data or another `due_at`, so nothing was stored: give it a new id, or leave it out",
+        "event {index} has the `id` of {}, but another type, other tags, other data or another `due_at`, so nothing was stored. If it is a retry, keep the id, and {ADVICE_FOR_DUE_TIME}. Otherwise give it a new id, or leave it out",
         position.map_or("an earlier event of this request".to_owned(), |position| format!("the event at position {position}"))
     )]
     #[non_exhaustive]
@@ -513,6 +539,19 @@ impl Declined {
         Self::IdInUseInBatch { index, position }
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub fn id_of_erased_event(position: u64) -> Self {
+        Self::IdOfErasedEvent { position }
+    }
+
+    /// The field `reason` in the HTTP API, which tells apart errors with the same code.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reason(self) -> Option<&'static str> {
+        matches!(self, Self::IdOfErasedEvent { .. }).then_some(ERASED_REASON)
+    }
+
     /// The error code in the HTTP API, and the further fields of that response.
     #[doc(hidden)]
     #[must_use]
@@ -521,7 +560,9 @@ impl Declined {
             Self::ConditionFailed { position } => {
                 ("condition_failed", [("position", position)].into())
             }
-            Self::IdInUse { position } => ("id_in_use", [("position", position)].into()),
+            Self::IdInUse { position } | Self::IdOfErasedEvent { position } => {
+                ("id_in_use", [("position", position)].into())
+            }
             Self::IdInUseInBatch { index, position } => {
                 let mut numbers = BTreeMap::from([("index", index as u64)]);
                 numbers.extend(position.map(|position| ("position", position)));

@@ -12,8 +12,8 @@
 // a command with an id. See docs/design/clients.md.
 
 import type { Turn, Turns } from "../common/turns.js";
-import type { Appended, Cursor, NewEvent, Query } from "../common/types.js";
-import { hasCode, LeatError } from "../errors.js";
+import type { Cursor, Decided, NewEvent, Query } from "../common/types.js";
+import { hasCode, isIdOfErased, LeatError } from "../errors.js";
 import { withFirstId } from "../events/append.js";
 import type { Identified, Writer } from "../events/append.js";
 import type { Client } from "../events/client.js";
@@ -82,9 +82,9 @@ export class Command {
   }
 
   /** Decides until the events are stored, or the decision has none. */
-  async run(): Promise<Appended | undefined> {
+  async run(): Promise<Decided | undefined> {
     const isConflict = (error: unknown) =>
-      hasCode(error, "condition_failed") || hasCode(error, "other_history") || this.#misalignments.has(error);
+      isLostRace(this.#call, error) || hasCode(error, "other_history") || this.#misalignments.has(error);
     const waitedMs = () => this.#limits.waitedMs;
     try {
       return await this.#client.connection.retry(() => this.#attempt(), isConflict, this.#call.signal, waitedMs);
@@ -104,7 +104,7 @@ export class Command {
     return this.#models.flatMap((model) => model.query);
   }
 
-  async #attempt(): Promise<Appended | undefined> {
+  async #attempt(): Promise<Decided | undefined> {
     const { connection, options, turns } = this.#client;
     const keys = this.#models.map(({ name, query }) => keyPrefixOf(options) + canonicalQuery(query) + name);
     const arrivalMs = performance.now();
@@ -121,7 +121,7 @@ export class Command {
     }
   }
 
-  async #decide(turn: Turn, maxAgeMs: number | undefined): Promise<Appended | undefined> {
+  async #decide(turn: Turn, maxAgeMs: number | undefined): Promise<Decided | undefined> {
     const { id } = this.#call;
     const options = { ...this.#limits, maxAgeMs };
     const folds = this.#models.map((model) => this.#client.states.plan(model, options));
@@ -190,11 +190,11 @@ export class Command {
   }
 
   /**
-   * Handles a command whose id is already stored. It returns the stored positions for a duplicate, and fails with
+   * Handles a command whose id is already stored. It returns the stored events for a duplicate, and fails with
    * `id_in_use` otherwise. If the input does not settle that, the decision runs on the states from before the stored
    * command.
    */
-  async #repeat(turn: Turn, earlier: EarlierCommand, cursor: Cursor): Promise<Appended> {
+  async #repeat(turn: Turn, earlier: EarlierCommand, cursor: Cursor): Promise<Decided> {
     turn.end();
     const recognised = earlier.recognise(this.#query);
     if (recognised) return recognised;
@@ -204,7 +204,7 @@ export class Command {
     return earlier.confirm(this.#query, () => this.#callDecision(states), this.#call.signal);
   }
 
-  async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Appended> {
+  async #append(turn: Turn, approval: Approval, states: Folded[], after: Cursor): Promise<Decided> {
     const { id } = this.#call;
     const { identified } = approval;
     // A stream without an index has no edition, and gets a strict condition.
@@ -227,6 +227,14 @@ export class Command {
     const entries = this.#fields?.map((field, index) => [field, values[index]]);
     return this.#call.decideOn(entries ? Object.fromEntries(entries) : values[0], this.#query);
   }
+}
+
+/**
+ * Whether another append came first, so that the next attempt must read again. Erased events that equal those of a
+ * command with an id have its tag, by which that attempt finds them.
+ */
+export function isLostRace({ id }: Call, error: unknown): boolean {
+  return hasCode(error, "condition_failed") || (id !== undefined && isIdOfErased(error));
 }
 
 type Read = { cursor: Cursor };

@@ -2,7 +2,7 @@
 
 import { copyJson } from "../common/json-values.js";
 import { untilAborted } from "../common/signals.js";
-import type { Appended, DecideOptions, Decision, Query } from "../common/types.js";
+import type { Decided, DecideOptions, Decision, Query } from "../common/types.js";
 import { checkArray, hasCode } from "../errors.js";
 import type { LeatError } from "../errors.js";
 import { withFirstId } from "../events/append.js";
@@ -11,7 +11,7 @@ import { readAll } from "../events/long-read.js";
 import { START } from "../events/pages.js";
 import type { Found } from "../events/found.js";
 import { isModel } from "../models/model.js";
-import { Command } from "./command.js";
+import { Command, isLostRace } from "./command.js";
 import type { Call, CommandClient } from "./command.js";
 import { hashInput } from "./input.js";
 import { CommandId } from "./repeats.js";
@@ -22,7 +22,7 @@ export async function decide(
   subject: unknown,
   decision: Decision<never>,
   options: DecideOptions,
-): Promise<Appended | undefined> {
+): Promise<Decided | undefined> {
   const { writer } = client;
   const { commandId, signal } = options;
   const metadata = writer.metadataOfCall();
@@ -38,7 +38,7 @@ export async function decide(
   return Array.isArray(subject) ? decideOnEvents(client, subject, call) : new Command(client, call).run();
 }
 
-async function decideOnEvents(client: CommandClient, given: Query, call: Call): Promise<Appended | undefined> {
+async function decideOnEvents(client: CommandClient, given: Query, call: Call): Promise<Decided | undefined> {
   const { connection, declarations, reader, writer } = client;
   const { decideOn, id, signal } = call;
   if (given.some(isModel)) {
@@ -78,5 +78,5 @@ async function decideOnEvents(client: CommandClient, given: Query, call: Call): 
     const condition = { failIfEventsMatch: boundary, after: cursor };
     return writer.appendDecided(withFirstId(decided), condition, 0, { signal });
   };
-  return connection.retry(attempt, (error) => hasCode(error, "condition_failed"), signal);
+  return connection.retry(attempt, (error) => isLostRace(call, error), signal);
 }

@@ -10,12 +10,13 @@
 // the stored one. Without an equal hash, the decision must yield the stored events. In both cases, it runs on the
 // states from before the stored command. See "Repeats" in docs/design/clients.md.
 
-import type { AnyEvent, Appended, Cursor, NewEvent, Query, QueryItem, StoredEvent } from "../common/types.js";
+import type { AnyEvent, Cursor, Decided, NewEvent, Query, QueryItem, StoredEvent } from "../common/types.js";
 import { LeatError } from "../errors.js";
 import { appended } from "../events/append.js";
 import type { Client } from "../events/client.js";
 import { COMMAND_PREFIX, INPUT_HASH, withCommandTag } from "../events/command-tag.js";
 import { canonicalData } from "../events/data.js";
+import { withEvents } from "../events/decided.js";
 import { hasOtherDueTime, otherDueTime } from "../events/due-time.js";
 import type { StoredDueTime } from "../events/due-time.js";
 import { readAll } from "../events/long-read.js";
@@ -93,18 +94,18 @@ export class EarlierCommand {
     this.#input = compareInputs(id.inputHash, stored);
   }
 
-  /** Returns the stored positions if the call is a retry that needs no decision. */
-  recognise(query: Query): Appended | undefined {
+  /** Returns the stored events if the call is a retry that needs no decision. */
+  recognise(query: Query): Decided | undefined {
     if (this.#input !== "same" || this.#otherEntities(query).length > 0) return undefined;
-    return this.#positions;
+    return this.#result;
   }
 
-  /** Returns the stored positions if the decision shows a retry, and fails with `id_in_use` otherwise. */
+  /** Returns the stored events if the decision shows a retry, and fails with `id_in_use` otherwise. */
   async confirm(
     query: Query,
     decide: () => Promise<readonly NewEvent[]>,
     signal: AbortSignal | undefined,
-  ): Promise<Appended> {
+  ): Promise<Decided> {
     const decided = await decide().catch((cause: unknown) => {
       throw isAbort(cause, signal) ? cause : this.#otherCommand(query, { cause });
     });
@@ -112,11 +113,12 @@ export class EarlierCommand {
     // Equal events count with any input, because another release may declare other tags for them.
     if (!isRetry && !this.#hasStoredEvents(decided)) throw this.#otherCommand(query);
     if (this.#input !== "same") this.#checkDueTimes(decided);
-    return this.#positions;
+    return this.#result;
   }
 
-  get #positions(): Appended {
-    return appended(this.first, this.first + this.#stored.length - 1, "repeat");
+  get #result(): Decided {
+    const positions = appended(this.first, this.first + this.#stored.length - 1, "repeat");
+    return withEvents(positions, this.#stored, this.#client.declarations);
   }
 
   /** The tags that the call reads and the stored events lack, although those have another tag with the same prefix. */

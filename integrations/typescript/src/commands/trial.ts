@@ -1,8 +1,8 @@
 // Tries the events of a command on its states, and derives its condition.
 
-import { fromBase64 } from "../common/bytes.js";
 import { describe } from "../common/json-values.js";
 import type { NewEvent, StoredEvent } from "../common/types.js";
+import { asStored } from "../events/decided.js";
 import { isSameItem, matches, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
 import type { Declarations } from "../events/stored-form.js";
@@ -93,21 +93,4 @@ function takesTooMuch(model: AnyModel, event: NewEvent, units: number): TypeErro
       ? "Other commands expect one for each event. Append an event for each unit, or remove counts."
       : "Other commands would not notice that. Add the event to conflictsWith.";
   return new TypeError(`${fact} ${JSON.stringify(model.name)} counts, so nothing was stored. ${rule}`);
-}
-
-/** The event as a read would return it. Its position and time are provisional. */
-function asStored(event: NewEvent, position: number, timestamp: number): StoredEvent {
-  const { data_base64: base64, ...sent }: Omit<NewEvent, "dueAt"> = JSON.parse(JSON.stringify({ ...event }));
-  return { ...sent, ...contentOf(base64), tags: sent.tags ?? [], position, timestamp };
-}
-
-/** Leat returns bytes that are JSON as `data`. */
-function contentOf(base64: string | undefined): Pick<NewEvent, "data" | "data_base64"> {
-  if (!base64) return {};
-  try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(fromBase64(base64));
-    return text === text.trim() ? { data: JSON.parse(text) } : { data_base64: base64 };
-  } catch {
-    return { data_base64: base64 };
-  }
 }

@@ -168,6 +168,18 @@ export type Appended = {
   readonly isRepeat?: boolean;
 };
 
+/** The result of a command that has stored events. */
+export type Decided<E extends AnyEvent = AnyEvent> = Appended & {
+  /**
+   * The stored events, as a read returns them. A retry gets those of the first call, and the field `erased` marks any
+   * that were erased since. It is not enumerable.
+   *
+   * Reading this field throws if the events could not be fetched or decoded, as when a later release has stored them.
+   * The command has still succeeded.
+   */
+  readonly events: ReadEvent<E, "deliver">[];
+};
+
 /** The result of `appendSkippingStored`. Its `first` and `last` are the lowest and the highest position. */
 export type AppendedBatch = Appended & {
   /** The position of each event. A skipped event has that of the earlier event with its id. */
@@ -239,10 +251,7 @@ export type Metadata = Record<string, string | undefined>;
 export type DecideOptions = {
   /**
    * Of all commands with this id, only one appends. Its events get `command:{commandId}` as their last tag. Without an
-   * equal `input`, a retry must decide the same events.
-   *
-   * A retry returns only the positions of the first call. To get a random value that this call has stored, read its
-   * events with `read([], { backwards: true, before: last + 1, limit: last - first + 1 })`.
+   * equal `input`, a retry must decide the same events. It returns the events of the first call.
    */
   commandId?: string;
   /**

@@ -7,26 +7,32 @@
 // Once an attempt may have been stored, the failure of a later one does not prove that nothing was. Only a success,
 // `condition_failed` or `id_in_use` settles the outcome; otherwise the caller gets an `UnknownOutcomeError`. A random
 // id is lost when the process crashes, so a retry from another process needs the user's own event id or a `commandId`.
+//
+// Leat refuses a duplicate whose data was erased, because it cannot compare that. After an attempt that may have been
+// stored, the client takes those events for its own, and the append succeeds.
 
 import { utf8 } from "../common/bytes.js";
-import type { Appended, AppendedBatch, Condition, Cursor, NewEvent, Options, Query } from "../common/types.js";
+import type { Appended, AppendedBatch, Condition, Cursor, Decided, NewEvent } from "../common/types.js";
+import type { Options, Query } from "../common/types.js";
 import { hasWarning } from "../common/warnings.js";
 import type { Warned, Warnings } from "../common/warnings.js";
-import { hasCode, LeatError, UnknownOutcomeError, withAdvice } from "../errors.js";
+import { hasCode, isIdOfErased, LeatError, UnknownOutcomeError, withAdvice } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Connection, Limits } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { COMMAND_KEYS, withoutCopiedTags } from "./command-tag.js";
+import { asStored, withEvents, withReadEvents } from "./decided.js";
 import type { StoredDueTime } from "./due-time.js";
 import { withoutFeedKeys } from "./feed.js";
 import { checkMetadata } from "./options.js";
 import { checkCursor } from "./pages.js";
+import type { Reader } from "./pages.js";
 import { VERSION_KEY } from "./stored-form.js";
 import type { Declarations } from "./stored-form.js";
 
 const REQUEST_BYTES_MAX = 2 << 20;
 
-type Receipt = Warned & { first: number; last: number };
+type Receipt = Warned & { first: number; last: number; timestamp?: number };
 type BatchReceipt = Receipt & Pick<AppendedBatch, "positions" | "skipped">;
 
 /** One append, as each of its attempts sends it. */
@@ -36,7 +42,9 @@ type Sending<Body, Result> = {
   expects: keyof Body & string;
   /** Adds the client's knowledge to a definite error. */
   explain: (error: unknown) => unknown;
-  resultOf: (receipt: Body, outcome: "new" | "repeat") => Result;
+  /** The receipt for the events from this position on, if an attempt has stored them before an erasure. */
+  receiptAt?: (first: number) => Body;
+  resultOf: (receipt: Body, outcome: "new" | "repeat", limits: Limits) => Result | Promise<Result>;
 };
 
 /** The events of an append, of which the first has an id. Leat recognises a duplicate by that id. */
@@ -49,13 +57,15 @@ export type Identified = {
 export class Writer {
   readonly #connection: Connection;
   readonly #declarations: Declarations;
+  readonly #reader: Reader;
   readonly #warnings: Warnings;
   readonly #options: Options<"deliver">;
   readonly #path: string;
 
-  constructor({ connection, declarations, warnings, options, path }: Client) {
+  constructor({ connection, declarations, reader, warnings, options, path }: Client) {
     this.#declarations = declarations;
     this.#connection = connection;
+    this.#reader = reader;
     this.#warnings = warnings;
     this.#options = options;
     this.#path = path;
@@ -79,20 +89,42 @@ export class Writer {
     });
   }
 
-  async append({ events, hasOwnId }: Identified, condition: Condition | undefined, limits: Limits): Promise<Appended> {
+  async append(identified: Identified, condition: Condition | undefined, limits: Limits): Promise<Appended> {
+    return this.#send(this.#sending(identified, condition), limits);
+  }
+
+  #sending({ events, hasOwnId }: Identified, condition: Condition | undefined): Sending<Receipt, Appended> {
     const { position, history } = checkCursor(condition?.after);
     const query = this.#declarations.expand(condition?.failIfEventsMatch ?? []);
     const body = JSON.stringify({
       events,
       condition: condition && { fail_if_events_match: query, after: position, history },
     });
-    const sending: Sending<Receipt, Appended> = {
+    return {
       body,
       expects: "last",
       explain: (error) => this.#explain(error, events, query),
+      receiptAt: (first) => ({ first, last: first + events.length - 1 }),
       resultOf: ({ first, last }, outcome) => appended(first, last, hasOwnId ? outcome : "new"),
     };
-    return this.#send(sending, limits);
+  }
+
+  /** Like `#sending`, but the result has the stored events. */
+  #sendingDecided(identified: Identified, condition: Condition & { after: Cursor }): Sending<Receipt, Decided> {
+    const sending = this.#sending(identified, condition);
+    const parts = { reader: this.#reader, declarations: this.#declarations };
+    return {
+      ...sending,
+      resultOf: async (receipt, outcome, limits) => {
+        const result = await sending.resultOf(receipt, outcome, limits);
+        const { first, timestamp } = receipt;
+        if (outcome === "repeat" || timestamp === undefined) {
+          return withReadEvents(result, condition.after.history, parts, limits);
+        }
+        const stored = identified.events.map((event, index) => asStored(event, first + index, timestamp));
+        return withEvents(result, stored, this.#declarations);
+      },
+    };
   }
 
   /** Appends the events whose ids are new. */
@@ -111,7 +143,7 @@ export class Writer {
     sending: Sending<Body, Result>,
     limits: Limits,
   ): Promise<Result> {
-    const { body, expects, explain, resultOf } = sending;
+    const { body, expects, explain, receiptAt, resultOf } = sending;
     // Leat would close the connection before it has the whole request, which looks like an unknown outcome.
     if (utf8(body).length > REQUEST_BYTES_MAX) {
       throw new LeatError("invalid", "The events of one append must not exceed 1 MiB.");
@@ -119,16 +151,24 @@ export class Writer {
     let mayBeStored = false;
     const note = (error: unknown, signal: AbortSignal | undefined) => {
       // Leat looks for the id before the condition, and an attempt that is still under way will meet the same event.
-      const isSettled = hasCode(error, "condition_failed") || hasCode(error, "id_in_use");
+      const isRefused = hasCode(error, "condition_failed") || hasCode(error, "id_in_use");
+      const isSettled = isRefused && !(receiptAt && isIdOfErased(error));
       mayBeStored = isAbort(error, signal) || (!isSettled && (mayBeStored || isIndefinite(error)));
     };
     const { basin, stream } = this.#options;
     const request = { path: `${this.#path}/events`, parameters: { basin }, body, expects };
     const send = async ({ signal, waitedMs }: Limits): Promise<Result> => {
       const answer = this.#connection.call<Body>({ ...request, signal, waitedMs }, (error) => note(error, signal));
-      const { body: receipt, headers } = await answer.catch((error: unknown) => {
-        throw mayBeStored ? new UnknownOutcomeError(error, () => send({})) : explain(error);
-      });
+      const { receipt, isRepeat } = await answer.then(
+        ({ body, headers }) => ({ receipt: body, isRepeat: headers.get("leat-repeat") === "true" }),
+        (error: unknown) => {
+          if (!mayBeStored) throw explain(error);
+          if (!receiptAt || !isIdOfErased(error) || isAbort(error, signal)) {
+            throw new UnknownOutcomeError(error, () => send({}));
+          }
+          return { receipt: receiptAt((error as LeatError).position!), isRepeat: true };
+        },
+      );
       const { warning } = receipt;
       if (warning) {
         const message = `Leat warns about the stream ${JSON.stringify(stream)}: ${warning}`;
@@ -136,7 +176,7 @@ export class Writer {
         if (hasWarning(receipt, "other_due_time")) console.warn(message);
         else this.#warnings.once(hasWarning(receipt, "events_expire") ? "retention" : warning, message);
       }
-      return resultOf(receipt, headers.get("leat-repeat") === "true" ? "repeat" : "new");
+      return resultOf(receipt, isRepeat ? "repeat" : "new", { signal });
     };
     return send(limits);
   }
@@ -152,19 +192,20 @@ export class Writer {
     condition: Condition & { after: Cursor },
     oldest: number,
     limits: Limits,
-  ): Promise<Appended> {
+  ): Promise<Decided> {
     const { position, history } = condition.after;
     if (identified.hasOwnId && position !== null && position >= oldest) {
       const anyEvent = { failIfEventsMatch: [], after: { position: oldest > 0 ? oldest - 1 : null, history } };
       try {
-        return await this.append(identified, anyEvent, limits);
+        // This request never stores anything, so erased events cannot be its own.
+        return await this.#send({ ...this.#sendingDecided(identified, anyEvent), receiptAt: undefined }, limits);
       } catch (error) {
         const later = error instanceof LeatError && error.code === "events_gone" ? (error.oldest ?? 0) : 0;
         if (later > oldest) return this.appendDecided(identified, condition, later, limits);
         if (!hasCode(error, "condition_failed")) throw error;
       }
     }
-    return this.append(identified, condition, limits);
+    return this.#send(this.#sendingDecided(identified, condition), limits);
   }
 
   /**
@@ -172,6 +213,7 @@ export class Writer {
    * deployment with other declarations. Leat's advice to choose another id would then store the events twice.
    */
   #explain(error: unknown, events: readonly NewEvent[], query: Query): unknown {
+    if (isIdOfErased(error)) return error;
     if (!hasCode(error, "id_in_use") || !events.some(({ type }) => this.#declarations.has(type))) {
       return this.#declarations.explainDenial(error, [...query, { types: events.map(({ type }) => type) }]);
     }

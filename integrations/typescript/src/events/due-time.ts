@@ -7,6 +7,10 @@ const DUE_MS_MIN = 100_000_000_000;
 const DUE_MS_MAX = Date.UTC(2200, 0);
 /** Allows for the clock of the caller, and for the time that its first request took. */
 const RETRY_SLACK_MS = 60_000;
+/** For a retry whose timer has another time, as with random jitter. A new id would set a second timer. */
+export const ADVICE_FOR_RETRY =
+  "For a retry, keep the id, and compute the time of a timer from the event or request that causes it, without " +
+  "random values";
 const TIME_WITH_ZONE = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d)$/i;
 
 /** The field in the stored form of a timer. */
@@ -86,7 +90,7 @@ function differenceOf(newMs: number | undefined, stored: StoredTimer, nowMs: num
   const ageMs = Math.max(0, roundedUp(nowMs - stored.timestamp));
   const shiftMs = newMs === undefined || storedMs === undefined ? Infinity : newMs - storedMs;
   if (-RETRY_SLACK_MS <= shiftMs && shiftMs <= ageMs + RETRY_SLACK_MS) return undefined;
-  return { kind: "moved", text: `${fact}. To move a timer, use a new id` };
+  return { kind: "moved", text: `${fact}. ${ADVICE_FOR_RETRY}. To move a timer, use a new id` };
 }
 
 export function describeDueTime(timeMs: number | undefined): string {

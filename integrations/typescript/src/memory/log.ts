@@ -19,11 +19,15 @@ const STATE_BYTES_MAX = 1 << 20;
 /** The limits of a page whose `limit` is above that of a batch. */
 const LARGE_PAGE_EVENTS_MAX = 10_000;
 const LARGE_PAGE_BYTES_MAX = 4 << 20;
+const ERASED_DATA =
+  "the data of its append was erased and cannot be compared, so nothing was stored. If this request is a retry, keep " +
+  "the id, and let code that can run twice, such as a reaction, use appendSkippingStored. To store new data, use a " +
+  "new id";
 
 export type Stored = Event & { position: number; timestamp: number; erased?: true; stream?: string };
 /** `copy` is the event's entry in the feed, and there `origin` is the metadata that the feed has added. */
 export type Entry = { event: Stored; bytes: number; arrivalMs: number; copy?: Entry; origin?: Record<string, string> };
-export type Receipt = Warned & { first: number; last: number; isRepeat: boolean };
+export type Receipt = Warned & { first: number; last: number; timestamp?: number; isRepeat: boolean };
 
 export type Read = {
   query: Query;
@@ -110,8 +114,8 @@ export class Log {
     if (given.condition != null) this.#checkCondition(items, from);
 
     const first = this.tail;
-    this.#store(events, clock);
-    return { first, last: this.tail - 1, isRepeat: false };
+    const timestamp = this.#store(events, clock);
+    return { first, last: this.tail - 1, timestamp, isRepeat: false };
   }
 
   #appendNew(events: Event[], clock: Clock): Receipt {
@@ -122,12 +126,14 @@ export class Log {
     return { first: Math.min(...positions), last: Math.max(...positions), isRepeat: fresh.length === 0, ...receipt };
   }
 
-  #store(events: Event[], clock: Clock): void {
+  /** Returns the timestamp of the events. */
+  #store(events: Event[], clock: Clock): number {
     const { arrivalMs, timestamp } = clock.stamp();
     for (const event of events) {
       const entry = this.#push({ position: this.tail, timestamp, ...event }, arrivalMs);
       entry.copy = this.#copyToFeed("record", entry.event, arrivalMs);
     }
+    return timestamp;
   }
 
   #push(event: Stored, arrivalMs: number, origin?: Entry["origin"]): Entry {
@@ -339,11 +345,14 @@ export class Log {
     if (!events.every(isStored)) {
       throw new Refusal(409, "id_in_use", explain("its append had other events"), { position });
     }
-    const receipt = { first: position, last: position + events.length - 1, isRepeat: true };
     const difference = otherDueTime(events, stored, nowMs);
+    const message = explain(`another \`due_at\`: ${difference?.text}`);
+    if (difference?.kind === "moved") throw new Refusal(409, "id_in_use", message, { position });
+    if (events.some((event, index) => stored[index]?.erased && hasData(event))) {
+      throw new Refusal(409, "id_in_use", explain(ERASED_DATA), { position, reason: "erased" });
+    }
+    const receipt = { first: position, last: position + events.length - 1, timestamp, isRepeat: true };
     if (!difference) return receipt;
-    const message = explain(`another \`due_at\`: ${difference.text}`);
-    if (difference.kind === "moved") throw new Refusal(409, "id_in_use", message, { position });
     return { ...receipt, warning: message, warning_details: [{ code: "other_due_time", position }] };
   }
 
@@ -372,6 +381,10 @@ export function firstBatch(entries: Entry[], limit: number, bytesMax = BATCH_BYT
     batch.push(entry);
   }
   return batch;
+}
+
+function hasData({ data, data_base64 }: Event): boolean {
+  return data !== undefined || Boolean(data_base64);
 }
 
 export function randomId(): string {

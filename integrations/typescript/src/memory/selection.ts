@@ -2,7 +2,7 @@
 
 import { isSameEvent } from "../commands/repeats.js";
 import type { Warned } from "../common/warnings.js";
-import { otherDueTime } from "../events/due-time.js";
+import { ADVICE_FOR_RETRY, otherDueTime } from "../events/due-time.js";
 import { invalid, Refusal } from "./checks.js";
 import type { Event } from "./checks.js";
 
@@ -55,6 +55,7 @@ function isDuplicate(event: Event, earlier: Placed, nowMs: number): boolean {
 
 function idInUse(earlier: string, numbers: { index: number; position?: number }): Refusal {
   const fact = `event ${numbers.index} has the \`id\` of ${earlier}, but another type, other tags, other data`;
-  const message = `${fact} or another \`due_at\`, so nothing was stored: give it a new id, or leave it out`;
+  const remedy = `${ADVICE_FOR_RETRY}. Otherwise give it a new id, or leave it out`;
+  const message = `${fact} or another \`due_at\`, so nothing was stored. ${remedy}`;
   return new Refusal(409, "id_in_use", message, numbers);
 }

@@ -1,7 +1,7 @@
 // Programs that compile with the client of the last release, and that narrower types could break.
 
 import { capacity, defineEvents, EventStream } from "leat-events";
-import type { AnyEvent, Appended, Batch, DecideOptions, Decision, EventDeclaration, Link, Model } from "leat-events";
+import type { AnyEvent, Batch, Decided, DecideOptions, Decision, EventDeclaration, Link, Model } from "leat-events";
 import type { Models, Query, Reactions, StandardSchema, StoredEvent } from "leat-events";
 import { events, inCents, seats, shop, typeOf, untyped, withErased } from "./shop.js";
 import type { Shop, ShopEvent } from "./shop.js";
@@ -64,7 +64,7 @@ export const folding: Pick<Shop, "state"> = {
 };
 export const port: { state<State>(model: Model<State, ShopEvent>): Promise<State> } = shop;
 
-type Result = Promise<Appended | undefined>;
+type Result<E extends AnyEvent> = Promise<Decided<E> | undefined>;
 export class Traced<E extends AnyEvent> extends EventStream<E> {
   override state<State>(model: Model<State, E>): Promise<State> {
     return super.state(model);
@@ -74,10 +74,10 @@ export class Traced<E extends AnyEvent> extends EventStream<E> {
     return "apply" in subject ? super.link(subject) : super.link(subject, { expiresIn: 60 });
   }
 
-  override decide<State>(model: Model<State, E>, decision: Decision<State, E>): Result;
-  override decide<States>(models: Models<States, E>, decision: Decision<States, E>): Result;
-  override decide(query: Query<E["type"]>, decision: Decision<StoredEvent<E>[], E>): Result;
-  override decide(subject: unknown, decision: unknown, options?: DecideOptions): Result {
+  override decide<State>(model: Model<State, E>, decision: Decision<State, E>): Result<E>;
+  override decide<States>(models: Models<States, E>, decision: Decision<States, E>): Result<E>;
+  override decide(query: Query<E["type"]>, decision: Decision<StoredEvent<E>[], E>): Result<E>;
+  override decide(subject: unknown, decision: unknown, options?: DecideOptions): Result<E> {
     return super.decide(subject as never, decision as never, options);
   }
 }

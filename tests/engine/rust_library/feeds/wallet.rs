@@ -75,7 +75,8 @@ async fn credit(event: Event, context: ReactionContext<BankEvent>) -> Result<(),
     };
     // An event can come twice, and the id credits the transfer only once.
     let received = EventDraft::new(BankEvent::Received { cents }).with_id(format!("received:{id}"));
-    account(&context.stream, to)?.append([received]).await?;
+    let receiver = account(&context.stream, to)?;
+    receiver.append_skipping_stored([received]).await?;
     Ok(())
 }
 

@@ -295,12 +295,14 @@ fn explains_answer(
         Ok(Appended {
             first,
             last,
+            timestamp,
             is_repeat,
             ..
         }) => {
-            let is_own = era
-                .within(first..first + 1)
-                .any(|record| mark(record) == Some(append.marks[0]) || is_erased(record));
+            let is_own = era.within(first..first + 1).any(|record| {
+                Some(record.timestamp) == timestamp
+                    && (mark(record) == Some(append.marks[0]) || is_erased(record))
+            });
             last + 1 - first == append.events.len() as u64
                 && if is_repeat {
                     has_first_id(first) && has_events(first, data)
@@ -319,6 +321,12 @@ fn explains_answer(
             has_first_id(position)
                 && (!has_events(position, Data::Kept)
                     || position + append.events.len() as u64 > era.tail_min(append.sent_ms))
+        }
+        Err(Declined::IdOfErasedEvent { position, .. }) => {
+            data == Data::MayBeErased
+                && append.events.iter().any(|event| !event.data.is_empty())
+                && has_first_id(position)
+                && has_events(position, data)
         }
         Err(Declined::BeyondEnd { .. }) => from > era.tail_min(append.sent_ms),
         // The stream may not have existed yet.

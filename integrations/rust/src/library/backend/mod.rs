@@ -48,6 +48,11 @@ pub trait Backend: Any + Debug + Send + Sync {
     /// Whether a read with a `max_age` can use a cached version of the stream.
     fn has_cached_reads(&self) -> bool;
 
+    /// Whether [`Self::append`] gives a random id to a first event without one, so that it can retry its request.
+    fn adds_event_id(&self) -> bool {
+        false
+    }
+
     /// Whether the program has closed its store.
     fn is_closed(&self) -> bool;
 

@@ -62,6 +62,10 @@ impl Backend for RemoteBackend {
         false
     }
 
+    fn adds_event_id(&self) -> bool {
+        true
+    }
+
     fn is_closed(&self) -> bool {
         false
     }

@@ -8,6 +8,7 @@ use futures::{FutureExt, TryStreamExt};
 use crate::library::backend::{OpenStore, connection_to};
 use crate::library::command::Command;
 use crate::library::command_id::{CommandId, with_clear_last_tag};
+use crate::library::decided::Decided;
 use crate::library::event_error::{CommandError, EventError, EventResult};
 use crate::library::matches::{AtEnd, Matches};
 use crate::library::model::Beginning;
@@ -147,19 +148,19 @@ impl<E: DomainEvent> EventStream<E> {
     ///
     /// If other events have made the decision wrong meanwhile, it decides again, for up to 30 seconds. That is optimistic
     /// concurrency control. So `decide` can run several times, and should change nothing else. It returns events of `E`,
-    /// or [`EventDraft`]s. The result is `None` if the decision has no events.
+    /// or [`EventDraft`]s. The result has the stored events, and is `None` if the decision has none.
     ///
     /// The model gets the events on trial first, so nothing is stored that would make it fail afterwards.
     pub async fn decide<S, D: Into<EventDraft<E>>, R>(
         &self,
         model: &EventModel<S, E>,
         decide: impl FnMut(&S) -> Result<Vec<D>, R>,
-    ) -> Result<Option<Appended>, CommandError<R>> {
+    ) -> Result<Option<Decided<RecordedEvent<E>>>, CommandError<R>> {
         self.run(None, model, decide).await
     }
 
     /// Like [`decide`](Self::decide), but idempotent: of all commands with this id only one appends, also among those of
-    /// other programs. A retry returns the stored positions, with [`Appended::is_repeat`].
+    /// other programs. A retry returns the events of the first call, with [`Appended::is_repeat`].
     ///
     /// In a retry, `decide` gets the state from before the stored command. It must then return the same events, or the
     /// call fails with [`EventError::CommandIdInUse`].
@@ -168,7 +169,7 @@ impl<E: DomainEvent> EventStream<E> {
         command_id: &str,
         model: &EventModel<S, E>,
         decide: impl FnMut(&S) -> Result<Vec<D>, R>,
-    ) -> Result<Option<Appended>, CommandError<R>> {
+    ) -> Result<Option<Decided<RecordedEvent<E>>>, CommandError<R>> {
         let id = CommandId::new(command_id, None)?;
         self.run(Some(id), model, decide).await
     }
@@ -199,7 +200,7 @@ impl<E: DomainEvent> EventStream<E> {
         input: &CommandInput,
         model: &EventModel<S, E>,
         decide: impl FnMut(&S) -> Result<Vec<D>, R>,
-    ) -> Result<Option<Appended>, CommandError<R>> {
+    ) -> Result<Option<Decided<RecordedEvent<E>>>, CommandError<R>> {
         let id = CommandId::new(command_id, Some(input))?;
         self.run(Some(id), model, decide).await
     }
@@ -209,13 +210,14 @@ impl<E: DomainEvent> EventStream<E> {
         id: Option<CommandId>,
         model: &EventModel<S, E>,
         mut decide: impl FnMut(&S) -> Result<Vec<D>, R>,
-    ) -> Result<Option<Appended>, CommandError<R>> {
+    ) -> Result<Option<Decided<RecordedEvent<E>>>, CommandError<R>> {
         let command = Command::new(&self.stream, model.untyped()?, id)?.with_types(&*self.codec);
         let decide_and_encode = |state: &S| {
             let events = decide(state).map_err(CommandError::Refused)?;
-            Ok(self.encode(events)?)
+            self.encode(events).map_err(CommandError::Failed)
         };
-        Box::pin(command.decide(decide_and_encode)).await?
+        let decided = Box::pin(command.decide(decide_and_encode)).await??;
+        Ok(decided.map(|decided| decided.decode(|event| self.codec.decode(event))))
     }
 
     fn encode(
