@@ -534,7 +534,7 @@ class AsyncEventStream(Handlers):
         await self._views().open(view, "follow_view").follow(view)
 
     async def view_status(self, view: "View[Any]") -> "ViewStatus":
-        """Tells how far a view has got, which events it has set aside, and where its tables are.
+        """Tells how far a view has got, whether it has stopped, which events it has set aside, and where it is.
 
         Raises `LeatError` if the request fails, and any error of the database.
         """
@@ -546,6 +546,13 @@ class AsyncEventStream(Handlers):
         Raises what `select` does.
         """
         await self._views().open(view, "rebuild").rebuild(view)
+
+    async def publish_view(self, view: "View[Any]", name: str) -> None:
+        """Builds a view in PostgreSQL, and then points the schema `name` at it, as `EventStream.publish_view` does.
+
+        Raises `LeatError` with `publish_refused`, and what `select` does.
+        """
+        await self._views().open(view, "publish_view").publish(view, name)
 
     async def check_view(self, view: "View[Any]") -> None:
         """Fails with `view_differs` unless the current tables of a view equal those of a new build.

@@ -32,6 +32,7 @@ ErrorCode = Literal[
     "other_history",
     "other_subscription",
     "permission_denied",
+    "publish_refused",
     "redirect",
     "resource_already_exists",
     "shared_connections",

@@ -10,11 +10,11 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from .common.types import AnyQuery, D, Query, StoredEvent, TypedQuery
 from .models.model import From
-from .views.definition import BadEvents, Progress, SetAside, SetAsideEvent, View, ViewStatus
+from .views.definition import BadEvents, Failure, Progress, SetAside, SetAsideEvent, View, ViewStatus
 from .views.postgres_connections import Pool
 from .views.postgres_driver import PostgresPlace
 
-__all__ = ["Progress", "SetAside", "SetAsideEvent", "View", "ViewStatus", "view"]
+__all__ = ["Failure", "Progress", "SetAside", "SetAsideEvent", "View", "ViewStatus", "view"]
 
 C = TypeVar("C", bound=Connection[Any])
 A = TypeVar("A", bound=AsyncConnection[Any])
@@ -27,7 +27,8 @@ def view(
     version: int | str,
     query: Query | TypedQuery[D],
     schema: str,
-    apply: Callable[[C, StoredEvent[D]], object],
+    apply: Callable[[C, StoredEvent[D]], object] | None = None,
+    apply_batch: Callable[[C, list[StoredEvent[D]]], object] | None = None,
     erase: Callable[[C, StoredEvent[None]], object] | None = None,
     pool: ConnectionPool[C],
     from_: From = "start",
@@ -45,7 +46,8 @@ def view(
     version: int | str,
     query: Query | TypedQuery[D],
     schema: str,
-    apply: Callable[[A, StoredEvent[D]], Awaitable[object]],
+    apply: Callable[[A, StoredEvent[D]], Awaitable[object]] | None = None,
+    apply_batch: Callable[[A, list[StoredEvent[D]]], Awaitable[object]] | None = None,
     erase: Callable[[A, StoredEvent[None]], Awaitable[object]] | None = None,
     pool: AsyncConnectionPool[A],
     from_: From = "start",
@@ -62,7 +64,8 @@ def view(
     version: int | str,
     query: AnyQuery,
     schema: str,
-    apply: Callable[[Any, StoredEvent[Any]], object],
+    apply: Callable[[Any, StoredEvent[Any]], object] | None = None,
+    apply_batch: Callable[[Any, list[StoredEvent[Any]]], object] | None = None,
     erase: Callable[[Any, StoredEvent[None]], object] | None = None,
     pool: Pool,
     from_: From = "start",
@@ -76,6 +79,10 @@ def view(
     They are in a schema of their own. `EventStream` needs a `ConnectionPool` and plain functions. `AsyncEventStream`
     needs an `AsyncConnectionPool` and coroutine functions. You open and close the pool. If one of its connections is
     dead or read-only, as after a failover, the view replaces them all, which needs psycopg-pool 3.3.
+
+    `apply_batch` can replace `apply`. It gets 1 to 10,000 events in their order, and the tables must not depend on how
+    the events are divided into batches. If it fails, it is called again with smaller batches, until one event is left
+    as the bad one.
 
     `timeout` limits each wait for a connection or a statement. A wait for a lock gets half of it, unless the pool sets
     `lock_timeout`, and a statement in `select` gets ten times as much. It cannot interrupt a plain function that hangs
@@ -93,7 +100,10 @@ def view(
     if pool.max_size == 1:
         fact = f"The pool of the view {name!r} has one connection, so a caller that holds it would wait for itself"
         raise ValueError(f"{fact}. Give it a max_size of at least 2")
-    if isinstance(pool, ConnectionPool) and (iscoroutinefunction(apply) or iscoroutinefunction(erase)):
+    function = apply or apply_batch
+    if function is None or (apply and apply_batch):
+        raise TypeError(f"The view {name!r} needs either apply or apply_batch")
+    if isinstance(pool, ConnectionPool) and (iscoroutinefunction(function) or iscoroutinefunction(erase)):
         raise TypeError(f"The functions of the view {name!r} are asynchronous, so it needs an AsyncConnectionPool")
     place = PostgresPlace(pool)
     # A server such as Gunicorn can import the program, and thereby open the pool, before it forks.
@@ -103,7 +113,7 @@ def view(
         version=version,
         query=query,
         schema=schema,
-        apply=apply,
+        apply=function,
         erase=erase,
         from_=from_,
         bad_events=bad_events,
@@ -111,4 +121,5 @@ def view(
         timeout=timeout,
         on_progress=on_progress,
         place=place,
+        takes_batches=apply is None,
     )

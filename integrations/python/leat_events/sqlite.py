@@ -8,10 +8,10 @@ from inspect import iscoroutinefunction
 
 from .common.types import D, Query, StoredEvent, TypedQuery
 from .models.model import From
-from .views.definition import BadEvents, CopyStatus, Progress, SetAside, SetAsideEvent, View, ViewStatus
+from .views.definition import BadEvents, CopyStatus, Failure, Progress, SetAside, SetAsideEvent, View, ViewStatus
 from .views.sqlite_driver import NamedFolder, SqlitePlace
 
-__all__ = ["CopyStatus", "Progress", "SetAside", "SetAsideEvent", "View", "ViewStatus", "view"]
+__all__ = ["CopyStatus", "Failure", "Progress", "SetAside", "SetAsideEvent", "View", "ViewStatus", "view"]
 
 SQLITE_VERSION_MIN = (3, 38)
 

@@ -457,7 +457,7 @@ class EventStream(Handlers):
         finish(self._core.follow_view(view))
 
     def view_status(self, view: "View[Any]") -> "ViewStatus":
-        """Tells how far a view has got, which events it has set aside, and where its tables are.
+        """Tells how far a view has got, whether it has stopped, which events it has set aside, and where it is.
 
         It neither catches up nor waits for a build, so it suits a health check. It takes one request.
 
@@ -473,6 +473,20 @@ class EventStream(Handlers):
         Raises what `select` does.
         """
         finish(self._core.rebuild(view))
+
+    def publish_view(self, view: "View[Any]", name: str) -> None:
+        """Builds a view in PostgreSQL, and then points the schema `name` at it in one transaction.
+
+        That schema has an SQL view for each table, and `leat_status` with the `position` and the time `caught_up_at` of
+        the last catch-up. The last call wins. Grants and dependent objects survive new versions, rebuilds and erasures.
+        While the tables are being built again, or were dropped, queries fail with the SQLSTATE 55000, and `leat_status`
+        has nulls. The view's own types, such as enums, are published as `text`. The call waits for running queries of
+        that schema.
+
+        Raises `LeatError` with `publish_refused` if the schema has other content, or if an object depends on an SQL
+        view that would lose a column or change its type. Then nothing has changed. Raises what `select` does, too.
+        """
+        finish(self._core.publish_view(view, name))
 
     def check_view(self, view: "View[Any]") -> None:
         """Fails with `view_differs` unless the current tables of a view equal those of a new build.

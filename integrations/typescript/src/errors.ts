@@ -29,6 +29,7 @@ export type ErrorCode =
   | "other_history"
   | "other_subscription"
   | "permission_denied"
+  | "publish_refused"
   | "redirect"
   | "resource_already_exists"
   | "storage"

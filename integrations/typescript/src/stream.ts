@@ -295,6 +295,25 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
+   * Builds a view in PostgreSQL, and then points the schema `name` at it in one transaction. That schema has an SQL
+   * view for each table, and `leat_status` with the `position` and the time `caught_up_at` of the last catch-up.
+   *
+   * The last call wins. Grants and dependent objects survive new versions, rebuilds and erasures. While the tables are
+   * being built again, or were dropped, queries fail with the SQLSTATE 55000, and `leat_status` has nulls. The view's
+   * own types, such as enums, are published as `text`. The call waits for running queries of that schema.
+   *
+   * @example
+   * await shop.publishView(sales, "reports");
+   * @throws {LeatError} `publish_refused` if the schema has other content, or if an object depends on an SQL view that
+   * would lose a column or change its type. Then nothing has changed. It also throws the codes of {@link select}.
+   * @throws {TypeError} if the view is in SQLite, or the name is not valid.
+   */
+  async publishView<Db>(view: View<E, Db>, name: string, options: { signal?: AbortSignal } = {}): Promise<void> {
+    checkOptions("publishView", options, ["signal"]);
+    await this.#views.open("publishView", view).publish(name, options.signal);
+  }
+
+  /**
    * Compares the tables of a view with those of a new build. It holds both in memory.
    *
    * @throws {LeatError} `view_differs` unless they are equal, and the codes of {@link select}.
@@ -305,8 +324,8 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
   }
 
   /**
-   * Returns the position that the tables of a view have reached, and where they are stored. It makes one request, and
-   * neither catches up nor waits for a build.
+   * Returns the position that the tables of a view have reached, where they are stored, and the failure at which this
+   * client has seen them stop. It makes one request, and neither catches up nor waits for a build.
    *
    * @throws {LeatError} if Leat cannot be read, or `timed_out` if the database does not respond.
    */

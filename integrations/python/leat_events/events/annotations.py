@@ -1,7 +1,7 @@
 """Notices a function whose annotation promises it instances that it would not get."""
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import is_dataclass
 from types import SimpleNamespace, UnionType
@@ -20,7 +20,9 @@ def check_annotation(routes: Routes, function: Callable[..., object], index: int
     is only a warning.
     """
     declared = [one.kind for one in routes.declarations.all]
-    for kind in classes_in(annotation_of(function, index)):
+    hint = annotation_of(function, index)
+    # A function for batches gets a list of events.
+    for kind in classes_in(get_args(hint)[0] if get_origin(hint) in (list, Sequence) and get_args(hint) else hint):
         if any(issubclass(one, kind) for one in declared):
             continue
         fact = f"{what} is annotated with StoredEvent[{kind.__name__}], but gets a dict as the data"

@@ -10,7 +10,8 @@ from ..reactions.answers import UnavailableError
 
 T = TypeVar("T")
 # A glance is a read and a cleanup a write that nobody needs, so they hardly wait for locks.
-Mode = Literal["read", "glance", "write", "cleanup"]
+# A transaction that publishes can wait long for a report, so it holds no write up.
+Mode = Literal["read", "glance", "write", "cleanup", "publish"]
 Row = tuple[Any, ...]
 
 READS = ("read", "glance")
@@ -47,7 +48,7 @@ class Transaction(Protocol):
         """Follows the script of the user. Raises `RuleError` if that has created something that would go wrong."""
 
     async def drop(self) -> None:
-        """Drops all tables of the view."""
+        """Drops all that the view has created."""
 
     def lend(self) -> AbstractAsyncContextManager[Any]:
         """Yields the handle for the functions of the user, with which they cannot commit."""
@@ -81,12 +82,56 @@ class Copier(Protocol):
         """Replaces the tables with a copy, in which the statement must change one row."""
 
 
+class Publication(NamedTuple):
+    """The name of a published schema, and the view that it belongs to."""
+
+    name: str
+    view_id: str
+
+
+class Publications(Protocol):
+    """The schemas in which the tables of a transaction are published."""
+
+    async def names(self) -> list[str]: ...
+
+    async def lock(self) -> None:
+        """Keeps the tables from being dropped. It must be the first statement of a transaction that publishes."""
+
+    async def publish(self, publication: Publication | None) -> None:
+        """Points the schemas that wait for these tables at them, and also the given one. They must be complete."""
+
+    async def note_catch_up(self) -> bool:
+        """Stores the time of a catch-up. Returns `False` if the schemas still wait for these tables."""
+
+
+class Publisher(Protocol):
+    """Serves the programs that read the tables without Leat."""
+
+    is_published_sql: str
+    """An expression for whether catch-ups must note their time, because the tables are or were published."""
+
+    def check_name(self, name: str) -> None: ...
+
+    async def run_publishing(self, name: str, work: Callable[[Transaction, Publications], Awaitable[T]]) -> T:
+        """Runs one transaction."""
+
+    async def check_dependents(self, name: str, *, prefix: str, owner: str, view_id: str) -> list[str]:
+        """Looks at other people's objects after an erasure.
+
+        It fails if one keeps data of former tables, and returns warnings about those on the current tables.
+        """
+
+
 class Database(Protocol):
     """Has the tables of any number of views, each under a name."""
 
     @property
     def copier(self) -> Copier | None:
         """Only tables that end with their process have one."""
+
+    @property
+    def publisher(self) -> Publisher | None:
+        """Only PostgreSQL has one."""
 
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs one transaction. A read sees one snapshot, and writes happen one after the other."""
@@ -126,6 +171,7 @@ class Client(NamedTuple):
     timeout: float
     """That of the view, in seconds."""
     scratch: Folder
+    warn: Callable[[str], None]
 
 
 def is_passing(error: BaseException, database: Database) -> bool:

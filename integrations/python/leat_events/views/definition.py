@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cached_property
-from hashlib import blake2b
+from hashlib import blake2b, sha256
 from typing import Any, Generic, Literal, NamedTuple, Protocol, TypeVar, get_args
 
 from ..common.checks import check_choice, milliseconds
@@ -64,6 +64,15 @@ class CopyStatus:
 
 
 @dataclass(frozen=True)
+class Failure:
+    """The error at which a view has stopped. `code` and `position` are those of a `LeatError`."""
+
+    message: str
+    code: str | None = None
+    position: int | None = None
+
+
+@dataclass(frozen=True)
 class ViewStatus:
     """How far the tables of a view are."""
 
@@ -77,10 +86,12 @@ class ViewStatus:
     place: Mapping[str, str]
     """`{"file": path}` for SQLite, and `{"schema": name}` for PostgreSQL.
 
-    It changes with each version. A reporting tool that reads there sees only what the last catch-up has brought.
+    It changes with each version, so give reporting tools a schema from `publish_view`.
     """
     copy: CopyStatus | None = None
     """Only temporary tables have it."""
+    failure: Failure | None = None
+    """The error at which this client has seen the view stop, until the view gets past it. An outage does not count."""
 
 
 class Place(Protocol):
@@ -99,7 +110,7 @@ class View(Generic[DB]):
         version: int | str,
         query: AnyQuery,
         schema: str,
-        apply: Callable[[DB, StoredEvent[Any]], object],
+        apply: Callable[[DB, Any], object],
         erase: Callable[[DB, StoredEvent[None]], object] | None,
         from_: str,
         bad_events: str,
@@ -107,6 +118,7 @@ class View(Generic[DB]):
         timeout: timedelta | float | None,
         on_progress: Callable[[Progress], object] | None,
         place: Place,
+        takes_batches: bool = False,
     ) -> None:
         """Call `view` of `leat_events.sqlite` or `leat_events.postgres` instead."""
         if not isinstance(name, str) or not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
@@ -130,6 +142,8 @@ class View(Generic[DB]):
         self.query = sent_query(normal_query(query))
         self.schema = schema
         self.apply = apply
+        self.takes_batches = takes_batches
+        """Whether `apply` is the user's `apply_batch`, which gets a list of events."""
         self.erase = erase
         self.from_ = check_choice(from_, ("start", "oldest"), "from_")
         self.bad_events = check_choice(bad_events, get_args(BadEvents), "bad_events")
@@ -178,6 +192,11 @@ class Identity(NamedTuple):
     def owner(self) -> str:
         """It stands for the name of the view in the id of each build."""
         return hash_of(self.view)[:12]
+
+    @property
+    def view_id(self) -> str:
+        """It stands for the real stream and the name of the view, and is the same in the client for TypeScript."""
+        return sha256(f"{self.basin}\0{self.stream}\0{self.namespace}\0{self.view}".encode()).hexdigest()
 
     def has_version_named(self, name: str) -> bool:
         """Whether the name of some tables shows that they are of this view. Tables from 0.1.15 lack an owner.

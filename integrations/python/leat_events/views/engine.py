@@ -22,7 +22,7 @@ from .database import OutdatedError, RuleError, causes_of
 from .definition import Progress, View
 from .nesting import running
 from .pages import OUTDATED_CODES, Fetched, Pages
-from .tables import Checkpoint, CommitError, FunctionError, NeedsBuildError, Status, Step, Tables, now
+from .tables import Checkpoint, FunctionError, NeedsBuildError, Status, Step, Tables, now
 from .upkeep import Upkeep
 
 RESTARTS_MAX = 3
@@ -273,10 +273,10 @@ def unknown_version_in(error: FunctionError) -> LeatError | None:
 def where_to_split(step: Step, error: FunctionError) -> int | None:
     """The position at which to split a failed step, or `None` if its first event is to blame.
 
-    An event is blamed only if it fails on committed tables. A failed commit names no event, so its step is halved.
+    An event is blamed only if it fails on committed tables. A batch or a commit names no event, so its step is halved.
     """
     if error.position > step.events[0]["position"]:
         return error.position
-    if isinstance(error, CommitError) and len(step.events) > 1:
+    if error.is_vague and len(step.events) > 1:
         return int(step.events[len(step.events) // 2]["position"])
     return None

@@ -1,5 +1,13 @@
 """The queries that find what a view has done wrong in PostgreSQL. Each takes the name of its schema."""
 
+from typing import Protocol
+
+
+class Texts(Protocol):
+    async def __call__(self, statement: str, *values: str) -> list[str]:
+        """Runs a statement with the values `$1`, `$2` and so on, and returns its only column."""
+
+
 # A transaction keeps a stronger lock on each relation that it has created, changed, or tied to a foreign key.
 SELECT_WRITTEN_OUTSIDE = """
 SELECT DISTINCT relation::regclass::text FROM pg_locks JOIN pg_class ON pg_class.oid = relation

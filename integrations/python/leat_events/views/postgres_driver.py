@@ -2,8 +2,10 @@
 
 import asyncio
 import os
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
+from itertools import count
 from typing import Any, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -21,6 +23,8 @@ from .database import (
     Database,
     Mode,
     OutdatedError,
+    Publications,
+    Publisher,
     Row,
     RuleError,
     Transaction,
@@ -30,6 +34,9 @@ from .database import (
 from .definition import hash_of
 from .postgres_catalog import SELECT_CREATED_OUTSIDE, SELECT_FOREIGN_STRINGS, SELECT_WRITTEN_OUTSIDE
 from .postgres_connections import Pool, Watch, is_outage, settled, transaction_of
+from .postgres_dependents import Dependents, retired_schemas
+from .postgres_publications import IS_PUBLISHED, PostgresPublications, check_published_name
+from .postgres_publications_sql import DETACHED_NAMES, NAMES
 
 T = TypeVar("T")
 
@@ -41,6 +48,8 @@ READ_TIMEOUTS = 10
 LOCK_TIMEOUTS = 0.5
 # A backup holds its locks for hours.
 CLEANUP_WAIT_MS = 1_000
+# Reports lock published tables in any order, so a change of those can lose a deadlock. It gets this many retries.
+DEADLOCKS_MAX = 3
 # While the user's functions run, this table breaks its constraint, so that their COMMIT fails.
 GUARD_TABLE = "CREATE TABLE leat_guard (one INTEGER CONSTRAINT leat_forbids_commit UNIQUE INITIALLY DEFERRED)"
 SELECT_NAMES = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, ?)"
@@ -69,26 +78,64 @@ class PostgresPlace(NamedTuple):
         if OWNERS.get(self.pool, os.getpid()) != os.getpid():
             fact = "The pool of this view has the connections of the process from which this one was forked"
             raise RuntimeError(f"{fact}. Open the pool, and use the view, only after the fork")
-        return PostgresDatabase(self.pool, client.timeout)
+        return PostgresDatabase(self.pool, client)
 
 
 class PostgresDatabase:
     copier = None
+    is_published_sql = IS_PUBLISHED
 
-    def __init__(self, pool: Pool, timeout: float) -> None:
+    def __init__(self, pool: Pool, client: Client) -> None:
         self._pool = pool
-        self._timeout = timeout
+        self._timeout = client.timeout
+        self._warn = client.warn
 
-    async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        async with transaction_of(self._pool, self._timeout) as watch:
-            transaction = PostgresTransaction(watch, name, mode, self._timeout)
-            await transaction.begin()
+    @property
+    def publisher(self) -> Publisher:
+        return self
+
+    async def run(self, name: str, mode: Mode, work: Callable[["PostgresTransaction"], Awaitable[T]]) -> T:
+        deadlocks = count()
+        while True:
+            transaction = None
             try:
-                return await work(transaction)
+                async with transaction_of(self._pool, self._timeout) as watch:
+                    transaction = PostgresTransaction(watch, name, mode, self._timeout)
+                    await transaction.begin()
+                    result = await work(transaction)
             except psycopg.errors.InsufficientPrivilege as error:
-                if mode not in READS and not transaction.has_lent:
+                if transaction and mode not in READS and not transaction.has_lent:
                     error.add_note(f"The role of the pool must own the schema {name}, or be allowed to create it")
                 raise
+            except psycopg.errors.DeadlockDetected:
+                if not transaction or transaction.has_lent or next(deadlocks) == DEADLOCKS_MAX:
+                    raise
+            else:
+                if transaction.warning:
+                    self._warn(transaction.warning)
+                return result
+
+    def check_name(self, name: str) -> None:
+        check_published_name(name)
+
+    async def run_publishing(self, name: str, work: Callable[[Transaction, Publications], Awaitable[T]]) -> T:
+        return await self.run(name, "publish", lambda transaction: work(transaction, transaction.publications))
+
+    async def check_dependents(self, name: str, *, prefix: str, owner: str, view_id: str) -> list[str]:
+        async def find_warnings(transaction: PostgresTransaction) -> list[str]:
+            copies: set[str] = set()
+            for schema in [name, *await transaction.texts(NAMES, view_id)]:
+                copies.update(await Dependents(transaction.texts, schema).materialized_views())
+            detached = await transaction.texts(DETACHED_NAMES, view_id)
+            return [
+                *(f"the schema {schema} fails all queries until you call publish_view again" for schema in detached),
+                *(f"the materialized view {copy} keeps their data until you refresh it" for copy in sorted(copies)),
+            ]
+
+        retired = await self.run(name, "read", lambda transaction: retired_schemas(transaction.texts, prefix, owner))
+        for schema in retired:
+            await self.run(schema, "write", lambda transaction: transaction.dependents.clear_retired())
+        return await self.run(name, "read", find_warnings)
 
     async def names(self, prefix: str) -> list[str]:
         return await self._select_names(SELECT_OWN_NAMES, prefix)
@@ -136,9 +183,13 @@ class PostgresTransaction:
         self._is_read = mode in READS
         self._is_async = isinstance(watch.connection, psycopg.AsyncConnection)
         self._time_limit: asyncio.Timeout | None = None
-        # Dropping the schema also changes the tables of others that refer to it.
+        # Dropping the schema also changes its published SQL views, and the tables of others that refer to it.
         self._changed_by_drop: list[Row] = []
         self.has_lent = False
+        self.warning: str | None = None
+        """What to tell the user if the transaction commits."""
+        self.publications = PostgresPublications(self.texts, schema)
+        self.dependents = Dependents(self.texts, schema)
 
     async def begin(self) -> None:
         seconds = self._timeout * READ_TIMEOUTS if self._mode == "read" else self._timeout
@@ -153,7 +204,7 @@ class PostgresTransaction:
             if self._mode in NEEDLESS
             else unless_set("lock_timeout", self._timeout * LOCK_TIMEOUTS),
         ]
-        if not self._is_read:
+        if not self._is_read and self._mode != "publish":
             # Without the lock, two processes that create or drop the schema would fail each other.
             statements.append(f"SELECT pg_advisory_xact_lock({int(hash_of(self._schema)[:15], 16)})")
         self._watch.seconds = self._timeout
@@ -167,6 +218,12 @@ class PostgresTransaction:
                 raise OutdatedError from None
             raise
 
+    async def texts(self, statement: str, *values: str) -> list[str]:
+        parameters = [values[int(number) - 1] for number in re.findall(r"\$(\d)\b", statement)] if values else []
+        if values:
+            statement = re.sub(r"\$\d\b", "%s::text", statement.replace("%", "%%"))
+        return [str(text) for (text,) in await self._execute(statement, *parameters)]
+
     async def has_tables(self) -> bool:
         if not await self.sql("SELECT 1 FROM pg_tables WHERE schemaname = ? AND tablename = 'leat_view'", self._schema):
             return False
@@ -176,6 +233,7 @@ class PostgresTransaction:
     async def create(self, script: str) -> None:
         if not await self.sql("SELECT 1 FROM pg_namespace WHERE nspname = ?", self._schema):
             await self._execute(f"CREATE SCHEMA {self._schema}; {GUARD_TABLE}")
+            await self.publications.prepare()
         await self._execute(script)
 
     async def finish_schema(self) -> None:
@@ -185,10 +243,11 @@ class PostgresTransaction:
             fact = f"The column {column} has the type {kind}, whose operators are not in the search path of a view"
             remedy = "Use text with lower(), or create the extension with SCHEMA pg_catalog"
             raise RuleError(f"{fact}, so PostgreSQL would compare it as text. {remedy}")
+        await self.dependents.list_own()
 
     async def drop(self) -> None:
-        # Reads lock our table first, too. In another order, they could deadlock with this.
-        await self._execute(f"DROP TABLE IF EXISTS leat_view; DROP SCHEMA IF EXISTS {self._schema} CASCADE")
+        await self.publications.detach()
+        self.warning = await self.dependents.drop_or_retire()
         self._changed_by_drop = await self.sql(SELECT_WRITTEN_OUTSIDE, self._schema)
 
     @asynccontextmanager

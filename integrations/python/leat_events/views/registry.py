@@ -14,8 +14,8 @@ from ..errors import LeatError
 from ..events.routes import Routes, log
 from .binding import BoundView
 from .copies import Copies
-from .database import Client, Database, OutdatedError, is_passing
-from .definition import Identity, SetAside, View, ViewStatus
+from .database import Client, Database, OutdatedError, Publication, is_passing
+from .definition import Failure, Identity, SetAside, View, ViewStatus
 from .engine import RESTARTS_MAX, CatchUp, Parts
 from .nesting import check_outside_views
 from .pages import Fetched, Pages
@@ -100,8 +100,8 @@ class Views:
         self._scratch.close()
 
     def _open_anew(self, bound: BoundView) -> "OpenView":
-        database = bound.definition.place.open(Client(self._routes.api.runtime.is_async, bound.timeout, self._scratch))
-        return OpenView(self._routes, bound, database)
+        client = Client(self._routes.api.runtime.is_async, bound.timeout, self._scratch, self._routes.warn)
+        return OpenView(self._routes, bound, bound.definition.place.open(client))
 
     def _peek(self, view: View[Any]) -> "OpenView":
         """Like `open`, but it does not reserve the name, because the view may be one of another stream."""
@@ -129,6 +129,7 @@ class Views:
                     missing += 1
             except Exception as error:  # noqa: BLE001 (the other tables must still get the erasure)
                 failures += await self._judge_failure(opened, error)
+            failures += await opened.check_dependents()
         if missing == len(of_streams):
             self._routes.warn_once(
                 f"no tables of {view.name}",
@@ -165,6 +166,8 @@ class OpenView:
         self._latest: tuple[Moment, Checkpoint] | None = None
         # When a catch-up has ended with an error that will pass.
         self._failure: tuple[Moment, Exception] | None = None
+        # The permanent failure of a catch-up, unless a later one has succeeded.
+        self._stop: Failure | None = None
 
     async def select(self, view: View[Any], read: Callable[[Any], object], max_age: float | None) -> Any:
         while True:
@@ -206,11 +209,27 @@ class OpenView:
         saved = self._copies.status if self._copies else None
         report = await self._tables.report()
         if report is None or report[0].checkpoint.history != page["history"] or head is None:
-            return ViewStatus(None, head, head is not None, SetAside(0, []), place, saved)
+            return ViewStatus(None, head, head is not None, SetAside(0, []), place, saved, self._stop)
         status, set_aside = report
         position = status.checkpoint.cursor.position
+        stop = self._stop
+        # Another process can have got past the event.
+        if stop and stop.position is not None and stop.position < status.checkpoint.end:
+            stop = None
         # Somebody can have advanced the tables after the answer.
-        return ViewStatus(position, max(head, position or 0), not status.is_built, set_aside, place, saved)
+        return ViewStatus(position, max(head, position or 0), not status.is_built, set_aside, place, saved, stop)
+
+    async def publish(self, view: View[Any], name: str) -> None:
+        publisher = self._database.publisher
+        if not publisher:
+            raise TypeError(f"The view {view.name!r} is in SQLite, but publish_view needs one of leat_events.postgres")
+        publisher.check_name(name)
+        while True:
+            checkpoint = await self._catch_up(view)
+            # Another call can have begun a new build.
+            with suppress(OutdatedError):
+                await self._tables.publish(publisher, checkpoint, Publication(name, self.identity.view_id))
+                return
 
     async def rebuild(self, view: View[Any]) -> None:
         with ExitStack() as turn:
@@ -271,6 +290,22 @@ class OpenView:
 
     async def drop_other_versions(self, spared: Collection[str]) -> list[LeatError]:
         return await OtherVersions(self._routes, self.view, self.identity, self._database).drop(spared)
+
+    async def check_dependents(self) -> list[LeatError]:
+        """Warns, or returns an error, if an erasure has not reached other people's objects."""
+        publisher, identity = self._database.publisher, self.identity
+        if not publisher:
+            return []
+        try:
+            facts = await publisher.check_dependents(
+                identity.name, prefix=identity.of_view, owner=identity.owner, view_id=identity.view_id
+            )
+        except Exception as error:  # noqa: BLE001 (it is returned)
+            return [left_in(self.view.name, "other people's objects", error)]
+        # Each erasure needs the remedy again, so each warns.
+        for fact in facts:
+            self._routes.warn(f"The events are erased, but {fact}")
+        return []
 
     async def after_erasure(self, view: View[Any]) -> None:
         """Catches up, and replaces a copy that the erasure has ended."""
@@ -358,9 +393,14 @@ class OpenView:
         except Exception as error:
             if is_passing(error, self._database):
                 self._failure = this_moment(), error
+            elif isinstance(error, LeatError):
+                self._stop = Failure(str(error), error.code, error.position)
+            else:
+                self._stop = Failure(str(error))
             raise
         self._latest = began, checkpoint
-        self._failure = None
+        self._failure = self._stop = None
+        await self._upkeep.note_catch_up(self._tables, checkpoint)
         return checkpoint
 
     async def _find_tables(self) -> Fetched | None:
@@ -390,8 +430,8 @@ class OpenView:
     def _use_tables_of(self, namespace: str) -> None:
         self.identity = self.view.identity._replace(namespace=namespace)
         self._tables = Tables(self._database, self.identity.name, self.view)
-        upkeep = Upkeep(self._routes, self.view, self.identity, self._database)
-        self._parts = Parts(self._routes, self._pages, self._tables, self._copies, upkeep)
+        self._upkeep = Upkeep(self._routes, self.view, self.identity, self._database)
+        self._parts = Parts(self._routes, self._pages, self._tables, self._copies, self._upkeep)
 
     def _may_pass(self, error: Exception) -> bool:
         # The cause of `bad_event` can be a passing error of an upcaster.

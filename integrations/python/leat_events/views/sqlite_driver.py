@@ -52,6 +52,8 @@ class SqlitePlace(NamedTuple):
 
 
 class SqliteDatabase:
+    publisher = None
+
     def __init__(self, folder: Folder, client: Client) -> None:
         self._folder = folder
         self._client = client

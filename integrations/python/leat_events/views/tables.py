@@ -16,6 +16,7 @@ import time
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from copy import deepcopy
+from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -23,7 +24,7 @@ from ..common.types import START, Cursor
 from ..errors import LeatError
 from ..http.api import Json, compact
 from .binding import BoundView
-from .database import Database, Mode, OutdatedError, Row, Transaction, is_passing
+from .database import Database, Mode, OutdatedError, Publication, Publications, Publisher, Row, Transaction, is_passing
 from .definition import SetAside, SetAsideEvent
 from .nesting import APPLYING, running
 
@@ -117,8 +118,10 @@ class Step(NamedTuple):
 class FunctionError(Exception):
     """`apply` or `erase` has raised the cause of this error, and would do so again."""
 
-    def __init__(self, found: Json) -> None:
+    def __init__(self, found: Json, *, is_vague: bool = False) -> None:
         self.found = found
+        self.is_vague = is_vague
+        """Whether the event is only the first of several, any of which can be the bad one."""
         self.position: int = found["position"]
         self.culprit = "erase" if found.get("erased") else "apply"
 
@@ -127,7 +130,7 @@ class CommitError(FunctionError):
     """The commit has failed, as at a deferred constraint. The event is only the first one of the transaction."""
 
     def __init__(self, found: Json) -> None:
-        super().__init__(found)
+        super().__init__(found, is_vague=True)
         self.culprit = f"the commit after {self.culprit}"
 
 
@@ -139,13 +142,45 @@ class Tables:
     def __init__(self, database: Database, name: str, view: BoundView) -> None:
         self.database = database
         self.name = name
+        self.is_published = False
+        """Whether the last call of `status` has found that the tables are or were published."""
         self._view = view
 
     async def status(self, mode: Mode = "read") -> Status | None:
+        publisher = self.database.publisher
+        statement = f"SELECT {publisher.is_published_sql if publisher else 0}, * FROM leat_view"
         try:
-            return await self.database.run(self.name, mode, status_in)
+            row = await self.database.run(self.name, mode, lambda transaction: row_in(transaction, statement))
         except OutdatedError:
             return None
+        self.is_published = bool(row[0])
+        return status_of(row[1:])
+
+    async def publish(self, publisher: Publisher, reached: Checkpoint, publication: Publication | None = None) -> None:
+        """Points published schemas at the tables. Raises `OutdatedError` unless they continue the checkpoint."""
+
+        async def work(transaction: Transaction, publications: Publications) -> None:
+            await publications.lock()
+            await check_continues(transaction, reached)
+            await publications.publish(publication)
+
+        await publisher.run_publishing(self.name, work)
+
+    async def note_catch_up(self, publisher: Publisher, reached: Checkpoint) -> None:
+        """Stores its time for the readers of published tables. The first catch-up of a build lets them in again."""
+
+        async def work(transaction: Transaction, publications: Publications) -> bool:
+            await check_continues(transaction, reached)
+            return await publications.note_catch_up()
+
+        if not await publisher.run_publishing(self.name, work):
+            await self.publish(publisher, reached)
+
+    async def published_names(self) -> list[str]:
+        publisher = self.database.publisher
+        if not publisher or not self.is_published:
+            return []
+        return await publisher.run_publishing(self.name, lambda _, publications: publications.names())
 
     async def report(self) -> tuple[Status, SetAside] | None:
         async def work(transaction: Transaction) -> tuple[Status, SetAside]:
@@ -225,9 +260,7 @@ class Tables:
 
     async def select(self, reached: Checkpoint, read: Callable[[Any], object]) -> Any:
         async def work(transaction: Transaction) -> Any:
-            status = await status_in(transaction)
-            if not status.checkpoint.continues(reached):
-                raise OutdatedError
+            await check_continues(transaction, reached)
             with running("select"):
                 async with transaction.lend() as db:
                     try:
@@ -292,10 +325,15 @@ class Tables:
 
     async def _apply(self, transaction: Transaction, db: object, events: Iterable[Json]) -> int | None:
         """Applies events for up to `TRANSACTION_SECONDS`, and returns the position of the first one that is left."""
-        apply, decode = self._view.definition.apply, self._view.decode
+        definition, decode = self._view.definition, self._view.decode
+        apply, takes_batches = definition.apply, definition.takes_batches
+        batches = batches_of(events) if takes_batches else ([found] for found in events)
         deadline = time.monotonic() + TRANSACTION_SECONDS
+        is_vague = False
         try:
-            for index, found in enumerate(events):
+            for index, batch in enumerate(batches):
+                found = batch[0]
+                is_vague = len(batch) > 1
                 if time.monotonic() > deadline and index > 0:
                     return int(found["position"])
                 if found.get("lost"):
@@ -306,9 +344,9 @@ class Tables:
                     await transaction.sql(NOTE_ERASED, found["position"])
                     await self._call_erase(transaction, db, found)
                 else:
-                    await transaction.result(apply(db, decode(found)))
+                    await transaction.result(apply(db, list(map(decode, batch)) if takes_batches else decode(found)))
         except Exception as error:  # noqa: BLE001 (it is raised again)
-            raise FunctionError(found) from self._lasting_cause(transaction, error)
+            raise FunctionError(found, is_vague=is_vague) from self._lasting_cause(transaction, error)
         return None
 
     async def _call_erase(self, transaction: Transaction, db: object, found: Json) -> bool:
@@ -343,12 +381,31 @@ async def move_cursor(transaction: Transaction, before: Checkpoint, after: Check
         raise OutdatedError
 
 
+def batches_of(events: Iterable[Json]) -> Iterator[list[Json]]:
+    """An erased or lost event stands alone, so that `apply_batch` and `erase` see the order of the stream."""
+    for has_no_data, group in groupby(events, lambda found: bool(found.get("erased") or found.get("lost"))):
+        if has_no_data:
+            yield from ([found] for found in group)
+        else:
+            yield list(group)
+
+
+async def check_continues(transaction: Transaction, reached: Checkpoint) -> None:
+    status = await status_in(transaction)
+    if not status.checkpoint.continues(reached):
+        raise OutdatedError
+
+
 async def status_in(transaction: Transaction) -> Status:
-    rows = await transaction.sql(SELECT_STATUS)
+    return status_of(await row_in(transaction, SELECT_STATUS))
+
+
+async def row_in(transaction: Transaction, statement: str) -> Row:
+    rows = await transaction.sql(statement)
     # In PostgreSQL, a table that is newer than the snapshot looks empty.
     if not rows:
         raise OutdatedError
-    return status_of(rows[0])
+    return rows[0]
 
 
 def status_of(row: Row) -> Status:

@@ -1,6 +1,7 @@
-"""Looks after the tables that other code has left in the database of a view."""
+"""The work after a catch-up: it notes the time for published tables, and looks after the tables of other code."""
 
 import random
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -14,6 +15,8 @@ from .tables import Checkpoint, Tables, now
 UNUSED_SECONDS_MAX = 30 * 24 * 3_600
 BEHIND_SECONDS_MAX = 24 * 3_600
 SEARCH_EVERY_SECONDS = 3_600
+# Otherwise each read of a published view would be a write.
+NOTE_CATCH_UP_EVERY_SECONDS = 1
 # A read waits for the search, and a stream can have a view for each of many tenants.
 NEIGHBOURS_MAX = 20
 
@@ -25,6 +28,21 @@ class Upkeep:
         self._identity = identity
         self._database = database
         self._searched_at = 0
+        self._noted: Checkpoint | None = None
+        self._noted_at = 0.0
+
+    async def note_catch_up(self, tables: Tables, reached: Checkpoint) -> None:
+        publisher = self._database.publisher
+        is_recent = reached == self._noted and abs(time.time() - self._noted_at) < NOTE_CATCH_UP_EVERY_SECONDS
+        if not publisher or not tables.is_published or is_recent:
+            return
+        try:
+            with suppress(OutdatedError):
+                await tables.note_catch_up(publisher, reached)
+                self._noted, self._noted_at = reached, time.time()
+        except Exception as error:  # noqa: BLE001 (the tables are right, and the next catch-up tries again)
+            fact = f"The view {self._view.name!r} could not update its published schema, and will try again"
+            self._routes.warn_once(f"publication of {self._view.name}", f"{fact}: {error}")
 
     async def warn_about_other_code(self) -> None:
         # The tables of others can be damaged or locked, which `drop_abandoned` reports.
@@ -69,8 +87,16 @@ class Upkeep:
             await self._database.scrub(other.name, BEHIND_SECONDS_MAX)
             return
         is_behind = status.checkpoint.mark != mark or status.dirty_since is not None
-        if now() - status.used_at >= (BEHIND_SECONDS_MAX if is_behind else UNUSED_SECONDS_MAX):
-            await other.drop_if_unchanged(status)
+        if now() - status.used_at < (BEHIND_SECONDS_MAX if is_behind else UNUSED_SECONDS_MAX):
+            return
+        names = await other.published_names()
+        # Published tables go only if they have missed an erasure, which the mark of another stream cannot tell.
+        if names and mark in (None, status.checkpoint.mark):
+            return
+        await other.drop_if_unchanged(status)
+        for name in names:
+            fact = f"The tables that are published as {name} were dropped, because they have missed an erasure"
+            self._routes.warn(f"{fact}. Call publish_view again, and keep the view current with follow_view")
 
     async def _others(self, prefix: str) -> Sequence[Tables]:
         names = [name for name in await self._database.names(prefix) if name != self._identity.name]

@@ -2,13 +2,13 @@
 
 import logging
 from dataclasses import dataclass
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from places import SCHEMA, ViewCase, in_databases, join, joined, rows
 from support import InMemory, call, methods, recorded_requests
 
 from leat_events import BadEventError, Event, StoredEvent, event_type
-from leat_events.sqlite import SetAside, SetAsideEvent
+from leat_events.sqlite import Failure, SetAside, SetAsideEvent
 
 NOTES = f"{SCHEMA}; CREATE TABLE notes (at BIGINT REFERENCES people DEFERRABLE INITIALLY DEFERRED)"
 
@@ -41,6 +41,24 @@ class SettingAside(InMemory, BadCase):
         corrected = self.view(version=2, bad_events="set-aside", apply=lambda db, _: None)
         self.names(corrected)
         self.assertEqual(self.set_aside(corrected), [])
+
+    def test_the_status_names_the_failure_of_a_stopped_view_until_any_process_gets_past_it(self):
+        view, other = self.view(), self.new_stream()
+        self.stream.append(joined("ann", "poison"))
+        stop = Failure(str(self.assert_fails("view_stopped", self.names, view)), "view_stopped", 1)
+        self.assertEqual([stream.view_status(view).failure for stream in [self.stream, other]], [stop, None])
+        with self.change_pages(Mock(side_effect=OSError)):
+            for stream in [self.stream, other]:
+                self.assertRaises(OSError, self.names, view, stream)
+        self.assertEqual([stream.view_status(view).failure for stream in [self.stream, other]], [stop, None])
+        self.stream.erase(positions=[1])
+        self.names(view, other)
+        self.assertIsNone(self.stream.view_status(view).failure)
+
+    def test_the_status_names_a_schema_that_fails(self):
+        view = self.view(schema="CREATE TABLES")
+        self.assertRaises(ValueError, self.names, view)
+        self.assertRegex(self.stream.view_status(view).failure.message, "schema .* has failed")
 
     def test_its_erasure_calls_no_erase_and_starts_no_build(self):
         self.stream.append(joined("ann", "poison"))

@@ -46,14 +46,6 @@ class Postgres(InMemory, ViewCase):
         self.assertRegex(str(self.assert_fails("view_stopped", self.names, view)), f"position 1 .*own schema.*{table}")
         self.assertEqual(rows(self.admin, f"TABLE {table}"), [])
 
-    def test_a_foreign_key_of_the_application_does_not_keep_an_erased_row(self):
-        view = self.view(erase=None)
-        self.names(view)
-        schema = self.stream.view_status(view).place["schema"]
-        self.admin.execute(f"ALTER TABLE {self.outside}.former ADD FOREIGN KEY (at) REFERENCES {schema}.people")
-        self.stream.erase(positions=[0])
-        self.assertEqual(self.names(view), ["bob"])
-
     def test_a_schema_may_create_an_extension_in_another_one(self):
         extension = f"CREATE EXTENSION IF NOT EXISTS pg_trgm SCHEMA {self.outside}"
         search = f"CREATE INDEX ON people USING gin (name {self.outside}.gin_trgm_ops)"

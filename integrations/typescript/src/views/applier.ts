@@ -1,4 +1,4 @@
-// Gives the events of one transaction to `apply` and `erase`.
+// Gives the events of one transaction to `apply` or `applyBatch`, and to `erase`.
 
 import { setImmediate } from "node:timers/promises";
 import type { ErasedEvent } from "../common/types.js";
@@ -68,7 +68,7 @@ export class Applier<Db> {
     for (const event of erasures) {
       let outcome: unknown;
       try {
-        outcome = await this.#call(this.#decode(event) ?? event);
+        outcome = await this.#call([this.#decode(event) ?? event]);
         if (typeof outcome === "string" && outcome !== "rebuild") {
           throw new TypeError(`erase may return "rebuild", but has returned ${JSON.stringify(outcome)}.`);
         }
@@ -85,39 +85,57 @@ export class Applier<Db> {
   async #apply(events: readonly Found[]): Promise<number> {
     const endMs = performance.now() + TRANSACTION_MS;
     let count = 0;
-    for (const stored of events) {
-      const event = this.#decoded(stored, count);
+    while (count < events.length) {
+      const stored = events[count]!;
+      const end = this.#endOfBatch(events, count);
+      const batch = this.#decoded(events, count, end);
       try {
-        const outcome = event && this.#call(event);
+        const outcome = batch.length > 0 && this.#call(batch);
         // To await each event would take as long as a simple statement.
         if (isThenable(outcome)) await outcome;
       } catch (cause) {
         this.#throwIfPassing(cause);
-        throw new Rejection(this.#stopped(stored, cause), count, maySetAside(this.#definition, stored, cause));
+        // The events before the batch are committed first. Then a bisection finds the bad one.
+        const index = count === 0 && end > 1 ? undefined : count;
+        throw new Rejection(this.#stopped(stored, cause), index, maySetAside(this.#definition, stored, cause));
       }
-      count++;
+      count = end;
       if (performance.now() > endMs) break;
     }
     return count;
   }
 
-  #decoded(stored: Found, index: number): Found | undefined {
-    try {
-      return this.#decode(stored);
-    } catch (error) {
-      // The error of an upcaster is the cause.
-      this.#throwIfPassing((error as Error).cause);
-      throw new Rejection(error, index, hasCode(error, "bad_event") && this.#definition.badEvents === "set-aside");
+  /** An erased event goes to `erase` alone, so that both functions see the order of the stream. */
+  #endOfBatch(events: readonly Found[], start: number): number {
+    let end = start + 1;
+    if (!this.#definition.applyBatch || events[start]!.erased) return end;
+    while (end < events.length && !events[end]!.erased) end++;
+    return end;
+  }
+
+  #decoded(events: readonly Found[], start: number, end: number): Found[] {
+    const batch: Found[] = [];
+    for (let index = start; index < end; index++) {
+      try {
+        const event = this.#decode(events[index]!);
+        if (event) batch.push(event);
+      } catch (error) {
+        // The error of an upcaster is the cause.
+        this.#throwIfPassing((error as Error).cause);
+        throw new Rejection(error, index, hasCode(error, "bad_event") && this.#definition.badEvents === "set-aside");
+      }
     }
+    return batch;
   }
 
   /** Returns the result of the user's function, as a promise if that function or its statements are not done. */
-  #call(event: Found): unknown {
-    const { apply, erase } = this.#definition;
+  #call(batch: Found[]): unknown {
+    const { apply, applyBatch, erase } = this.#definition;
+    const event = batch[0]!;
     let result: unknown;
     this.#lease.isOpen = true;
     try {
-      if (!event.erased) result = apply(this.#db, event);
+      if (!event.erased) result = applyBatch ? applyBatch(this.#db, batch) : apply(this.#db, event);
       else result = erase ? erasing.run(true, erase, this.#db, event as ErasedEvent) : "rebuild";
     } finally {
       this.#lease.isOpen = isThenable(result);
@@ -143,7 +161,8 @@ export class Applier<Db> {
   }
 
   #stopped(event: Found, cause: unknown): LeatError {
-    return stopped(this.#definition, event, `its function ${event.erased ? "erase" : "apply"} has thrown`, cause);
+    const applying = this.#definition.applyBatch ? "applyBatch" : "apply";
+    return stopped(this.#definition, event, `its function ${event.erased ? "erase" : applying} has thrown`, cause);
   }
 }
 

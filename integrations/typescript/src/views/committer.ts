@@ -41,7 +41,7 @@ export class Committer<Db> {
   async #getPast(error: unknown, change: Change): Promise<Checkpoint | undefined> {
     if (!(error instanceof Rejection)) throw error;
     const { from, to, events } = change;
-    // A deferred constraint does not tell which event has broken it, so the events are halved until one is left.
+    // A batch or a deferred constraint does not tell which event is bad, so the events are halved until one is left.
     const count = error.index ?? Math.floor(events.length / 2);
     const isFirst = count === 0 && (from.position === null || from.mark === to.mark);
     if (isFirst) return this.#setAside(firstPartOf(change, 1), error);

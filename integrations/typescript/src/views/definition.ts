@@ -1,5 +1,6 @@
 // Checks the definition of a view, and derives the name of its tables.
 
+import { createHash } from "node:crypto";
 import { hash, hashCode } from "../common/code-hash.js";
 import type { AnyEvent, Query } from "../common/types.js";
 import { checkOptions } from "../errors.js";
@@ -8,7 +9,7 @@ import { withoutCopiedTag } from "../events/command-tag.js";
 import { isQuery, itemsOf, matchesWholeStream } from "../events/queries.js";
 import { DEFAULT_TIMEOUT_MS } from "../http/retries.js";
 import { checkSchema } from "./guards.js";
-import type { ViewDefinition } from "./view.js";
+import type { BatchViewDefinition, ViewDefinition } from "./view.js";
 
 const FIELDS = [
   "name",
@@ -34,7 +35,8 @@ const READABLE_CHARACTERS_MAX = 20;
  */
 const ALL_EVENTS = { types: ["leat-all-events"] };
 
-export type Checked<Db> = ViewDefinition<AnyEvent, Db>;
+export type Checked<Db> =
+  (ViewDefinition<AnyEvent, Db> & { applyBatch?: undefined }) | BatchViewDefinition<AnyEvent, Db>;
 /** A view as one client runs it. Its query has the stored names. */
 export type Definition<Db> = Checked<Db> & { timeoutMs: number };
 
@@ -45,21 +47,28 @@ export type Identity = {
   prefixes: string[];
   /** How the places of the real stream begin. */
   prefix: string;
+  /** How the places of all versions begin. Those of other views can begin in the same way. */
+  viewPrefix: string;
   /** How the places with this name and version begin. */
   family: string;
   /** Stands for the name alone, and begins the id of each build. */
   owner: string;
+  /** Stands for the real stream and the name, and is the same in the client for Python. */
+  viewId: string;
   /** Stands for the name and the version. */
   label: string;
   /** Stands for the text of `apply` and `erase`. It is empty if that does not count. */
   code: string;
 };
 
-/** Returns a copy that later changes do not reach. `placeField` is the field that says where the tables are. */
-export function checkDefinition<E extends AnyEvent, Db>(given: ViewDefinition<E, Db>, placeField: string): Checked<Db> {
-  checkOptions("view", given, [...FIELDS, placeField]);
+/** Returns a copy that later changes do not reach. `moreFields` are those that only this database has. */
+export function checkDefinition<E extends AnyEvent, Db>(
+  given: ViewDefinition<E, Db>,
+  ...moreFields: string[]
+): Checked<Db> {
+  checkOptions("view", given, [...FIELDS, ...moreFields]);
   const definition = given as unknown as Checked<Db>;
-  const { name, version, query, schema, apply, erase, from = "start", onProgress } = definition;
+  const { name, version, query, schema, apply, applyBatch, erase, from = "start", onProgress } = definition;
   const { badEvents = "stop", hashCode = true, timeoutMs } = definition;
   if (typeof name !== "string" || name === "") {
     throw new TypeError(`The name of a view must be a string that is not empty, but is ${JSON.stringify(name)}.`);
@@ -68,7 +77,10 @@ export function checkDefinition<E extends AnyEvent, Db>(given: ViewDefinition<E,
   if (typeof version !== "string" && !Number.isFinite(version)) throw invalid("version must be a number or a string");
   if (!isQuery(query)) throw invalid("query must be an array of items with types and tags");
   if (typeof schema !== "string") throw invalid("schema must be a string with the SQL that creates its tables");
-  if (!isPlainFunction(apply)) throw invalid("apply must be a function, and no generator");
+  if (apply !== undefined && applyBatch !== undefined) throw invalid("applyBatch replaces apply, so give only one");
+  if (!isPlainFunction(applyBatch ?? apply)) {
+    throw invalid(`${applyBatch ? "applyBatch" : "apply"} must be a function, and no generator`);
+  }
   if (erase !== undefined && !isPlainFunction(erase)) throw invalid("erase must be a function, and no generator");
   if (onProgress !== undefined && !isPlainFunction(onProgress)) throw invalid("onProgress must be a function");
   if (!["start", "oldest"].includes(from)) {
@@ -86,7 +98,8 @@ export function checkDefinition<E extends AnyEvent, Db>(given: ViewDefinition<E,
   checkSchema(schema);
   const items = structuredClone(itemsOf(query).map(withoutCopiedTag));
   if (matchesWholeStream(items)) items.push(ALL_EVENTS);
-  return { name, version, query: items, schema, apply, erase, from, badEvents, hashCode, timeoutMs, onProgress };
+  const common = { name, version, query: items, schema, erase, from, badEvents, hashCode, timeoutMs, onProgress };
+  return applyBatch ? { ...common, applyBatch } : { ...common, apply };
 }
 
 export function definitionFor<Db>(checked: Checked<Db>, { connection, declarations }: Client): Definition<Db> {
@@ -96,21 +109,23 @@ export function definitionFor<Db>(checked: Checked<Db>, { connection, declaratio
 
 /** `namespace` stands for the prefix that a token puts before the name of the stream, and is empty without one. */
 export function identify<Db>(definition: Definition<Db>, client: Client, namespace: string): Identity {
-  const { name, version, query, schema, apply, erase, from, badEvents } = definition;
+  const { name, version, query, schema, apply, applyBatch, erase, from, badEvents } = definition;
   const { basin, stream, lost = "error", codeVersion = "" } = client.options;
   const plainPrefix = `leat_${hashOf(basin, stream).slice(0, 12)}_`;
   const prefix = namespace ? `leat_${hashOf(basin, stream, namespace).slice(0, 12)}_` : plainPrefix;
   const label = hashOf(name, String(version));
   const owner = hashOf(name).slice(0, 12);
   const declared = client.declarations.identityOf(query);
-  const code = definition.hashCode ? hashOf(hashCode(apply), hashCode(erase)) : "";
+  const code = definition.hashCode ? hashOf(hashCode(applyBatch ?? apply), hashCode(erase)) : "";
   const casts = definition.hashCode ? declared.code : "";
   const settings = [codeVersion, lost, from, badEvents];
   const whole = hashOf(basin, stream, namespace, label, query, schema, code, declared.types, casts, settings);
   const family = familyOf(prefix, name, version);
   // Tables from 0.1.5 lack the namespace in their prefix, and can have the rows of tenants.
   const prefixes = [...new Set([prefix, plainPrefix])];
-  return { place: family + whole.slice(LABEL_CHARACTERS), prefixes, prefix, family, owner, label, code };
+  const place = family + whole.slice(LABEL_CHARACTERS);
+  const viewId = createHash("sha256").update([basin, stream, namespace, name].join("\0")).digest("hex");
+  return { place, prefixes, prefix, viewPrefix: prefix + readable(`${name}_`), family, owner, viewId, label, code };
 }
 
 /** How the places of a view with this name and version begin. */

@@ -1,5 +1,6 @@
 // What the engine of views needs from a database. A driver marks its passing errors with `judged`.
 
+import type { Identity } from "./definition.js";
 import type { Lease } from "./guards.js";
 import type { ViewStatus } from "./view.js";
 
@@ -14,6 +15,12 @@ export const NEIGHBOUR_LOCK_MS = 1_000;
 /** The file or schema that has the tables of one view. */
 export type Place<Db> = {
   readonly location: ViewStatus["place"];
+  /** Only tables in PostgreSQL can be published. */
+  readonly publishing?: {
+    /** An expression for whether catch-ups must note their time, because the tables are or were published. */
+    isPublishedSql: string;
+    checkName(name: string): void;
+  };
   /** Commits if the work returns, and rolls back if it throws. */
   transaction<Result>(mode: Mode, work: (session: Session<Db>) => Promise<Result>): Promise<Result>;
   isMissingTable(error: unknown): boolean;
@@ -28,6 +35,11 @@ export type Place<Db> = {
   throwaway(): Place<Db>;
   /** Removes erased bytes from the files, if that is due. The result says whether some are left. */
   scrub?(): Promise<"done" | "postponed">;
+  /**
+   * Looks at other people's objects after an erasure. It fails if one keeps data of former tables, and returns warnings
+   * about those on the current tables.
+   */
+  checkDependents?(identity: Identity): Promise<string[]>;
   /** Removes the file if it has no tables, and nobody else has it open. */
   removeIfEmpty?(): void;
   close?(): void;
@@ -36,13 +48,14 @@ export type Place<Db> = {
 export type Session<Db> = {
   /** The first passing error of a statement. It spoils the transaction, whatever the user's code makes of it. */
   readonly outage: unknown;
+  readonly publications?: Publications;
   /** Runs one statement, whose values are `$1`, `$2` and so on, in this order. */
   query(sql: string, ...values: (string | number)[]): Promise<Row[]>;
   /** Creates the place, and runs the client's own statements in it. */
   create(statements: string): Promise<void>;
   /** Runs the schema of the user, and fails if that makes something that a view cannot have. */
   define(schema: string): Promise<void>;
-  /** Drops all that is in the place. */
+  /** Drops all that the view has in the place. */
   drop(): Promise<void>;
   tableNames(): Promise<string[]>;
   /** Each row as JSON. */
@@ -55,6 +68,20 @@ export type Session<Db> = {
   checkConfined?(): Promise<void>;
   /** Notes that the files have erased bytes. */
   noteErasure?(): void;
+};
+
+/** The name of a published schema, and the view that it belongs to. */
+export type Publication = { name: string; viewId: string };
+
+/** The schemas in which the tables of a place are published. */
+export type Publications = {
+  names(): Promise<string[]>;
+  /** Keeps the tables from being dropped. It must be the first statement of a transaction that publishes. */
+  lock(): Promise<void>;
+  /** Points the schemas that wait for these tables at them, and also the given one. The tables must be complete. */
+  publish(publication?: Publication): Promise<void>;
+  /** Stores the time of a catch-up. It returns false if the schemas still wait for these tables. */
+  noteCatchUp(): Promise<boolean>;
 };
 
 export function quoted(name: string): string {

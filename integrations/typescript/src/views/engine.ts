@@ -11,7 +11,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { untilAborted } from "../common/signals.js";
-import { LeatError, messageOf } from "../errors.js";
+import { hasCode, LeatError, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
 import { CatchUp, eraseNeeded, RESTARTS_MAX } from "./catch-up.js";
 import type { CatchUpOptions, Reached } from "./catch-up.js";
@@ -45,6 +45,8 @@ export class Engine<Db> implements OpenView<Db> {
   #reached: Reached | undefined;
   /** The error of the last catch-up, if that was a temporary failure of the database. */
   #outage: { error: unknown; at: Moment } | undefined;
+  /** The permanent failure of a catch-up, unless a later one has succeeded. */
+  #failure: ViewStatus["failure"] = null;
   readonly #calls = new Set<Promise<unknown>>();
   readonly #followers = new Set<AbortController>();
 
@@ -102,6 +104,15 @@ export class Engine<Db> implements OpenView<Db> {
     });
   }
 
+  async publish(name: string, signal: AbortSignal | undefined): Promise<void> {
+    const { definition, tables } = this.#home.parts;
+    if (!tables.place.publishing) {
+      throw new TypeError(`${titleOf(definition)} is in SQLite, but publishView needs one from leat-events/postgres.`);
+    }
+    tables.place.publishing.checkName(name);
+    await this.#track(untilAborted(this.#publish(name, signal), signal));
+  }
+
   async beforeErasure(signal: AbortSignal | undefined): Promise<void> {
     const { copies, tables } = this.#home.parts;
     if (!copies) return;
@@ -135,6 +146,16 @@ export class Engine<Db> implements OpenView<Db> {
     throw new LeatError("other_edition", "Another erasure came before each attempt to save its copy.");
   }
 
+  async checkDependents(signal: AbortSignal | undefined): Promise<void> {
+    const { parts, identity } = this.#home;
+    const checking = parts.tables.place.checkDependents?.(identity);
+    if (!checking) return;
+    // Each erasure needs the remedy again, so each warns.
+    for (const fact of await untilAborted(this.#track(checking), signal)) {
+      console.warn(`The events are erased, but ${fact}.`);
+    }
+  }
+
   check(signal: AbortSignal | undefined): Promise<void> {
     return this.#track(this.#check(signal));
   }
@@ -163,6 +184,15 @@ export class Engine<Db> implements OpenView<Db> {
       if (!copies?.wasOvertaken) return true;
     }
     return false;
+  }
+
+  async #publish(name: string, signal: AbortSignal | undefined): Promise<void> {
+    for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
+      const { checkpoint } = await this.#inTurn(signal, () => this.#catchUp({ signal }));
+      const { parts, identity } = this.#home;
+      if (await parts.tables.publish(checkpoint, { name, viewId: identity.viewId })) return;
+    }
+    throw eraseNeeded(this.#home.parts.definition);
   }
 
   async #follow(waitSecs: number, signal: AbortSignal): Promise<void> {
@@ -206,10 +236,13 @@ export class Engine<Db> implements OpenView<Db> {
     // Another call can have advanced the tables after the request.
     const head = position === null ? end.position : Math.max(position, end.position ?? 0);
     const isBuilding = position !== head && !own?.isBuilt;
+    // Another process can have got past the event.
+    const isCured = (position ?? -1) >= (this.#failure?.position ?? Infinity);
     return {
       position,
       head,
       isBuilding,
+      failure: isCured ? null : this.#failure,
       setAside: own?.setAside ?? { count: 0, events: [] },
       place: tables.place.location,
       ...(copies && { copy: copies.status }),
@@ -287,12 +320,17 @@ export class Engine<Db> implements OpenView<Db> {
       const first = await this.#home.find(options);
       const reached = await new CatchUp(this.#home.parts, { ...options, first }).run();
       this.#reached = reached;
+      this.#failure = null;
+      await this.#home.upkeep.noteCatchUp(reached.checkpoint);
       await this.#home.upkeep.sweepIfDue(reached.checkpoint);
       return reached;
     } catch (error) {
       // The limits of requests to Leat count the time in the queue already.
       const isFromDatabase = !(error instanceof LeatError) || error.code === "timed_out";
       if (isFromDatabase && isPassing(error) && !options.signal?.aborted) this.#outage = { error, at: thisMoment() };
+      // A newer deployment can cure an unknown version, but this client stays before its event.
+      const isStop = !isPassing(error) || hasCode(error, "unknown_version");
+      if (isStop && !options.signal?.aborted) this.#failure = failureOf(error);
       throw error;
     } finally {
       await this.#home.upkeep.scrub();
@@ -313,4 +351,9 @@ export class Engine<Db> implements OpenView<Db> {
       await place.transaction("schema", (session) => session.drop()).finally(() => place.close?.());
     }
   }
+}
+
+function failureOf(error: unknown): ViewStatus["failure"] {
+  const known = error instanceof LeatError ? error : undefined;
+  return { message: messageOf(error), code: known?.code ?? null, position: known?.position ?? null };
 }

@@ -27,9 +27,8 @@ export async function dropOtherVersions<Db>(
   identity: Identity,
   kept: readonly string[],
 ): Promise<void> {
-  const { definition, tables } = parts;
   const failures: Error[] = [];
-  const places = await tables.place.neighbours(identity.prefix + readable(`${definition.name}_`), "erasure");
+  const places = await parts.tables.place.neighbours(identity.viewPrefix, "erasure");
   for (const place of places.filter((other) => !kept.includes(locationOf(other)))) {
     try {
       await dropIfOfView(place, parts, identity);

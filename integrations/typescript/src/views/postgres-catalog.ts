@@ -1,5 +1,15 @@
 // The questions that a view asks the catalog of PostgreSQL. `$1` is the name of its schema.
 
+import type { Session } from "./driver.js";
+
+export type Queries = Pick<Session<unknown>, "query">;
+
+/** Runs a query that has one column. */
+export async function textsOf(session: Queries, query: string, ...values: string[]): Promise<string[]> {
+  const rows = await session.query(query, ...values);
+  return rows.map((row) => String(Object.values(row)[0]));
+}
+
 /** The tables and sequences in other schemas that this transaction has created or changed. Its locks show them. */
 export const WRITTEN_OUTSIDE = `
   SELECT c.oid::regclass::text AS name

@@ -2,9 +2,14 @@
 
 import { randomBytes } from "node:crypto";
 import { messageOf } from "../errors.js";
+import type { Identity } from "./definition.js";
 import { NEIGHBOUR_LOCK_MS, quoted } from "./driver.js";
-import type { Mode, Place, Session } from "./driver.js";
+import type { Mode, Place } from "./driver.js";
 import { isPassing, judged, Repeatable, within } from "./failures.js";
+import { textsOf } from "./postgres-catalog.js";
+import { Dependents, retiredSchemas } from "./postgres-dependents.js";
+import { DETACHED_NAMES, NAMES } from "./postgres-publications-sql.js";
+import { checkPublishedName, IS_PUBLISHED } from "./postgres-publications.js";
 import { isFromServer, PostgresSession, stateOf } from "./postgres-session.js";
 import type { Connection, Db, Pool } from "./postgres-session.js";
 
@@ -12,12 +17,16 @@ import type { Connection, Db, Pool } from "./postgres-session.js";
 const READ_FACTOR = 10;
 const UNDEFINED_TABLE = "42P01";
 const LOCK_NOT_AVAILABLE = "55P03";
+const DEADLOCK = "40P01";
+/** Reports lock published tables in any order, so a change of those can lose a deadlock. It gets this many retries. */
+const DEADLOCKS_MAX = 3;
 /** A schema that the role may not use is skipped in the search path, so its tables seem to be missing. */
 const DENIED_STATES = ["42501", UNDEFINED_TABLE];
 /** The states for a wrong role, password or database. */
 const LOGIN_STATES = /^(28|3D)/;
 
 export class PostgresSchema implements Place<Db> {
+  readonly publishing = { isPublishedSql: IS_PUBLISHED, checkName: checkPublishedName };
   readonly #pool: Pool;
   readonly #name: string;
   readonly #timeoutMs: number;
@@ -34,22 +43,45 @@ export class PostgresSchema implements Place<Db> {
     return { schema: this.#name };
   }
 
-  async transaction<Result>(mode: Mode, work: (session: Session<Db>) => Promise<Result>): Promise<Result> {
-    const session = await this.#begin(mode);
-    try {
-      if (mode === "schema") await session.query("SELECT pg_advisory_xact_lock(hashtext($1))", this.#name);
-      const result = await work(session);
-      if (session.outage instanceof Repeatable) throw session.outage;
-      await session.query("COMMIT");
-      return result;
-    } catch (error) {
-      await session.rollBack();
-      if (session.outage instanceof Repeatable) throw session.outage;
-      throw mode === "schema" ? this.#explained(error) : error;
-    } finally {
-      session.release();
-      if (session.isReadOnly) this.#drain();
+  async transaction<Result>(mode: Mode, work: (session: PostgresSession) => Promise<Result>): Promise<Result> {
+    for (let deadlocks = 0; ; deadlocks++) {
+      const session = await this.#begin(mode);
+      try {
+        if (mode === "schema") await session.query("SELECT pg_advisory_xact_lock(hashtext($1))", this.#name);
+        const result = await work(session);
+        if (session.outage instanceof Repeatable) throw session.outage;
+        await session.query("COMMIT");
+        if (session.warning) console.warn(session.warning);
+        return result;
+      } catch (error) {
+        await session.rollBack();
+        if (session.outage instanceof Repeatable) throw session.outage;
+        if (stateOf(error) === DEADLOCK && !session.hasLent && deadlocks < DEADLOCKS_MAX) continue;
+        throw mode === "schema" ? this.#explained(error) : error;
+      } finally {
+        session.release();
+        if (session.isReadOnly) this.#drain();
+      }
     }
+  }
+
+  async checkDependents({ viewPrefix, owner, viewId }: Identity): Promise<string[]> {
+    const retired = await this.transaction("read", (session) => retiredSchemas(session, viewPrefix, owner));
+    for (const name of retired) {
+      const schema = new PostgresSchema(this.#pool, name, this.#timeoutMs);
+      await schema.transaction("schema", (session) => session.dependents.clearRetired());
+    }
+    return this.transaction("read", async (session) => {
+      const copies = new Set(await session.dependents.materializedViews());
+      for (const name of await textsOf(session, NAMES, viewId)) {
+        for (const copy of await new Dependents(session, name).materializedViews()) copies.add(copy);
+      }
+      const detached = await textsOf(session, DETACHED_NAMES, viewId);
+      return [
+        ...detached.map((name) => `the schema ${name} fails all queries until you call publishView again`),
+        ...[...copies].map((copy) => `the materialized view ${copy} keeps their data until you refresh it`),
+      ];
+    });
   }
 
   isMissingTable(error: unknown): boolean {
@@ -126,7 +158,7 @@ export class PostgresSchema implements Place<Db> {
     const errorWith = (message: string) => Object.assign(new Error(message, { cause }), { code });
     if (code === LOCK_NOT_AVAILABLE) {
       const fact = `The tables in the schema ${this.#name} of a view cannot be dropped yet: ${messageOf(cause)}.`;
-      return errorWith(`${fact} Another session has locked them, as a backup does until it ends.`);
+      return errorWith(`${fact} Another session has locked them, as a backup does until it ends, or a long report.`);
     }
     if (!DENIED_STATES.includes(code)) return cause;
     const fact = `The role of the pool cannot create or use the schema ${this.#name} of a view: ${messageOf(cause)}.`;

@@ -8,7 +8,9 @@ import type { Row, Session } from "./driver.js";
 import { judged, Repeatable, within } from "./failures.js";
 import { checkStatements, checkValuesOfErase } from "./guards.js";
 import type { Lease } from "./guards.js";
-import { COMPARED_AS_TEXT, CREATED_OUTSIDE, WRITTEN_OUTSIDE } from "./postgres-catalog.js";
+import { COMPARED_AS_TEXT, CREATED_OUTSIDE, textsOf, WRITTEN_OUTSIDE } from "./postgres-catalog.js";
+import { Dependents } from "./postgres-dependents.js";
+import { PostgresPublications } from "./postgres-publications.js";
 import { BrokenRule } from "./view.js";
 
 type Statement = string | { text: string; name?: string; values?: unknown[] };
@@ -57,6 +59,12 @@ export class PostgresSession implements Session<Db> {
   outage: unknown;
   /** Whether the server has refused a write, so that the connection must leave the pool. */
   isReadOnly = false;
+  /** Whether a function of the user has got the handle. */
+  hasLent = false;
+  /** What to tell the user if the transaction commits. */
+  warning: string | undefined;
+  readonly publications: PostgresPublications;
+  readonly dependents: Dependents;
   readonly #pool: Pool;
   readonly #connection: Connection;
   readonly #schema: string;
@@ -76,6 +84,8 @@ export class PostgresSession implements Session<Db> {
     this.#schema = schema;
     this.#timeoutMs = timeoutMs;
     this.#userMs = userMs;
+    this.publications = new PostgresPublications(this, schema);
+    this.dependents = new Dependents(this, schema);
     // Without a listener, a broken connection would end the process.
     connection.on("error", this.#noteBreak);
   }
@@ -105,16 +115,17 @@ export class PostgresSession implements Session<Db> {
 
   async create(statements: string): Promise<void> {
     await this.#run(`CREATE SCHEMA IF NOT EXISTS ${quoted(this.#schema)}; ${statements}`);
+    await this.publications.prepare();
   }
 
   async define(schema: string): Promise<void> {
-    // To drop the former tables can have locked those that referred to them.
+    // Dropping the former tables can have locked their SQL views, and other people's tables.
     const locked = await this.#ask(WRITTEN_OUTSIDE);
     await this.#run(schema);
     const written = (await this.#ask(WRITTEN_OUTSIDE)).filter((name) => !locked.includes(name));
     refuseOutside([...written, ...(await this.#ask(CREATED_OUTSIDE))]);
     const [column] = await this.#ask(COMPARED_AS_TEXT);
-    if (column === undefined) return;
+    if (column === undefined) return this.dependents.listOwn();
     const fact = `The column ${column}, whose operators are not in the search path, so it would be compared as text.`;
     throw new BrokenRule(`${fact} Use text and lower(), or create the extension with SCHEMA pg_catalog.`);
   }
@@ -124,10 +135,8 @@ export class PostgresSession implements Session<Db> {
   }
 
   async drop(): Promise<void> {
-    // Every transaction begins with this table, so locking it first avoids deadlocks.
-    const names = await this.tableNames();
-    if (names.includes("leat_view")) await this.#run("LOCK TABLE leat_view");
-    await this.#run(`DROP SCHEMA IF EXISTS ${quoted(this.#schema)} CASCADE`);
+    await this.publications.detach();
+    this.warning = await this.dependents.dropOrRetire();
   }
 
   tableNames(): Promise<string[]> {
@@ -141,6 +150,7 @@ export class PostgresSession implements Session<Db> {
   }
 
   lend(lease: Lease, build: string): Db {
+    this.hasLent = true;
     const query = (statement: Statement, values?: unknown[], callback?: unknown) => {
       lease.check();
       if (callback || typeof values === "function" || "submit" in Object(statement)) {
@@ -177,9 +187,8 @@ export class PostgresSession implements Session<Db> {
     return { ...statement, text, name };
   }
 
-  async #ask(sql: string): Promise<string[]> {
-    const rows = await this.query(sql, this.#schema);
-    return rows.map(({ name }) => String(name));
+  #ask(sql: string): Promise<string[]> {
+    return textsOf(this, sql, this.#schema);
   }
 
   async #run(statement: Statement, values?: unknown[], limitMs = this.#timeoutMs): Promise<{ rows: Row[] }> {

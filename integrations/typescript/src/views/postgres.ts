@@ -7,7 +7,7 @@ import type { Identity } from "./definition.js";
 import { Engine } from "./engine.js";
 import { PostgresSchema } from "./postgres-schema.js";
 import type { Db, Pool } from "./postgres-session.js";
-import type { View, ViewDefinition } from "./view.js";
+import type { BatchViewDefinition, View, ViewDefinition } from "./view.js";
 
 export type { Db, Pool };
 
@@ -17,6 +17,10 @@ export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> =
   pool: Pool;
 };
 
+/** What `view` needs for tables in PostgreSQL that take their events in batches. */
+export type PostgresBatchViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> = BatchViewDefinition<E, Handle> &
+  Pick<PostgresViewDefinition, "pool">;
+
 /**
  * Defines a view. It opens nothing before a client uses it. For all types of `pg`, pass `PoolClient` as `Handle`.
  *
@@ -25,9 +29,9 @@ export type PostgresViewDefinition<E extends AnyEvent = AnyEvent, Handle = Db> =
  * @throws {TypeError} if a field is missing, wrong or unknown.
  */
 export function view<E extends AnyEvent = AnyEvent, Handle extends { query: unknown } = Db>(
-  given: PostgresViewDefinition<E, Handle>,
+  given: PostgresViewDefinition<E, Handle> | PostgresBatchViewDefinition<E, Handle>,
 ): View<E, Handle> {
-  const checked = checkDefinition(given as unknown as ViewDefinition<E, Db>, "pool");
+  const checked = checkDefinition(given as unknown as ViewDefinition<E, Db>, "pool", "applyBatch");
   const { pool } = given;
   if (typeof pool?.connect !== "function" || typeof pool.totalCount !== "number") {
     const reason = "On a single connection, its transactions would mix with other statements.";

@@ -8,7 +8,7 @@ import { Applier, maySetAside, NotErasable, Rejection, stopped } from "./applier
 import type { Decode } from "./applier.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
-import type { Mode, Place, Session } from "./driver.js";
+import type { Mode, Place, Publication, Session } from "./driver.js";
 import { isPassing, Repeatable } from "./failures.js";
 import type { ViewStatus } from "./view.js";
 
@@ -36,12 +36,21 @@ export type Change = {
   isLast: boolean;
 };
 
-type Status = { checkpoint: Checkpoint; label: string; code: string; usedAtMs: number; isBuilt: boolean };
+type Status = {
+  checkpoint: Checkpoint;
+  label: string;
+  code: string;
+  usedAtMs: number;
+  isBuilt: boolean;
+  isPublished: boolean;
+};
 
 export class Tables<Db> {
   readonly place: Place<Db>;
   /** Whether this object has found no tables, and has created them. */
   isNew = false;
+  /** Whether the last call of `status` has found that the tables are or were published. */
+  isPublished = false;
   readonly #definition: Definition<Db>;
   readonly #identity: Identity;
 
@@ -51,8 +60,10 @@ export class Tables<Db> {
     this.#identity = identity;
   }
 
-  status(): Promise<Status | undefined> {
-    return this.#inTables("read", statusIn);
+  async status(): Promise<Status | undefined> {
+    const status = await this.#inTables("read", (session) => statusIn(session, this.place.publishing?.isPublishedSql));
+    this.isPublished = status?.isPublished ?? false;
+    return status;
   }
 
   /** Unlike `status`, it leaves no empty file behind. */
@@ -161,6 +172,29 @@ export class Tables<Db> {
     await this.#inTables("write", (session) => session.query("UPDATE leat_view SET used_at_ms = $1", Date.now()));
   }
 
+  /** Points published schemas at the tables. It returns false, and changes nothing, unless they continue `reached`. */
+  async publish(reached: Checkpoint, publication?: Publication): Promise<boolean> {
+    return this.place.transaction("write", async (session) => {
+      await session.publications?.lock();
+      if (!(await this.#continues(session, reached))) return false;
+      await session.publications?.publish(publication);
+      return true;
+    });
+  }
+
+  /** Stores the time of a catch-up for the readers of published tables. The first one of a build lets them in again. */
+  async noteCatchUp(reached: Checkpoint): Promise<void> {
+    const isAwaited = await this.place.transaction("write", async (session) => {
+      return (await this.#continues(session, reached)) && !(await session.publications?.noteCatchUp());
+    });
+    if (isAwaited) await this.publish(reached);
+  }
+
+  async publishedNames(): Promise<string[]> {
+    if (!this.isPublished) return [];
+    return this.place.transaction("read", async (session) => (await session.publications?.names()) ?? []);
+  }
+
   /** Returns the id of the build. Unlike `status`, it fails if the tables exist, and the role may not read them. */
   async buildId(): Promise<string | undefined> {
     const read = async (session: Session<Db>) => {
@@ -193,6 +227,11 @@ export class Tables<Db> {
     const moving = session.query(sql, textOf(to), Date.now(), textOf(from));
     const rows = await moving.catch((error: unknown) => this.#ignoreMissing(error));
     return rows?.length === 1;
+  }
+
+  async #continues(session: Session<Db>, reached: Checkpoint): Promise<boolean> {
+    const status = await statusIn(session).catch((error: unknown) => this.#ignoreMissing(error));
+    return status !== undefined && continues(status.checkpoint, reached);
   }
 
   async #hasLeft(checkpoint: Checkpoint): Promise<boolean> {
@@ -250,9 +289,9 @@ export function firstPartOf(change: Change, count: number): Change {
   return { ...change, to, events: change.events.slice(0, count), isLast: false };
 }
 
-async function statusIn<Db>(session: Session<Db>): Promise<Status | undefined> {
+async function statusIn<Db>(session: Session<Db>, isPublishedSql = "false"): Promise<Status | undefined> {
   // Tables from 0.1.5 lack some columns, and must be dropped, too.
-  const [row] = await session.query("SELECT * FROM leat_view");
+  const [row] = await session.query(`SELECT *, CAST(${isPublishedSql} AS INTEGER) AS is_published FROM leat_view`);
   if (!row) return undefined;
   const checkpoint: Checkpoint = JSON.parse(String(row.checkpoint));
   return {
@@ -261,6 +300,7 @@ async function statusIn<Db>(session: Session<Db>): Promise<Status | undefined> {
     code: String(row.code),
     usedAtMs: Number(row.used_at_ms),
     isBuilt: Number(row.built_up_to ?? Infinity) <= (checkpoint.position ?? -1),
+    isPublished: Number(row.is_published) === 1,
   };
 }
 

@@ -1,14 +1,17 @@
-// Removes erased bytes and unused tables after a catch-up.
+// The work after a catch-up: it notes the time for published tables, and removes erased bytes and unused tables.
 
 import type { Warnings } from "../common/warnings.js";
 import { messageOf } from "../errors.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Place } from "./driver.js";
-import { Tables } from "./tables.js";
+import { locationOf } from "./other-versions.js";
+import { Tables, textOf } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
 
 const SWEEP_EVERY_MS = 3_600_000;
+/** Otherwise each read of a published view would be a write. */
+const NOTE_CATCH_UP_EVERY_MS = 1_000;
 const DAY_MS = 24 * 3_600_000;
 /** Until then, a former program can return without a build. */
 const UNUSED_MS_MAX = 30 * DAY_MS;
@@ -21,6 +24,7 @@ type Setup<Db> = { warnings: Warnings; definition: Definition<Db>; identity: Ide
 export class Upkeep<Db> {
   readonly #setup: Setup<Db>;
   #sweptAtMs = -Infinity;
+  #noted = { checkpoint: "", atMs: -Infinity };
 
   constructor(setup: Setup<Db>) {
     this.#setup = setup;
@@ -28,6 +32,21 @@ export class Upkeep<Db> {
 
   scrub(): Promise<void> {
     return this.#attempt(async () => this.#setup.tables.place.scrub?.());
+  }
+
+  async noteCatchUp(reached: Checkpoint): Promise<void> {
+    const { definition, tables, warnings } = this.#setup;
+    if (!tables.isPublished) return;
+    const note = { checkpoint: textOf(reached), atMs: Date.now() };
+    const isRecent = Math.abs(note.atMs - this.#noted.atMs) < NOTE_CATCH_UP_EVERY_MS;
+    if (isRecent && note.checkpoint === this.#noted.checkpoint) return;
+    try {
+      await tables.noteCatchUp(reached);
+      this.#noted = note;
+    } catch (error) {
+      const fact = `${titleOf(definition)} could not update its published schema, and will try again`;
+      warnings.once(`publication of ${definition.name}`, `${fact}: ${messageOf(error)}`);
+    }
   }
 
   /** Notes that this view is in use, and looks after the other tables of its stream. */
@@ -62,15 +81,24 @@ export class Upkeep<Db> {
   }
 
   async #sweep(place: Place<Db>, current: Checkpoint): Promise<void> {
-    const { definition, identity } = this.#setup;
+    const { definition, identity, warnings } = this.#setup;
     const other = new Tables(place, definition, identity);
     const status = await other.status();
     // A process can have ended between a drop and its scrub.
     if (!status) return void (await place.scrub?.());
     const unusedMs = Date.now() - status.usedAtMs;
     if (unusedMs < DAY_MS) return;
-    const isAbandoned = status.checkpoint.mark !== current.mark || unusedMs >= UNUSED_MS_MAX;
+    const names = await other.publishedNames();
+    const isBehind = status.checkpoint.mark !== current.mark;
+    // Published tables go only if they have missed an erasure, which the mark of another stream cannot tell.
+    const isOfStream = locationOf(place).startsWith(identity.prefix);
+    const isAbandoned = names.length > 0 ? isBehind && isOfStream : isBehind || unusedMs >= UNUSED_MS_MAX;
     const isDropped = isAbandoned && (await other.dropIfUnusedSince(status.usedAtMs));
+    for (const name of isDropped ? names : []) {
+      const fact = `The tables that are published as ${name} were dropped, because they have missed an erasure.`;
+      const remedy = "Call publishView again, and keep the view current with followView.";
+      warnings.once(`${name} at ${status.usedAtMs}`, `${fact} ${remedy}`);
+    }
     await place.scrub?.();
     if (isDropped) place.removeIfEmpty?.();
   }

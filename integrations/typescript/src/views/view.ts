@@ -57,6 +57,16 @@ export type ViewDefinition<E extends AnyEvent, Db> = {
   onProgress?(progress: { position: number; head: number }): void;
 };
 
+/** A view that has `applyBatch` in place of `apply`. */
+export type BatchViewDefinition<E extends AnyEvent, Db> = Omit<ViewDefinition<E, Db>, "apply"> & {
+  apply?: undefined;
+  /**
+   * Like `apply`, for 1 to 10,000 events in their order. The tables must not depend on how the events are divided into
+   * batches. If it fails, it is called again with smaller batches, until one event is left as the bad one.
+   */
+  applyBatch(db: Db, events: StoredEvent<E>[]): unknown;
+};
+
 /** The result of `view` from `leat-events/sqlite` or `leat-events/postgres`. */
 export type View<E extends AnyEvent, Db> = {
   readonly name: string;
@@ -90,12 +100,14 @@ export type ViewStatus = {
   head: number | null;
   /** Whether the stream has events, and the tables have never reached its end. */
   isBuilding: boolean;
+  /**
+   * The error at which this client has seen the view stop, until the view gets past it. An outage is no such failure.
+   * `code` and `position` are those of a `LeatError`.
+   */
+  failure: { message: string; code: string | null; position: number | null } | null;
   /** The events that the view has gone on without: their number, and the first 100. */
   setAside: { count: number; events: { position: number; type: string }[] };
-  /**
-   * Where the tables are. It changes with each version. A reporting tool that reads there sees only what the last
-   * catch-up has brought.
-   */
+  /** Where the tables are. It changes with each version, so give reporting tools a schema from `publishView`. */
   place: { file: string } | { schema: string };
   /**
    * Only temporary tables have it. `position` is that of the copy which this client has last loaded, found or saved.
@@ -109,6 +121,7 @@ export type OpenView<Db> = {
   select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result>;
   follow(waitSecs: number, signal: AbortSignal | undefined): Promise<void>;
   rebuild(signal: AbortSignal | undefined): Promise<void>;
+  publish(name: string, signal: AbortSignal | undefined): Promise<void>;
   /** Loads the copy, which the erasure may end. It reads no events. */
   beforeErasure(signal: AbortSignal | undefined): Promise<void>;
   /** Whether the view has tables for this stream. It creates none. */
@@ -121,6 +134,8 @@ export type OpenView<Db> = {
   hasAllErasures(signal: AbortSignal | undefined): Promise<boolean>;
   /** Catches up, and replaces a copy that the erasure has ended. */
   afterErasure(signal: AbortSignal | undefined): Promise<void>;
+  /** Fails or warns if the erasure has not reached other people's objects. It must follow `locate`. */
+  checkDependents(signal: AbortSignal | undefined): Promise<void>;
   check(signal: AbortSignal | undefined): Promise<void>;
   status(options: { signal?: AbortSignal }): Promise<ViewStatus>;
   close(): Promise<void>;
@@ -190,6 +205,7 @@ export class OpenViews {
       await this.#dropOtherVersions(view, views, signal).catch(noteFailure);
       const hasFeedTables = this.#ofFeed && (await this.#ofFeed.#reachFeed(view, views, signal).catch(noteFailure));
       await this.#afterErasure(view, { hasFeedTables: hasFeedTables === true, signal }).catch(noteFailure);
+      await this.open("erase", view).checkDependents(signal).catch(noteFailure);
     }
     if (failures[0]) throw failures[0];
     return erasure;
@@ -232,9 +248,10 @@ export class OpenViews {
       throw error;
     }
     await this.#dropOtherVersions(view, named, signal);
-    if (!(await opened.hasTables(signal))) return false;
-    await this.#catchUp(view.name, opened, signal);
-    return true;
+    const hasTables = await opened.hasTables(signal);
+    if (hasTables) await this.#catchUp(view.name, opened, signal);
+    await opened.checkDependents(signal);
+    return hasTables;
   }
 
   /**

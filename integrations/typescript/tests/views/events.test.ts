@@ -98,6 +98,29 @@ inEachPlace(
       assert.deepEqual((await client.viewStatus(lenient)).setAside, listed(3, 6));
     });
 
+    test("the status names the failure of a stopped view, until any process gets past it", async () => {
+      let error = new Error("no such person");
+      const apply: Definition["apply"] = (db, event) => failingWith(error)(db, event);
+      const { client, open, view, add, forget } = await setUpView(place, { apply });
+      const failure = async (of = client) => (await of.viewStatus(view)).failure;
+      await add("ann", "bad");
+      const stop = await names(client, view).catch(({ message }) => ({ message, code: "view_stopped", position: 1 }));
+      assert.deepEqual([await failure(), await failure(open())], [stop, null]);
+      error = Object.assign(new Error("outage"), { name: "UnavailableError" });
+      const other = open();
+      for (const each of [client, other]) await assert.rejects(names(each, view), /outage/);
+      assert.deepEqual([await failure(), await failure(other)], [stop, null]);
+      await forget("bad");
+      await names(place === "temporary" ? client : other, view);
+      assert.equal(await failure(), null);
+    });
+
+    test("the status names a schema that fails", async () => {
+      const { client, view } = await setUpView(place, { schema: "CREATE TABLES" });
+      const message = await names(client, view).catch((error) => error.message);
+      assert.deepEqual((await client.viewStatus(view)).failure, { message, code: null, position: null });
+    });
+
     test("the status neither catches up nor waits for a build, and tells a build from a delay", async () => {
       const { open, view, add, requests } = await setUpView(place);
       const released = barrier();

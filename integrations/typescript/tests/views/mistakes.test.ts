@@ -6,7 +6,7 @@ import { view as postgresView } from "leat-events/postgres";
 import type { Db } from "leat-events/postgres";
 import pg from "pg";
 import { pool, sql } from "./places.js";
-import { barrier, inEachPlace, names, PEOPLE, schemaOf, setUpView, test } from "./support.js";
+import { barrier, inEachPlace, names, PEOPLE, setUpView, test } from "./support.js";
 import type { Definition, Joined } from "./support.js";
 
 inEachPlace(
@@ -215,18 +215,6 @@ inEachPlace(() => {
     const writing = define({ apply: (db, { data }) => sql(db, `INSERT INTO ${name} VALUES ($1)`, data) });
     await assert.rejects(names(client, writing), { code: "view_stopped", position: 0, message });
     assert.deepEqual((await pool?.query(`TABLE ${name}`))?.rows, []);
-  });
-
-  test("a table that refers to a view does not prevent a new build", async () => {
-    const schema = "CREATE TABLE people (at INTEGER PRIMARY KEY, name TEXT)";
-    const { client, view, add } = await setUpView("postgres", { schema });
-    await add("ann");
-    await names(client, view);
-    await pool?.query(
-      `CREATE TABLE refers_${process.pid} (at INTEGER REFERENCES ${await schemaOf(client, view)}.people)`,
-    );
-    await client.rebuild(view);
-    assert.deepEqual(await names(client, view), ["ann"]);
   });
 
   test("a type that would be compared as text is refused, and other extensions work", async () => {

@@ -1,0 +1,117 @@
+// The queries that find other people's objects in and around the schema of a view, whose name is `$1`.
+// Each returns one column of text. The client for Python has the same queries.
+
+/**
+ * `inside` has the schema, its objects, and their parts, such as indexes. `listed` has those that could be somebody
+ * else's, and `added` those that are: the comment on `leat_view` does not list them. `apply` may create tables, so
+ * a table is somebody else's only if it also has another owner.
+ */
+const INSIDE = `
+  WITH RECURSIVE inside (classid, objid) AS (
+    SELECT tableoid, oid FROM pg_namespace WHERE nspname = $1::text
+    UNION
+    SELECT d.classid, d.objid FROM inside i JOIN pg_depend d ON (d.refclassid, d.refobjid) = (i.classid, i.objid)
+    WHERE (d.deptype != 'n' OR d.refclassid = 'pg_namespace'::regclass OR d.classid = 'pg_cast'::regclass)
+      AND d.classid::regclass::text !~ '^pg_publication'
+      AND NOT EXISTS (
+        SELECT FROM pg_depend home JOIN pg_namespace n ON (n.tableoid, n.oid) = (home.refclassid, home.refobjid)
+        WHERE (home.classid, home.objid) = (d.classid, d.objid) AND nspname != $1
+      )
+  ), listed AS (
+    SELECT classid, objid, type, type || ' ' || replace(identity, $1, '') || chr(10) AS line
+    FROM inside i, pg_identify_object(classid, objid, 0)
+    WHERE type IN ('table', 'view', 'materialized view', 'function', 'procedure', 'aggregate', 'trigger')
+      AND NOT EXISTS (
+        SELECT FROM pg_depend d WHERE (d.classid, d.objid) = (i.classid, i.objid) AND d.deptype IN ('i', 'e', 'P')
+          AND d.refobjid != i.objid
+      )
+  ), added AS (
+    SELECT classid, objid FROM listed
+    WHERE strpos(obj_description(to_regclass('leat_view'), 'pg_class'), chr(10) || line) = 0
+      AND (type != 'table' OR (SELECT relowner FROM pg_class WHERE oid = objid) != (
+        SELECT nspowner FROM pg_namespace WHERE nspname = $1
+      ))
+  ), own_tables AS (
+    SELECT oid, relkind, relname, CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass AS target
+    FROM pg_class WHERE relkind IN ('r', 'p', 'm') AND (tableoid, oid) IN (TABLE inside EXCEPT TABLE added)
+  )`;
+
+/** PostgreSQL stores the query of an SQL view as a rule, which would mean nothing to the user. */
+const DESCRIPTION = `replace(pg_describe_object(d.classid, d.objid, d.objsubid), 'rule _RETURN on ', '')`;
+
+/** The statement that lists what the schema has now, so that later objects can be told apart. */
+export const LISTING = `${INSIDE}
+  SELECT format('COMMENT ON TABLE %I.leat_view IS %L', $1, 'Created with:' || chr(10) || string_agg(line, ''))
+  FROM listed`;
+
+/** The statement that locks all tables. Every transaction begins with `leat_view`, so that order avoids deadlocks. */
+export const LOCKING = `${INSIDE}
+  SELECT 'LOCK TABLE ' || string_agg(target, ', ' ORDER BY relname != 'leat_view')
+  FROM own_tables WHERE relkind != 'm' HAVING count(*) > 0`;
+
+/** The objects of others that `DROP SCHEMA … CASCADE` would drop or change. */
+export const FOREIGN_OBJECTS = `${INSIDE}
+  SELECT DISTINCT ${DESCRIPTION} FROM (
+    SELECT d.classid, d.objid, d.objsubid
+    FROM inside i JOIN pg_depend d ON (d.refclassid, d.refobjid) = (i.classid, i.objid)
+    WHERE (d.classid, d.objid) NOT IN (TABLE inside)
+    UNION SELECT classid, objid, 0 FROM added
+  ) AS d ORDER BY 1`;
+
+/**
+ * The statement that empties the tables. `TRUNCATE` refuses a table to which a foreign key refers, and `DELETE`
+ * could cascade to the rows of others. So such a key is lifted meanwhile. If the role cannot do that, nothing
+ * changes.
+ */
+export const EMPTYING = `${INSIDE}, foreign_keys AS (
+    SELECT oid, conname, conrelid::regclass AS source FROM pg_constraint
+    WHERE contype = 'f' AND conparentid = 0
+      AND confrelid IN (SELECT oid FROM own_tables) AND conrelid NOT IN (SELECT oid FROM own_tables)
+  ), steps (step, statement) AS (
+    SELECT 1, format('ALTER TABLE %s DROP CONSTRAINT %I', source, conname) FROM foreign_keys
+    UNION ALL SELECT 2, 'TRUNCATE ' || string_agg(target, ', ') FROM own_tables WHERE relkind != 'm'
+    UNION ALL SELECT 3, format('REFRESH MATERIALIZED VIEW %s WITH NO DATA', target) FROM own_tables WHERE relkind = 'm'
+    UNION ALL SELECT 4, format('ALTER TABLE %s ADD CONSTRAINT %I ', source, conname)
+      || pg_get_constraintdef(oid) || ' NOT VALID' FROM foreign_keys
+    UNION ALL SELECT 5, format('COMMENT ON CONSTRAINT %I ON %s IS ', conname, source)
+      || quote_nullable(obj_description(oid, 'pg_constraint')) FROM foreign_keys
+  )
+  SELECT format('DO %L', format(
+    'BEGIN %s EXCEPTION WHEN insufficient_privilege OR feature_not_supported OR wrong_object_type THEN NULL; END',
+    string_agg(statement || ';', ' ' ORDER BY step)
+  )) FROM steps`;
+
+/** The tables that have not been emptied. */
+export const FILLED_TABLES = `${INSIDE}
+  SELECT relname::text FROM own_tables WHERE pg_relation_size(oid) > 0 ORDER BY 1`;
+
+/** The materialized views of others that have data from the schema, also through SQL views. */
+export const MATERIALIZED_VIEWS = `${INSIDE}, readers (oid) AS (
+    SELECT oid FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
+    UNION
+    SELECT r.ev_class FROM readers JOIN pg_depend d ON (d.refclassid, d.refobjid) = ('pg_class'::regclass, readers.oid)
+      JOIN pg_rewrite r ON (r.tableoid, r.oid) = (d.classid, d.objid)
+  )
+  SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class
+  WHERE oid IN (TABLE readers EXCEPT SELECT oid FROM own_tables) AND relkind = 'm' AND relispopulated ORDER BY 1`;
+
+/** The objects that depend on the SQL view `$1`, or on the type of its rows. */
+export const USERS_OF_VIEW = `
+  SELECT DISTINCT ${DESCRIPTION}
+  FROM pg_class c JOIN pg_type t ON t.oid = c.reltype
+    JOIN pg_depend d
+      ON (d.refclassid, d.refobjid) IN ((c.tableoid, c.oid), (t.tableoid, t.oid), (t.tableoid, t.typarray))
+  WHERE c.oid = $1::text::regclass AND d.deptype != 'i' AND NOT EXISTS (
+    SELECT FROM pg_rewrite r WHERE (r.tableoid, r.oid, r.ev_class, r.rulename) = (d.classid, d.objid, c.oid, '_RETURN')
+  ) ORDER BY 1`;
+
+/** The schemas whose names begin with `$1`, unless their comment names another owner than `$2`. */
+export const RETIRED_SCHEMAS = `
+  SELECT nspname::text FROM pg_namespace
+  WHERE starts_with(nspname, $1)
+    AND coalesce(substring(obj_description(oid, 'pg_namespace') FROM '^[0-9a-f]+$'), $2) = $2`;
+
+/** The statements that keep the owner from the id of the build as a comment, and remove the checkpoint. */
+export const NOTING_OWNER = `
+  SELECT format('COMMENT ON SCHEMA %I IS %L; DELETE FROM leat_view', $1::text, owner)
+  FROM leat_view v, substring(v::text FROM '"(' || repeat('[0-9a-f]', 12) || ')-') AS owner`;

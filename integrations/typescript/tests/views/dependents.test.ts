@@ -1,0 +1,120 @@
+// Other people's objects on the tables of a view survive its rebuilds and erasures.
+
+import assert from "node:assert/strict";
+import { ANN, ask, putClockForward, setUpAnalyst } from "./analyst.js";
+import { sql } from "./places.js";
+import { names, PEOPLE, schemaOf, test } from "./support.js";
+
+const KEYED = "CREATE TYPE mood AS ENUM ('glad'); CREATE TABLE people (at INTEGER PRIMARY KEY, name TEXT)";
+const retiredIn = (warnings: string) => /retired_\w+/.exec(warnings)?.[0] ?? assert.fail(warnings);
+
+test("a rebuild keeps each kind of object, empties the former tables, and warns", async (context) => {
+  const { client, view, analyst, warnings } = await setUpAnalyst(context, {
+    schema: `${KEYED}; CREATE TABLE parts (id INTEGER PRIMARY KEY) PARTITION BY LIST (id)`,
+  });
+  const objects = {
+    "view %.by_name": "CREATE VIEW %.by_name AS SELECT name FROM @.people",
+    "column felt of table %.days": "CREATE TABLE %.days (felt @.mood)",
+    "function %.total": "CREATE FUNCTION %.total() RETURNS bigint RETURN (SELECT count(*) FROM @.people)",
+    "table %.child": "CREATE TABLE %.child () INHERITS (@.people)",
+    "table %.late": "CREATE TABLE %.late PARTITION OF @.parts DEFAULT",
+    "publication %": "CREATE PUBLICATION % FOR TABLE @.people",
+    "view inner_one": "CREATE VIEW @.inner_one AS TABLE @.people",
+    "trigger audit": `CREATE TRIGGER audit BEFORE UPDATE ON @.people
+      FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+    "table notes": "CREATE TABLE @.notes (); ALTER TABLE @.notes OWNER TO %",
+  };
+  await names(client, view);
+  const schema = await schemaOf(client, view);
+  for (const [object, statement] of Object.entries(objects)) {
+    await ask(statement.replaceAll("%", analyst).replaceAll("@", schema));
+    await client.rebuild(view);
+    const warning = warnings().split("\n").at(-1)!;
+    assert.ok(warning.includes(object.replace("%", analyst)), warning);
+    assert.deepEqual(await ask(`TABLE ${retiredIn(warning)}.people`), []);
+    assert.deepEqual(await ask(`TABLE ${retiredIn(warning)}.leat_view`), []);
+    assert.deepEqual(await names(client, view), ["ann", "bob"]);
+  }
+  assert.deepEqual(await ask(`SELECT ${analyst}.total() FROM ${analyst}.by_name, ${analyst}.days`), []);
+});
+
+test("the view's own objects, and an index, are dropped without a warning", async (context) => {
+  const schema = `${KEYED}; CREATE VIEW named AS TABLE people; CREATE MATERIALIZED VIEW kept AS TABLE named;
+    CREATE TABLE parts (id SERIAL PRIMARY KEY, at INTEGER REFERENCES people, felt mood[]) PARTITION BY LIST (id);
+    CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+    CREATE TRIGGER same BEFORE INSERT ON parts FOR EACH ROW EXECUTE FUNCTION same();
+    CREATE TYPE span AS RANGE (subtype = float8); CREATE EXTENSION hstore`;
+  const { client, view, warnings } = await setUpAnalyst(context, {
+    schema,
+    async apply(db, event) {
+      await sql(db, `CREATE TABLE part_${event.position} PARTITION OF parts FOR VALUES IN (${event.position})`);
+      await PEOPLE.apply(db, event);
+    },
+    erase: undefined,
+  });
+  await names(client, view);
+  await ask(`CREATE INDEX ON ${await schemaOf(client, view)}.people (name)`);
+  await client.erase(ANN, { views: [view] });
+  assert.deepEqual([await names(client, view), warnings()], [["bob"], ""]);
+});
+
+test("an erasure and the cleanup keep an SQL view on a former version", async (context) => {
+  const { client, open, view, define, analyst, warnings } = await setUpAnalyst(context);
+  for (const former of [view, define({ name: "unused" })]) {
+    await names(client, former);
+    await ask(`CREATE VIEW ${analyst}.${former.name} AS SELECT name FROM ${await schemaOf(client, former)}.people`);
+  }
+  const next = define({ version: 2 });
+  await client.erase(ANN, { views: [next] });
+  assert.deepEqual(await ask(`TABLE ${analyst}.people`), []);
+  putClockForward(context, 31);
+  await names(open(), next);
+  assert.deepEqual(await ask(`TABLE ${analyst}.unused`), []);
+  assert.match(warnings(), /analyst_\w+\.people.*\n.*analyst_\w+\.unused/);
+});
+
+test("a materialized view fails each erasure of its view until it has no data", async (context) => {
+  const { client, view, define, analyst, warnings } = await setUpAnalyst(context, { erase: undefined });
+  await names(client, view);
+  await ask(`CREATE VIEW ${analyst}.between AS TABLE ${await schemaOf(client, view)}.people;
+    CREATE MATERIALIZED VIEW ${analyst}.yesterday AS TABLE ${analyst}.between`);
+  const refusal = { code: "erasure_incomplete", message: new RegExp(`materialized view ${analyst}.yesterday`) };
+  await assert.rejects(client.erase(ANN, { views: [view] }), refusal);
+  await assert.rejects(client.erase(ANN, { views: [define({ version: 2 })] }), refusal);
+  assert.deepEqual(await names(client, view), ["bob"]);
+  await client.erase(ANN, { views: [define({ name: "people_by_day" })] });
+  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.yesterday WITH NO DATA`);
+  await client.erase(ANN, { views: [view] });
+  await ask(`DROP SCHEMA ${analyst} CASCADE`);
+  await client.erase(ANN, { views: [view] });
+  assert.deepEqual(await ask(`SELECT to_regnamespace('${retiredIn(warnings())}')`), [null]);
+});
+
+test("a foreign key keeps its definition and its rows, but no erased row", async (context) => {
+  const { client, view, analyst, warnings } = await setUpAnalyst(context, { schema: KEYED, erase: undefined });
+  await names(client, view);
+  await ask(`CREATE TABLE ${analyst}.notes (at INTEGER
+    REFERENCES ${await schemaOf(client, view)}.people ON DELETE CASCADE);
+    INSERT INTO ${analyst}.notes VALUES (0)`);
+  await client.erase(ANN, { views: [view] });
+  const retired = retiredIn(warnings());
+  assert.deepEqual([await ask(`TABLE ${analyst}.notes`), await ask(`TABLE ${retired}.people`)], [[0], []]);
+  const keys = await ask(`SELECT confrelid::regclass FROM pg_constraint WHERE conrelid = '${analyst}.notes'::regclass`);
+  assert.deepEqual([keys, await names(client, view)], [[`${retired}.people`], ["bob"]]);
+});
+
+test("a foreign key of another role stops no read, but fails erasures until it is gone", async (context) => {
+  const { client, define, analyst, poolOfRole, warnings } = await setUpAnalyst(context);
+  const [database] = await ask("SELECT current_database()");
+  await ask(`GRANT CREATE ON DATABASE "${database}" TO ${analyst}`);
+  const view = define({ schema: KEYED, erase: undefined, pool: poolOfRole });
+  await names(client, view);
+  await ask(`CREATE VIEW ${analyst}.everybody AS TABLE ${await schemaOf(client, view)}.people;
+    CREATE TABLE ${analyst}.notes (at INTEGER REFERENCES ${await schemaOf(client, view)}.people)`);
+  await assert.rejects(client.erase(ANN, { views: [view] }), { code: "erasure_incomplete", message: /notes_at_fkey/ });
+  assert.match(warnings(), /a foreign key keeps its rows/);
+  assert.deepEqual(await names(client, view), ["bob"]);
+  await ask(`DROP TABLE ${analyst}.notes`);
+  await client.erase(ANN, { views: [view] });
+  assert.deepEqual(await ask(`TABLE ${analyst}.everybody`), []);
+});
