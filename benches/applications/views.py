@@ -1,8 +1,9 @@
 """Measures how fast the clients catch up and build views on the simulated S3, and prints a table.
 
 Events have 300 bytes, and every fifth has the type `paid`. Each row starts a new client and, unless it says that the
-view is current, a new server with the memory of a function. The loads on PostgreSQL use the cluster that the variables
-PGHOST and so on name. Needs a Node with `node:sqlite`, the packages in views/, and psycopg with its pool.
+view is current, a new server with the memory of a function. The load `postgres` uses the cluster that the
+variables PGHOST and so on name, with 1 ms added to each round trip. Its contenders take turns in each round.
+Needs a Node with `node:sqlite`, the packages in view_readers/, and psycopg with its pool.
 """
 
 import argparse
@@ -13,6 +14,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from benches.harness.distance import at_distance
 from benches.harness.servers import Deployment, LoadError, Product, Server
 
 READERS = Path(__file__).with_name("view_readers")
@@ -21,6 +23,7 @@ CLIENTS = {"TypeScript": [*NODE, "reader.ts"], "Python": [sys.executable, "reade
 STREAM = "/v1/streams/shop"
 TYPES = ["ordered", "paid", "mailed", "viewed", "rated"]
 BATCH_EVENTS = 1_000
+DATABASE_ROUND_TRIP_SECONDS = 0.001
 
 
 def event(number: int) -> dict[str, object]:
@@ -29,10 +32,12 @@ def event(number: int) -> dict[str, object]:
 
 
 class Bench:
-    def __init__(self, deployment: Deployment, server: Server, events: int) -> None:
+    def __init__(self, deployment: Deployment, server: Server, events: int, rounds: int) -> None:
         self.deployment = deployment
         self.server = server
         self.events = events
+        self.rounds = rounds
+        self.environment = dict(os.environ)
 
     async def fill(self) -> None:
         await self.deployment.set_latency(0)
@@ -56,7 +61,9 @@ class Bench:
         """Runs a program, and prints its row."""
         before = await self.requests_to_leat()
         await self.deployment.dollars()
-        program = await asyncio.create_subprocess_exec(*command, cwd=READERS, stdout=asyncio.subprocess.PIPE)
+        program = await asyncio.create_subprocess_exec(
+            *command, cwd=READERS, env=self.environment, stdout=asyncio.subprocess.PIPE
+        )
         output, _ = await program.communicate()
         if program.returncode != 0:
             raise LoadError(f"{command} has failed")
@@ -99,8 +106,14 @@ class Bench:
                 await self.run(title, client, task)
 
     async def postgres(self) -> None:
-        await self.run_cold("build a fifth in PostgreSQL", "postgres")
-        await self.measure("build as many in PostgreSQL", "Emmett", [*NODE, "emmett.ts", str(self.events // 5)])
+        async with at_distance(os.environ["PGHOST"], int(os.environ["PGPORT"]), DATABASE_ROUND_TRIP_SECONDS) as port:
+            self.environment |= {"PGHOST": "127.0.0.1", "PGPORT": str(port)}
+            for _ in range(self.rounds):
+                await self.run_cold("build in PostgreSQL, in batches", "postgres-batches")
+                for task in ["processor", "projection"]:
+                    command = [*NODE, "emmett.ts", task, str(self.events)]
+                    await self.measure(f"build in PostgreSQL, with a batch {task}", "Emmett", command)
+                await self.run_cold("build in PostgreSQL, event by event", "postgres")
 
     async def alone(self) -> None:
         await self.run_cold("insert without Leat", "alone")
@@ -130,9 +143,10 @@ async def main() -> None:
     parser.add_argument("leat", type=Path, help="the program")
     parser.add_argument("--events", type=int, default=300_000, help="a multiple of 10,000")
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
+    parser.add_argument("--rounds", type=int, default=1, help="of the load postgres")
     arguments = parser.parse_args()
     with Deployment(Product("Leat", arguments.leat.resolve(), is_leat=True), "S3") as deployment:
-        bench = Bench(deployment, await deployment.start("--journal=off"), arguments.events)
+        bench = Bench(deployment, await deployment.start("--journal=off"), arguments.events, arguments.rounds)
         await bench.fill()
         print("| Load | Client | Events applied | Seconds | A second | Requests to Leat | To the store | Client MiB |")
         print("|---|---|--:|--:|--:|--:|--:|--:|")

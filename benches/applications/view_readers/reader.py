@@ -52,6 +52,19 @@ def add_row_in_postgres(db: Any, event: StoredEvent) -> None:
     db.execute("INSERT INTO sales VALUES (%s, %s, %s)", (event.position, event.data["cents"], event.data["text"]))
 
 
+def add_rows_in_postgres(db: Any, batch: list[StoredEvent]) -> None:
+    for _ in batch:
+        next(applied)
+    db.execute(
+        "INSERT INTO sales SELECT * FROM unnest(%b::integer[], %b::integer[], %b::text[])",
+        (
+            [event.position for event in batch],
+            [event.data["cents"] for event in batch],
+            [event.data["text"] for event in batch],
+        ),
+    )
+
+
 def read(query: Query) -> None:
     for batch in stream.catch_up(query):
         for _ in batch.events:
@@ -69,10 +82,11 @@ def select_sums() -> None:
     stream.select(sums, lambda db: db.execute("SELECT max(cents) FROM sums").fetchone())
 
 
-def build_in_postgres() -> None:
+def build_in_postgres(**functions: Any) -> None:
     with ConnectionPool() as pool:
-        paid = postgres.view("paid", version=1, query=PAID, schema=ROWS, apply=add_row_in_postgres, pool=pool)
-        stream.select(paid, lambda db: db.execute("SELECT max(position) FROM sales").fetchone())
+        # Each round needs a new build.
+        sales = postgres.view("sales", version=time.time_ns(), query=[], schema=ROWS, pool=pool, **functions)
+        stream.select(sales, lambda db: db.execute("SELECT max(position) FROM sales").fetchone())
 
 
 def insert_without_leat() -> None:
@@ -101,7 +115,8 @@ TASKS: dict[str, Callable[[], object]] = {
     "sums": select_sums,
     "large": lambda: stream.select(large_view(), lambda db: db.execute("SELECT max(position) FROM sales").fetchone()),
     "erase": lambda: stream.erase([{"tags": ["order:2"]}], views=[large_view()]),
-    "postgres": build_in_postgres,
+    "postgres": lambda: build_in_postgres(apply=add_row_in_postgres),
+    "postgres-batches": lambda: build_in_postgres(apply_batch=add_rows_in_postgres),
     "alone": insert_without_leat,
 }
 

@@ -3,6 +3,7 @@
 import { randomBytes } from "node:crypto";
 import { DatabaseSync } from "node:sqlite";
 import { EventStream } from "leat-events";
+import type { StoredEvent } from "leat-events";
 import * as postgres from "leat-events/postgres";
 import * as sqlite from "leat-events/sqlite";
 import pg from "pg";
@@ -60,20 +61,32 @@ async function read(query: { types: string[] }[]): Promise<void> {
   for await (const batch of stream.catchUp(query)) applied += batch.events.length;
 }
 
-async function buildInPostgres(): Promise<void> {
+async function addRow(db: postgres.Db, { position, data }: StoredEvent<Sale>): Promise<void> {
+  applied += 1;
+  await db.query("INSERT INTO sales VALUES ($1, $2, $3)", [position, data.cents, data.text]);
+}
+
+async function addRows(db: postgres.Db, batch: StoredEvent<Sale>[]): Promise<void> {
+  applied += batch.length;
+  await db.query("INSERT INTO sales SELECT * FROM unnest($1::integer[], $2::integer[], $3::text[])", [
+    batch.map(({ position }) => position),
+    batch.map(({ data }) => data.cents),
+    batch.map(({ data }) => data.text),
+  ]);
+}
+
+async function buildInPostgres(functions: { apply: typeof addRow } | { applyBatch: typeof addRows }): Promise<void> {
   const pool = new pg.Pool();
-  const paid = postgres.view<Sale>({
-    name: "paid",
-    version: 1,
-    query: PAID,
+  // Each round needs a new build.
+  const sales = postgres.view<Sale>({
+    name: "sales",
+    version: Date.now(),
+    query: [],
     schema: ROWS,
     pool,
-    async apply(db, { position, data }) {
-      applied += 1;
-      await db.query("INSERT INTO sales VALUES ($1, $2, $3)", [position, data.cents, data.text]);
-    },
+    ...functions,
   });
-  await stream.select(paid, (db) => db.query("SELECT max(position) FROM sales"));
+  await stream.select(sales, (db) => db.query("SELECT max(position) FROM sales"));
   await pool.end();
 }
 
@@ -99,7 +112,8 @@ const TASKS: Record<string, () => unknown> = {
   sums: () => stream.select(sums, (db) => db.prepare("SELECT max(cents) FROM sums").get()),
   large: () => stream.select(large, (db) => db.prepare("SELECT max(position) FROM sales").get()),
   erase: () => stream.erase([{ tags: ["order:1"] }], { views: [large] }),
-  postgres: buildInPostgres,
+  postgres: () => buildInPostgres({ apply: addRow }),
+  "postgres-batches": () => buildInPostgres({ applyBatch: addRows }),
   alone: insertWithoutLeat,
 };
 
