@@ -4,6 +4,7 @@
 //! Records also lie in objects that no manifest ever names: spare chunks, and earlier manifests in the express store.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::sync::atomic::Ordering;
 
 use leat::storage::format::durable_state::Stage;
@@ -35,6 +36,11 @@ enum Reason {
     Spare,
     /// The object is an earlier manifest with records that its stream has removed.
     LeftInExpress,
+    /// The object is an earlier manifest of a deleted stream. The sweeper's first visit can find it too young to remove, and
+    /// plans the final visit from then. So the time counts from the first sweep for which that first visit is surely due.
+    DeletedInExpress {
+        is_swept: bool,
+    },
 }
 
 /// Why an object must go, and the time from which on no complete sweep may leave it.
@@ -101,6 +107,7 @@ impl Remains {
         let earlier = std::mem::take(&mut self.copies);
         let mut must_go = |key: String, reason, within_ms: u64| {
             let first = earlier.get(&key).copied().flatten();
+            let first = first.filter(|(earlier, _)| discriminant(earlier) == discriminant(&reason));
             self.copies
                 .insert(key, first.or(Some((reason, now_ms + within_ms))));
         };
@@ -124,8 +131,17 @@ impl Remains {
         }
         for key in bucket::keys(store, "express/manifest/") {
             let version = Manifest::decode_any(&bucket::get(store, &key)).expect("whole");
-            if has_removed_records(&version, streams) {
+            if !has_removed_records(&version, streams) {
+                continue;
+            }
+            let incarnation = version.header.incarnation;
+            if streams
+                .iter()
+                .any(|it| it.header.incarnation == incarnation)
+            {
                 must_go(key, Reason::LeftInExpress, 26 * HOUR);
+            } else {
+                must_go(key, Reason::DeletedInExpress { is_swept: false }, HOUR);
             }
         }
     }
@@ -138,7 +154,16 @@ impl Remains {
     }
 
     /// Checks the result of a complete sweep that began at this time.
-    pub(super) fn check(&self, swept_ms: u64) {
+    pub(super) fn check(&mut self, swept_ms: u64) {
+        for (reason, until_ms) in self.copies.values_mut().flatten() {
+            if let Reason::DeletedInExpress { is_swept } = reason
+                && !*is_swept
+                && *until_ms <= swept_ms
+            {
+                *is_swept = true;
+                *until_ms = swept_ms + 26 * HOUR;
+            }
+        }
         for (key, limit) in self.chunks.iter().chain(&self.copies) {
             if let Some((reason, until_ms)) = limit {
                 assert!(
