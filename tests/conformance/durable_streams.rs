@@ -32,7 +32,7 @@ const BUFFERED_GAPS: [&str; 7] = [
 /// A short long-poll, so that the suite is fast.
 const LONG_POLL_MS: &str = "2000";
 /// Number of steps in the scripts, so that a missing step is noticed.
-const CLIENT_STEPS: usize = 23;
+const CLIENT_STEPS: usize = 24;
 const PYTHON_STEPS: usize = 13;
 
 fn list<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {

@@ -102,7 +102,7 @@ impl Error {
                 Self::new(StatusCode::FORBIDDEN, "stale_epoch", message)
                     .header(header_names::PRODUCER_EPOCH, epoch)
             }
-            Refusal::EpochStartsAboveZero { .. } => {
+            Refusal::EpochStartsAboveZero { .. } | Refusal::OtherContent { .. } => {
                 Self::new(StatusCode::BAD_REQUEST, "bad_epoch", message)
             }
             Refusal::Malformed(_) => Self::bad_request(message),
@@ -322,6 +322,7 @@ mod tests {
         );
         for (why, status) in [
             (Refusal::EpochStartsAboveZero { seq: 1 }, 400),
+            (Refusal::OtherContent { seq: 1 }, 400),
             (Refusal::Malformed("no".to_owned()), 400),
             (
                 Refusal::ContentTypeMismatch {

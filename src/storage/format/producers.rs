@@ -28,7 +28,8 @@ pub struct ProducerState {
 
 impl ProducerState {
     fn bytes(&self) -> usize {
-        self.last.id().len() + 24
+        let later_hashes = self.last.hashes.iter().skip(1).flatten().count();
+        self.last.id().len() + 24 + 5 * later_hashes
     }
 }
 
@@ -61,9 +62,12 @@ impl Producers {
     #[must_use]
     pub(crate) fn remember(&mut self, producer: &Producer, at_ms: u64) -> bool {
         let mut last = producer.clone();
-        if producer.seq > 0 {
-            let earlier = self.get(producer.id());
-            last.first_hash = earlier.and_then(|known| known.last.first_hash);
+        if producer.seq > 0
+            && let Some(earlier) = self.get(producer.id())
+        {
+            for (hash, known) in last.hashes.iter_mut().zip(earlier.last.hashes) {
+                *hash = hash.or(known);
+            }
         }
         let new = ProducerState { last, at_ms };
         let count = self.newest.len();
@@ -157,23 +161,39 @@ pub(crate) struct ProducerProto {
     /// Absent if a release up to 0.1.15 has written the producer in this epoch.
     #[prost(fixed32, optional, tag = "5")]
     first_hash: Option<u32>,
+    /// This hash and the next two are absent if a release up to 0.2.0 has rewritten the producer since their appends.
+    #[prost(fixed32, optional, tag = "6")]
+    second_hash: Option<u32>,
+    #[prost(fixed32, optional, tag = "7")]
+    third_hash: Option<u32>,
+    #[prost(fixed32, optional, tag = "8")]
+    fourth_hash: Option<u32>,
 }
 
 impl ProducerProto {
     pub(crate) fn of(producer: &Producer, at_ms: u64) -> Self {
+        let [first_hash, second_hash, third_hash, fourth_hash] = producer.hashes;
         Self {
             id: producer.id().to_owned(),
             epoch: producer.epoch,
             seq: producer.seq,
             at_ms,
-            first_hash: producer.first_hash,
+            first_hash,
+            second_hash,
+            third_hash,
+            fourth_hash,
         }
     }
 
     pub(crate) fn known(&self) -> Result<ProducerState, Damaged> {
         let last = Producer::new(&self.id, self.epoch, self.seq);
         let mut last = last.map_err(|error| Damaged::new("producer", error.to_string()))?;
-        last.first_hash = self.first_hash;
+        last.hashes = [
+            self.first_hash,
+            self.second_hash,
+            self.third_hash,
+            self.fourth_hash,
+        ];
         Ok(ProducerState {
             last,
             at_ms: self.at_ms,
@@ -215,6 +235,7 @@ mod tests {
     use super::*;
     use crate::storage::format::index::Target;
     use crate::storage::key::DataClass;
+    use crate::types::durable::Closing;
     use crate::types::id::ObjectId;
 
     const MAX: usize = 12 * 1024;
@@ -264,6 +285,27 @@ mod tests {
         assert_eq!(decode(encode(&all)).expect("whole"), all);
         assert!(decode(Bytes::from_static(&[10, 9, 1])).is_err());
         assert!(decode(encode(&[])).expect("whole").is_empty());
+    }
+
+    #[test]
+    fn a_hash_that_an_earlier_release_has_dropped_matches_any_content() {
+        let with = |seq, body: &[u8]| producer(0, seq).with_content(body, Closing::KeepOpen);
+        let mut producers = Producers::default();
+        for append in [with(0, b"a"), producer(0, 1), with(2, b"c")] {
+            assert!(producers.remember(&append, 0));
+        }
+        let last = &producers.newest[0].last;
+        let restarts = [0, 1, 2].map(|seq| with(seq, b"new").restarts_epoch_of(last));
+        assert_eq!(restarts, [true, false, true]);
+    }
+
+    #[test]
+    fn about_15_000_producers_fit_with_all_their_hashes() {
+        let mut last = producer(0, 100);
+        last.hashes = [Some(7); Producer::HASHED_APPENDS];
+        let at_ms = 1_800_000_000_000;
+        let bytes = encode(&[ProducerState { last, at_ms }]).len();
+        assert_eq!(PRODUCERS_BYTES_MAX / bytes / 1_000, 15);
     }
 
     #[test]

@@ -119,6 +119,9 @@ struct ConditionsProto {
     is_final_part: bool,
     #[prost(fixed32, optional, tag = "12")]
     producer_first_hash: Option<u32>,
+    /// The hash of an append after number 0. In the field above, 0.2.0 would compare it with the hash of append 0.
+    #[prost(fixed32, optional, tag = "13")]
+    producer_later_hash: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -309,6 +312,7 @@ impl From<&AppendConditions> for ConditionsProto {
             CreationPart::Partial(incarnation) => (Some(incarnation), false),
             CreationPart::Final(incarnation) => (Some(incarnation), true),
         };
+        let [first_hash, later_hashes @ ..] = producer.map(|it| it.hashes).unwrap_or_default();
         Self {
             content_type: conditions
                 .content_type
@@ -318,7 +322,8 @@ impl From<&AppendConditions> for ConditionsProto {
             producer_id: producer.map(|producer| producer.id().to_owned()),
             producer_epoch: producer.map_or(0, |producer| producer.epoch),
             producer_seq: producer.map_or(0, |producer| producer.seq),
-            producer_first_hash: producer.and_then(|producer| producer.first_hash),
+            producer_first_hash: first_hash,
+            producer_later_hash: later_hashes.into_iter().flatten().next(),
             writer_seq: conditions
                 .writer_seq
                 .as_ref()
@@ -338,7 +343,9 @@ impl TryFrom<ConditionsProto> for AppendConditions {
     fn try_from(proto: ConditionsProto) -> Result<Self, Damaged> {
         let producer = |id: String| {
             let mut producer = Producer::new(&id, proto.producer_epoch, proto.producer_seq)?;
-            producer.first_hash = proto.producer_first_hash;
+            if let Some(hash) = producer.hash_mut() {
+                *hash = proto.producer_first_hash.or(proto.producer_later_hash);
+            }
             Ok::<_, Invalid>(producer)
         };
         let state = |state: &StateProto| {

@@ -110,6 +110,23 @@ await step("client: a producer with a later epoch fences the earlier one", async
   assert.ok(errors.some((error) => error.name === "StaleEpochError"), `${errors}`)
 })
 
+await step("client: a producer that restarts with the same first message gets errors for the next ones", async () => {
+  const handle = await DurableStream.create({ url: at("client/restarted"), contentType: "text/plain" })
+  const run = async (messages) => {
+    const errors = []
+    // Each message fills a batch, so the five after the first are in flight together.
+    const options = { autoClaim: true, maxBatchBytes: 1, maxInFlight: 5, onError: (error) => errors.push(error.status) }
+    const producer = new IdempotentProducer(handle, "worker-1", options)
+    for (const message of messages) producer.append(message)
+    await producer.flush()
+    return errors
+  }
+  assert.deepEqual(await run("0abcde"), [])
+  assert.deepEqual(await run("0abcde"), [])
+  assert.deepEqual(await run("0vwxyz"), [400, 400, 400])
+  assert.equal(await (await fetch(at("client/restarted"))).text(), "0abcde")
+})
+
 await step("client: a producer gives up on a closed stream at once", async () => {
   const handle = await DurableStream.create({ url: at("client/closed"), contentType: "text/plain" })
   await handle.close()

@@ -21,6 +21,7 @@ use leat::storage::format::manifest::{Attachment, LogState, Manifest};
 use leat::storage::format::producers::{ProducerPage, ProducerState, Producers};
 use leat::storage::format::record::RunWriter;
 use leat::storage::format::store_record::{ProbeRecord, StoreRecord};
+use leat::storage::format::submission::{self, SubmittedBatch};
 use leat::storage::format::tail::{InlineCommit, Tail};
 use leat::storage::format::usage::{
     ContainerUsage, Contents, Intervals, Usage, UsageRecord, UsageStream,
@@ -34,7 +35,7 @@ use leat::types::config::{
     BasinConfig, RetentionPolicy, StorageClass, StreamConfig, StreamConfigLayer, Timestamping,
     TimestampingMode,
 };
-use leat::types::durable::{ContentType, Lifetime, Producer, WriterSeq};
+use leat::types::durable::{AppendConditions, Closing, ContentType, Lifetime, Producer, WriterSeq};
 use leat::types::encryption::{Cipher, EncryptionKey};
 use leat::types::id::{Incarnation, ObjectId};
 use leat::types::name::{BucketName, ContainerName, TokenId};
@@ -373,6 +374,31 @@ fn a_manifest_with_a_durable_state_is_read() {
         bytes[HEADER..],
         "encoding gives the same bytes"
     );
+}
+
+#[test]
+fn the_content_hashes_of_a_producer_are_read() {
+    let mut manifest = manifest_with_durable_state();
+    let durable = manifest.log.durable.as_mut().expect("it has one");
+    durable.producers.newest[0].last.hashes = [1, 2, 3, 4].map(Some);
+    let bytes = frozen("manifest-5-producer-hashes.bin", &manifest.encode());
+    let read = Manifest::decode(&bytes, &durable_identity()).expect("readable");
+    assert_eq!(read, with_head_of(manifest, &read));
+
+    let producer = Producer::new("producer-1", 2, 3).expect("valid");
+    let conditions = AppendConditions {
+        producer: Some(producer.with_content(b"1", Closing::KeepOpen)),
+        ..AppendConditions::default()
+    };
+    let input = AppendInput::with_conditions(vec![Record::new("1")], conditions).expect("valid");
+    let batch = SubmittedBatch {
+        input: &input,
+        session: None,
+    };
+    let current = submission::encode(incarnation(INCARNATION), [batch].into_iter());
+    let bytes = frozen("submission-5-producer-hash.bin", &current);
+    let read = submission::decode(&bytes, incarnation(INCARNATION)).expect("readable");
+    assert_eq!(read[0].input.conditions, input.conditions);
 }
 
 /// A fork with many producers, which version 3 introduced.

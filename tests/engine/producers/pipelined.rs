@@ -153,6 +153,33 @@ fn an_early_close_waits_and_the_retry_of_an_early_request_is_a_duplicate() {
 }
 
 #[test]
+fn five_requests_in_flight_are_told_from_those_of_a_restarted_producer() {
+    for conflicts_before_inbox in [0, 2] {
+        simulate(STANDARD, async |mut cluster| {
+            cluster.options.conflicts_before_inbox = conflicts_before_inbox;
+            let server = with_stream(&cluster).await;
+            // Each request reaches another process, so hashes also pass through submissions and stored manifests.
+            let run = async |append: fn(u64) -> Append| {
+                let one = async |seq| send(&cluster.process(), append(seq)).await;
+                join_all((1..6).map(one)).await
+            };
+            assert_eq!(send(&server, by("p", 0, 0)).await, APPENDED);
+            assert_eq!(run(|seq| by("p", 0, seq)).await, [APPENDED; 5]);
+            let duplicate = || Ok(Outcome::Duplicate { epoch: 0, seq: 5 });
+            assert_eq!(run(|seq| by("p", 0, seq)).await, vec![duplicate(); 5]);
+
+            let restarted = run(|seq| Append {
+                producer: by("p", 0, seq).producer,
+                ..post(b"new")
+            });
+            let refusals = [1, 2, 3].map(|seq| Err(Refusal::OtherContent { seq }));
+            assert_eq!(restarted.await[..3], refusals);
+            assert_eq!(server.text("s").await.unwrap(), "p0 p1 p2 p3 p4 p5 ");
+        });
+    }
+}
+
+#[test]
 fn a_producer_in_the_producer_page_waits_too() {
     simulate(STANDARD, async |mut cluster| {
         cluster.options.manifest_limits = SMALL;

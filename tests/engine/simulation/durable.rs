@@ -147,6 +147,7 @@ impl From<Error> for Response {
                 let refusal = match why {
                     durable::Refusal::Closed => Refusal::Closed,
                     durable::Refusal::StaleEpoch { epoch } => Refusal::StaleEpoch(epoch),
+                    durable::Refusal::OtherContent { .. } => Refusal::OtherContent,
                     durable::Refusal::EpochStartsAboveZero { .. } => {
                         Refusal::ProducerGap { expected: 0 }
                     }

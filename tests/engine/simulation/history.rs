@@ -178,6 +178,7 @@ pub(super) enum Refusal {
     Closed,
     Duplicate { epoch: u64, seq: u64 },
     StaleEpoch(u64),
+    OtherContent,
     ProducerGap { expected: u64 },
     WriterSeq,
 }

@@ -13,6 +13,8 @@ use super::workload::PRODUCERS;
 const INHERITED: Mark = 1;
 /// Mark of the records that no client has seen, so that it does not matter which append they come from.
 pub(super) const UNSEEN: Mark = 2;
+/// Number of appends at the start of a producer's epoch whose content a stream compares.
+pub(super) const COMPARED_APPENDS: u64 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(clippy::large_enum_variant, reason = "nearly all states are live")]
@@ -24,7 +26,7 @@ pub(super) enum State {
     Live(Stream),
 }
 
-/// What tells the retry of a producer's append 0 from another append: its first record, and whether it closes the stream.
+/// What tells the retry of a producer's append from another append: its first record, and whether it closes the stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Content(Option<Mark>, bool);
 
@@ -48,8 +50,8 @@ pub(super) struct Stream {
     writer_seq: Option<u32>,
     /// Epoch, number and time of the last append of each producer.
     producers: [Option<(u64, u64, u64)>; PRODUCERS],
-    /// The content of the append with which each producer began its epoch.
-    first_appends: [Content; PRODUCERS],
+    /// The content of the appends with which each producer began its epoch.
+    first_appends: [Vec<Content>; PRODUCERS],
     /// It was used at this time or later.
     used_ms: u64,
     /// It has a fork at least until this time.
@@ -91,11 +93,16 @@ impl Stream {
             } => match self.producers[id]? {
                 (epoch, ..) if sent_epoch < epoch => Some(Refusal::StaleEpoch(epoch)),
                 (epoch, ..)
-                    if (sent_epoch, sent) == (epoch, 0)
-                        && Content::of(batch) != self.first_appends[id]
+                    if sent_epoch == epoch
+                        && self.first_appends[id]
+                            .get(sent as usize)
+                            .is_some_and(|stored| *stored != Content::of(batch))
                         && !self.is_closed =>
                 {
-                    Some(Refusal::StaleEpoch(epoch))
+                    Some(match sent {
+                        0 => Refusal::StaleEpoch(epoch),
+                        _ => Refusal::OtherContent,
+                    })
                 }
                 (epoch, seq, _) => (sent_epoch == epoch && sent <= seq)
                     .then_some(Refusal::Duplicate { epoch, seq }),
@@ -131,8 +138,9 @@ impl Stream {
                 Clause::Fence(token) => self.token = token,
                 Clause::Producer { id, epoch, seq } => {
                     self.producers[id] = Some((epoch, seq, at_ms));
-                    if seq == 0 {
-                        self.first_appends[id] = Content::of(batch);
+                    if seq < COMPARED_APPENDS {
+                        self.first_appends[id].truncate(seq as usize);
+                        self.first_appends[id].push(Content::of(batch));
                     }
                 }
                 Clause::WriterSeq(seq) => self.writer_seq = Some(seq),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use leat::types::id::Incarnation;
 
 use super::history::{Batch, COMMAND, Call, Clause, Mark, Request, Response};
-use super::model::{Model, UNSEEN};
+use super::model::{COMPARED_APPENDS, Model, UNSEEN};
 
 /// What the whole history says about the records of one stream.
 pub(super) struct Sightings {
@@ -84,8 +84,10 @@ impl Sightings {
 
     /// Makes a batch that nobody has seen equal to others of its length and conditions.
     fn anonymize(&self, batch: &mut Batch) {
-        // The answer to a producer's append 0 depends on its content.
-        if let [Clause::Producer { seq: 0, .. }, ..] = batch.clauses[..] {
+        // The responses to a producer's first appends depend on their content.
+        if let [Clause::Producer { seq, .. }, ..] = batch.clauses[..]
+            && seq < COMPARED_APPENDS
+        {
             return;
         }
         for mark in &mut batch.records {

@@ -1024,3 +1024,29 @@ async fn a_producer_that_starts_again_with_other_content_must_raise_its_epoch() 
         send("d", 1, 0).await.is(204);
     }
 }
+
+#[tokio::test]
+async fn a_producer_that_restarts_with_the_same_first_message_is_refused_at_the_next_three() {
+    let (client, bucket) = bucket().await;
+    let path = format!("{bucket}/log");
+    client.make(&path).await;
+    let send = async |body, epoch, seq| by(client.add(&path, body), epoch, seq).send().await;
+    let first_run = ["start", "a", "b", "c", "d"];
+    for status in [200, 204] {
+        for (seq, body) in (0..).zip(first_run) {
+            send(body, 0, seq).await.is(status);
+        }
+    }
+    for seq in 1..4 {
+        let restarted = send("new", 0, seq).await;
+        restarted.refused(400, "bad_epoch", "higher `producer-epoch`");
+    }
+
+    // The hashes of an epoch do not count in the next one.
+    for status in [200, 204] {
+        send("start", 1, 0).await.is(status);
+        send("new", 1, 1).await.is(status);
+    }
+    let text = client.root("GET", &path).send().await.text();
+    assert_eq!(text, "startabcdstartnew");
+}

@@ -119,12 +119,15 @@ pub struct Producer {
     pub epoch: u64,
     /// Number of the append in its epoch, from 0 without gaps.
     pub seq: u64,
-    /// Hash of the content of the epoch's append 0, if it is known. It tells the retry of that append from the first append of
-    /// an instance that has started again in the same epoch.
-    pub first_hash: Option<u32>,
+    /// The known content hashes of the epoch's first appends, by their numbers. They tell retries from the appends of an
+    /// instance that has restarted in the same epoch. A request has only its own hash.
+    pub hashes: [Option<u32>; Self::HASHED_APPENDS],
 }
 
 impl Producer {
+    /// Number of appends at the start of an epoch whose content is hashed.
+    pub const HASHED_APPENDS: usize = 4;
+
     /// Checks the length of the producer id.
     pub fn new(id: &str, epoch: u64, seq: u64) -> Result<Self, Invalid> {
         check_length("a producer id", id.len(), 1..=PRODUCER_ID_BYTES_MAX)?;
@@ -132,23 +135,29 @@ impl Producer {
             id: id.to_owned(),
             epoch,
             seq,
-            first_hash: None,
+            hashes: [None; Self::HASHED_APPENDS],
         })
     }
 
-    /// Adds the hash of the request's content if this is append 0.
+    /// Adds the hash of the request's content if this is one of the epoch's first appends.
     pub fn with_content(mut self, body: &[u8], closing: Closing) -> Self {
-        if self.seq == 0 {
+        if let Some(hash) = self.hash_mut() {
             let closes = [u8::from(closing == Closing::Close)];
-            self.first_hash = Some(crc32c::crc32c_append(crc32c::crc32c(body), &closes));
+            *hash = Some(crc32c::crc32c_append(crc32c::crc32c(body), &closes));
         }
         self
     }
 
-    /// Whether this append has number 0, and other content than the append with which the epoch of `last` began.
+    /// The place of this append's own hash; `None` if it is not one of the epoch's first appends.
+    pub fn hash_mut(&mut self) -> Option<&mut Option<u32>> {
+        self.hashes.get_mut(usize::try_from(self.seq).ok()?)
+    }
+
+    /// Whether the epoch of `last` is known to have other content under the number of this append.
     pub fn restarts_epoch_of(&self, last: &Self) -> bool {
-        let hashes = self.first_hash.zip(last.first_hash);
-        self.epoch == last.epoch && hashes.is_some_and(|(sent, stored)| sent != stored)
+        let pairs = self.hashes.into_iter().zip(last.hashes);
+        let mut known = pairs.filter_map(|(sent, stored)| sent.zip(stored));
+        self.epoch == last.epoch && known.any(|(sent, stored)| sent != stored)
     }
 
     /// Producer id.
@@ -271,6 +280,15 @@ pub enum Refusal {
     StaleEpoch {
         /// Current epoch of the producer.
         epoch: u64,
+    },
+    /// The stream has other content under the number of this append, which is above 0.
+    #[error(
+        "append {seq} of this producer's epoch is already stored with other content, so this request is no retry: \
+         after a restart, begin a higher `producer-epoch` or use a new `producer-id`"
+    )]
+    OtherContent {
+        /// Number of the append.
+        seq: u64,
     },
     /// The first append of a new epoch does not have number 0.
     #[error("a new epoch must begin with `producer-seq` 0, got {seq}")]

@@ -92,7 +92,11 @@ fn check_repeat(state: &DurableState, producer: &Producer) -> Result<(), Refusal
     match state.producers.get(producer.id()).map(|known| &known.last) {
         Some(last) if producer.epoch < last.epoch => Err(Refusal::StaleEpoch { epoch: last.epoch }),
         Some(last) if producer.restarts_epoch_of(last) && !state.is_closed => {
-            Err(Refusal::StaleEpoch { epoch: last.epoch })
+            Err(match producer.seq {
+                0 => Refusal::StaleEpoch { epoch: last.epoch },
+                // The official client would claim the next epoch with each request in flight, and so reorder them.
+                seq => Refusal::OtherContent { seq },
+            })
         }
         Some(last) if producer.epoch == last.epoch && producer.seq <= last.seq => {
             Err(Refusal::Duplicate {

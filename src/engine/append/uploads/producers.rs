@@ -1,7 +1,7 @@
 //! Producers of Durable Streams that do not fit into the manifest.
 //!
 //! The durable state holds the most recent producers. When a commit would leave too many there, the older ones move into
-//! one immutable page that the manifest names: one more PUT in about 100 new producers. An append by a producer that is
+//! one immutable page that the manifest names: one more PUT in about 80 new producers. An append by a producer that is
 //! not in the durable state looks it up in that page.
 //!
 //! One commit both names the new page and drops its producers from the manifest, so no version lacks a producer. If that
