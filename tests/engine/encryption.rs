@@ -10,11 +10,12 @@ use leat::storage::cas::header::Document;
 use leat::storage::format::identity::Identity;
 use leat::storage::format::manifest::Manifest;
 use leat::storage::format::manifest_limits::ManifestLimits;
+use leat::store::Operation;
 use leat::types::config::{
     BasinConfig, BasinConfigPatch, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch,
 };
 use leat::types::encryption::{Cipher, EncryptionKey};
-use leat::types::record::{AppendAck, AppendInput};
+use leat::types::record::{AppendAck, AppendInput, Record};
 
 use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{
@@ -24,6 +25,7 @@ use crate::helpers::cluster::{
 const CIPHERS: [Cipher; 2] = [Cipher::Aegis256, Cipher::Aes256Gcm];
 /// Base64 of 32 bytes.
 const KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
+const OTHER_KEY: &str = "ICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgICA=";
 
 fn with_key(stream: &str) -> StreamRef {
     StreamRef {
@@ -52,6 +54,31 @@ async fn append(process: &Process, input: AppendInput) -> Result<AppendAck, Erro
         .records()
         .append(&with_key("s"), input)
         .await
+}
+
+async fn append_with_other_key(process: &Process, record: Record) -> Result<AppendAck, Error> {
+    let target = StreamRef {
+        key: Some(EncryptionKey::new(OTHER_KEY).expect("short")),
+        ..target("s")
+    };
+    let records = process.service.records();
+    records.append(&target, batch(vec![record])).await
+}
+
+fn command(name: &'static str, body: &[u8]) -> Record {
+    record(body).with_header("", name)
+}
+
+/// A process that knows the encrypted stream `s` as empty.
+async fn with_empty_stream(cluster: &Cluster) -> Process {
+    let process = cluster.process_with_basin().await;
+    set_cipher(&process, Some(Cipher::Aegis256)).await;
+    let streams = process.service.streams();
+    let created = streams
+        .ensure_config(&basin(), &name("s"), Default::default())
+        .await;
+    created.expect("created");
+    process
 }
 
 async fn bodies(process: &Process) -> Vec<Bytes> {
@@ -263,4 +290,97 @@ async fn a_stream_with_aes_256_gcm_has_at_most_four_billion_records() {
     );
     let refused = append(&process, records(1)).await;
     assert_matches!(refused, Err(Error::Invalid(_)));
+}
+
+#[apply(simulated_test!)]
+async fn every_process_refuses_another_key_and_checks_the_right_one_once() {
+    let cluster = Cluster::new();
+    let outdated = with_empty_stream(&cluster).await;
+    let writer = cluster.process();
+    let large = || record(&vec![b'x'; 100_000]);
+    let fence = command("fence", b"");
+    for records in [vec![fence.clone(); 200], vec![large()], vec![fence; 200]] {
+        append(&writer, batch(records)).await.expect("appended");
+    }
+    for process in [&outdated, &writer, &cluster.process()] {
+        let refused = append_with_other_key(process, record(b"wrong")).await;
+        assert_matches!(refused, Err(Error::InvalidKey { .. }));
+    }
+    assert_eq!(writer.tail("s").await.expect("there"), 401);
+
+    let cold = cluster.process();
+    append(&cold, batch(vec![large()])).await.expect("appended");
+    let reads = || {
+        let log = cold.faults.log();
+        let is_read = |(operation, _): &&(Operation, String)| *operation == Operation::Get;
+        log.iter().filter(is_read).count()
+    };
+    let before = reads();
+    append(&cold, batch(vec![large()])).await.expect("appended");
+    assert_eq!(reads(), before);
+}
+
+#[apply(simulated_test!)]
+async fn a_trim_by_another_process_cures_a_wrong_first_append() {
+    let cluster = Cluster::new();
+    let process = with_empty_stream(&cluster).await;
+    let first = append_with_other_key(&process, record(b"wrong")).await;
+    first.expect("any key begins a stream");
+    let right = || batch(vec![record(b"right")]);
+    assert_matches!(
+        append(&process, right()).await,
+        Err(Error::InvalidKey { .. })
+    );
+
+    let trim = batch(vec![command("trim", &1_u64.to_be_bytes())]);
+    append(&cluster.process(), trim).await.expect("a command");
+    append(&process, right()).await.expect("appended");
+    let refused = append_with_other_key(&process, record(b"wrong")).await;
+    assert_matches!(refused, Err(Error::InvalidKey { .. }));
+}
+
+#[apply(simulated_test!)]
+async fn the_key_of_the_oldest_record_passes_behind_a_record_with_another_key() {
+    let cluster = Cluster::new();
+    let process = with_empty_stream(&cluster).await;
+    // Both first appends find the stream empty. Earlier releases also stored such a record later.
+    let other = cluster.process();
+    other.faults.hold(Operation::Replace, "manifest/");
+    let first = async {
+        other.faults.seen(1, Operation::Replace, "manifest/").await;
+        let appended = append(&process, batch(vec![record(b"right")])).await;
+        other.faults.release();
+        appended
+    };
+    let (first, second) = tokio::join!(first, append_with_other_key(&other, record(b"wrong")));
+    assert_eq!(first.expect("appended").start.seq_num, 0);
+    assert_eq!(second.expect("appended").start.seq_num, 1);
+
+    let third = append(&cluster.process(), batch(vec![record(b"right")])).await;
+    third.expect("appended");
+    let read = process.service.read_once(&with_key("s"), from_seq(0)).await;
+    assert_eq!(read.expect("up to the other key").records.len(), 1);
+    let read = process.service.read_once(&with_key("s"), from_seq(1)).await;
+    assert_matches!(read, Err(Error::DecryptionFailed { seq_num: 1 }));
+}
+
+#[apply(simulated_test!)]
+async fn lost_and_expired_records_refuse_no_key() {
+    for is_lost in [true, false] {
+        let cluster = Cluster::timed();
+        let process = with_empty_stream(&cluster).await;
+        let large = record(&vec![b'x'; 100_000]);
+        append_with_other_key(&process, large)
+            .await
+            .expect("appended");
+        if is_lost {
+            for chunk in process.service_list("data/").await {
+                cluster.store.delete(&chunk.key).await.expect("deleted");
+            }
+        } else {
+            cluster.clock.advance_ms(8 * 24 * 3_600_000);
+        }
+        let appended = append(&cluster.process(), batch(vec![record(b"x")])).await;
+        assert_eq!(appended.expect("appended").start.seq_num, 1);
+    }
 }

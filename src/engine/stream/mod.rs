@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::engine::append::{
     self, ChunkCopier, FirstBatch, Queue, ReorderBuffer, Session, Submitted, Writable,
@@ -65,6 +66,8 @@ pub struct Stream {
     pub(crate) identity: Identity,
     /// The stream's share of the memory budget, for its appends and for the data that its followers share.
     pub(crate) memory: Share,
+    /// The fingerprint of the encryption key that this process has last found to be the stream's. Only the service uses it.
+    pub(crate) known_key: Mutex<Option<[u8; 32]>>,
     pub(super) versions: Arc<Versions>,
     pub(super) workers: Arc<Workers>,
     reorder_buffer: ReorderBuffer,
@@ -99,6 +102,7 @@ impl Stream {
         Self {
             identity,
             memory,
+            known_key: Mutex::default(),
             versions,
             workers,
             reorder_buffer: ReorderBuffer::default(),

@@ -35,7 +35,13 @@ const RECORD_WORK_BYTES: usize = 512;
 type Key = [u8; EncryptionKey::BYTES];
 
 /// Cipher of a stream with the key of a client.
-pub(crate) enum RecordCipher {
+pub(crate) struct RecordCipher {
+    algorithm: KeyedAlgorithm,
+    /// A hash of the stream's key, by which a process recognises that key without keeping it.
+    pub(crate) fingerprint: [u8; 32],
+}
+
+enum KeyedAlgorithm {
     Aegis256(Zeroizing<Key>),
     Aes256Gcm(Box<Aes256Gcm>),
 }
@@ -85,21 +91,28 @@ impl RecordCipher {
         let key = Zeroizing::new(*hash.as_bytes());
         hash.zeroize();
         hasher.zeroize();
-        match cipher {
-            Cipher::Aegis256 => Self::Aegis256(key),
-            Cipher::Aes256Gcm => Self::Aes256Gcm(Box::new(Aes256Gcm::new((&*key).into()))),
+        let fingerprint = blake3::derive_key("leat key fingerprint", &*key);
+        let algorithm = match cipher {
+            Cipher::Aegis256 => KeyedAlgorithm::Aegis256(key),
+            Cipher::Aes256Gcm => {
+                KeyedAlgorithm::Aes256Gcm(Box::new(Aes256Gcm::new((&*key).into())))
+            }
+        };
+        Self {
+            algorithm,
+            fingerprint,
         }
     }
 
     /// Encrypts the records of a batch, except commands.
     pub(crate) fn encrypt(&self, batch: &AppendInput) -> AppendInput {
-        let records = match self {
-            Self::Aegis256(key) => {
+        let records = match &self.algorithm {
+            KeyedAlgorithm::Aegis256(key) => {
                 encrypt_batch::<AEGIS_NONCE_BYTES>(batch, |nonce, associated, text| {
                     Aegis256::new(key, nonce).encrypt_in_place(text, associated)
                 })
             }
-            Self::Aes256Gcm(cipher) => {
+            KeyedAlgorithm::Aes256Gcm(cipher) => {
                 encrypt_batch::<GCM_NONCE_BYTES>(batch, |nonce, associated, text| {
                     let tag = cipher.encrypt_inout_detached(
                         &Nonce::from(*nonce),
@@ -128,15 +141,15 @@ impl RecordCipher {
                 decrypted.push(PackedRecord::pack(&record));
                 continue;
             }
-            let opened = match self {
-                Self::Aegis256(key) => {
+            let opened = match &self.algorithm {
+                KeyedAlgorithm::Aegis256(key) => {
                     decrypt_record::<AEGIS_NONCE_BYTES>(&record, |nonce, associated, text, tag| {
                         Aegis256::new(key, nonce)
                             .decrypt_in_place(text, tag, associated)
                             .is_ok()
                     })
                 }
-                Self::Aes256Gcm(cipher) => {
+                KeyedAlgorithm::Aes256Gcm(cipher) => {
                     decrypt_record::<GCM_NONCE_BYTES>(&record, |nonce, associated, text, tag| {
                         let nonce = Nonce::from(*nonce);
                         let tag = Tag::from(*tag);
@@ -182,7 +195,7 @@ pub(crate) fn work_bytes(records: usize, bytes: u64) -> usize {
 }
 
 /// Whether a record is a valid trim or fence command. No other record of an encrypted stream has plaintext headers.
-fn is_command(headers: &[Header], body: &Bytes) -> bool {
+pub(super) fn is_command(headers: &[Header], body: &Bytes) -> bool {
     let record = || Record {
         timestamp: None,
         headers: headers.to_vec(),

@@ -9,6 +9,7 @@ mod creation_rate;
 mod delete_basin;
 mod encryption;
 mod expired_chunks;
+mod key_check;
 mod read_session;
 mod records;
 mod settings;

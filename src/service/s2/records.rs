@@ -24,6 +24,7 @@ use crate::service::lifecycle::container::{Containers, StreamCallOutcome};
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::{SessionGuard, check_batch};
 use crate::service::s2::encryption::{RecordCipher, work_bytes};
+use crate::service::s2::key_check::KeyCheck;
 use crate::service::s2::read_session::ReadSession;
 use crate::service::s2::{CreationRate, Streams};
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
@@ -82,6 +83,8 @@ pub struct AppendSession {
     stream: Arc<Stream>,
     session: Arc<Session>,
     cipher: Option<Arc<RecordCipher>>,
+    /// The version with which the session began, until its key is checked for the first encrypted batch.
+    unchecked: Arc<Mutex<Option<Arc<ManifestVersion>>>>,
     guard: Arc<SessionGuard>,
 }
 
@@ -101,13 +104,30 @@ impl AppendSession {
         self.stream.has_room_in_window()
     }
 
-    /// Checks a batch against the protection of the basin, and encrypts it if the stream is encrypted.
+    /// Checks a batch against the protection of the basin. If the stream is encrypted, checks the key and encrypts the batch.
     pub async fn prepare(&self, input: AppendInput) -> PreparedBatch {
-        let checked = self.guard.check(&input).await;
+        let checked = match self.guard.check(&input).await {
+            Ok(()) => self.check_key(&input).await,
+            refused => refused,
+        };
         PreparedBatch(
             encrypt(self.cipher.as_ref(), &Arc::new(input)).await,
             checked,
         )
+    }
+
+    /// One check is enough for a session, which refuses every batch after a refused one.
+    async fn check_key(&self, input: &AppendInput) -> Result<()> {
+        let Some(check) = KeyCheck::of(&self.stream, self.cipher.as_ref(), input) else {
+            return Ok(());
+        };
+        let unchecked = self.unchecked.lock().clone();
+        if let Some(version) = unchecked.filter(|_| !check.is_done()) {
+            let checked = Box::pin(check.run(&version)).await;
+            checked.map_err(|error| stream_error(&self.stream.identity.name, error))??;
+        }
+        *self.unchecked.lock() = None;
+        Ok(())
     }
 
     /// Queues a batch at once. The future yields its outcome. The memory is released with the batch, even if the future is
@@ -314,6 +334,7 @@ impl StreamRecords {
             return Ok(None);
         }
         let new = NewStream::in_basin(basin, &stream, known.as_deref());
+        // This batch needs no check of its key. It is small, so the next append finds it in the manifest.
         let batch = match cipher_of(new.cipher, new.incarnation, target.key.as_ref()) {
             Ok(cipher) => Some(encrypt(cipher.as_ref(), input).await),
             Err(_) => None,
@@ -348,10 +369,12 @@ impl StreamRecords {
             }
             Ok(append_cipher(&version, target.key.as_ref()).map(|cipher| {
                 let session = Session::begin(version.doc.header.incarnation);
+                let unchecked = cipher.is_some().then(|| version.clone());
                 AppendSession {
                     stream,
                     session,
                     cipher,
+                    unchecked: Arc::new(Mutex::new(unchecked)),
                     guard: SessionGuard::new(&self.context, &target.basin),
                 }
             }))
@@ -490,10 +513,21 @@ async fn append(
             None => stream.append_until(deadline, input.clone(), None).await,
             Some(version) => match append_cipher(&version, key.as_ref()) {
                 Ok(cipher) => {
+                    let check = KeyCheck::of(&stream, cipher.as_ref(), &input);
+                    let check = check.filter(|check| !check.is_done());
+                    if let Some(check) = check
+                        && let Err(refusal) = Box::pin(check.run(&version)).await?
+                    {
+                        return Ok(Err(refusal));
+                    }
                     let batch = encrypt(cipher.as_ref(), &input).await;
-                    stream
+                    let appended = stream
                         .append_until(deadline, batch, Some(version.doc.header.incarnation))
-                        .await
+                        .await;
+                    if let (Ok(_), Some(check)) = (&appended, check) {
+                        check.remember();
+                    }
+                    appended
                 }
                 // The key was checked against a cached version. Retry if the stream was recreated since, perhaps
                 // with another cipher or none.

@@ -200,25 +200,30 @@ async fn a_read_with_another_key_fails_in_every_format() {
             400,
             &json!("decryption_failed"),
         );
+    }
+}
 
-        // An append may have any key. A read returns what it can decrypt, and the next one fails.
-        wrong(client.post(&records("s")))
-            .json(&json!({"records": [{"body": "y"}]}))
-            .send()
-            .await
-            .is(200);
-        assert_eq!(read(&client, "seq_num=0").await.is(200).seq_nums(), [0]);
-        read(&client, "seq_num=1")
-            .await
-            .refused(400, "decryption_failed", "`seq_num` 1");
-        assert_eq!(
-            wrong(read_call(&client, "seq_num=1"))
-                .send()
-                .await
-                .is(200)
-                .bodies(),
-            ["y"]
-        );
+#[tokio::test]
+async fn an_append_with_another_key_is_refused_until_the_records_are_trimmed() {
+    let other = |call: Call| call.header(KEY, &key(8));
+    let record = json!({"records": [{"body": "x"}]});
+    for cipher in CIPHERS {
+        let client = encrypted(cipher).await;
+        let mut early = frames::append_session(other(client.append_call("s"))).await;
+        append(&client, record.clone()).await.is(200);
+        let wrong = other(client.post(&records("s"))).json(&record).send().await;
+        wrong.refused(400, "bad_header", "trim them first");
+        early.append(&input("session"));
+        Session::ends_with(&early.rest().await, 0, 0, 400, &json!("bad_header"));
+        assert_eq!(client.tail("s").await, 1);
+
+        let trim = json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{1}"});
+        for batch in [json!({"records": [trim]}), record.clone()] {
+            let call = other(client.post(&records("s"))).json(&batch);
+            call.send().await.is(200);
+        }
+        let former = append(&client, record.clone()).await;
+        former.refused(400, "bad_header", "does not decrypt");
     }
 }
 
