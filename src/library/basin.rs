@@ -24,10 +24,10 @@ impl Basin {
         Self { leat, name }
     }
 
-    /// Creates the basin, or gives an existing one this configuration. If `config` has no cipher, the basin keeps its own.
-    /// If `config` has no retention, the basin keeps one that is longer than seven days.
+    /// Creates the basin, or gives an existing one this configuration. If `config` has no cipher or no retention, the basin
+    /// keeps its own.
     ///
-    /// With the default configuration, records expire after seven days. [`BasinConfig::event_store`] keeps them.
+    /// In a new basin with the default configuration, records expire after seven days. [`BasinConfig::event_store`] keeps them.
     pub async fn ensure(&self, config: BasinConfig) -> Result<()> {
         let service = self.leat.open_service()?;
         service
@@ -46,6 +46,8 @@ impl Basin {
     }
 
     /// Enables the feed of the basin, or changes its retention. A new feed needs a `retention_policy`, unless the basin has a default retention.
+    ///
+    /// **Set [`FeedConfig::history`] if the feed must have the records that exist already,** for example for totals. It cannot change later.
     ///
     /// With many streams, it can fail with [`Error::Unavailable`](crate::Error::Unavailable) before it is done. The next call continues.
     pub async fn enable_feed(&self, config: &FeedConfig) -> Result<Feed> {

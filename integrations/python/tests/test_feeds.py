@@ -200,9 +200,9 @@ class SetUp(ServerCase):
         self.assertEqual(self.writes_of_set_up(), [])
 
     def test_it_keeps_each_setting_and_warns_about_it(self) -> None:
-        self.create_basin(create_stream_on_append=False, default_stream_config={"retention_policy": {"age": 3_600}})
+        self.create_basin(create_stream_on_append=False, default_stream_config={"retention_policy": {"age": 604_800}})
         self.enable(history=False, bodies=False, retention_policy={"age": 7_200})
-        warnings = "after 7200 seconds", "without history", "without bodies", "on append", "after 3600 seconds"
+        warnings = "after 7200 seconds", "without history", "without bodies", "on append", "after 604800 seconds"
         self.assertEqual(self.writes_of_set_up(*warnings), ["index"])
 
     def test_it_creates_nothing_beside_a_feed_of_another_name(self) -> None:

@@ -230,14 +230,14 @@ test("concurrent setups with lost responses succeed, and a later one only reads"
 
 testOfLeat("setUp gives an existing feed only its index, and warns about each other setting", async (context) => {
   const bank = new Bank(context);
-  const config = { default_stream_config: { retention_policy: { age: 7_200 } } };
+  const config = { default_stream_config: { retention_policy: { age: 604_800 } } };
   await bank.call("POST", "basins", { basin: bank.basin, config });
   await bank.call("PUT", bank.feedPath, { bodies: false });
   await bank.call("POST", "streams", { stream: "a" });
   await assert.rejects(bank.all.watch(sum).next(), { code: "no_index", message: /setUp/ });
   await bank.all.setUp();
   assert.match(bank.takeWrites().join(" "), /^PUT \S+\/index\S+$/);
-  bank.expectWarnings("deletes events after 7200", "without history", "without bodies", "on append", "New streams");
+  bank.expectWarnings("deletes events after 604800", "without history", "without bodies", "on append", "New streams");
 });
 
 testOfLeat("setUp finishes an enabling with the settings that it began with", async (context) => {

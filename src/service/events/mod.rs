@@ -41,7 +41,7 @@ use crate::service::lifecycle::absence::check_nothing_lost;
 use crate::service::lifecycle::container::StreamCallOutcome;
 use crate::service::s2::{StreamRef, Streams};
 use crate::storage::format::basin::BasinRecord;
-use crate::types::config::{RetentionPolicy, StreamConfigLayer};
+use crate::types::config::StreamConfigLayer;
 use crate::types::error::Invalid;
 use crate::types::event::{
     Appended, AppendedBatch, Condition, Declined, Direction, EventRead, IndexStatus, NewEvent,
@@ -218,11 +218,7 @@ impl Events {
                     KnownBasin::Current(Arc::new(record))
                 }
             };
-            let config = StreamConfigLayer {
-                retention_policy: config.retention_policy.or(Some(RetentionPolicy::Infinite)),
-                ..*config
-            };
-            note = Box::pin(self.create(&record, name, config)).await?;
+            note = Box::pin(self.create(&record, name, *config)).await?;
         }
         Err(Error::TransactionConflict(name.to_string()))
     }

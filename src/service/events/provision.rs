@@ -1,6 +1,6 @@
 //! Creates a stream for its first event.
 //!
-//! The first manifest already has the event index, which saves the commit that would add it.
+//! The first manifest already has the event index and the retention for events, which saves the commits that would add them.
 
 use futures::FutureExt;
 
@@ -11,11 +11,11 @@ use crate::service::s2::Streams;
 use crate::storage::format::{basin::BasinRecord, manifest::Manifest};
 use crate::types::config::StreamConfigLayer;
 
-/// Creates a stream with its event index, for a caller that has just missed the stream in an unencrypted basin.
-/// `is_wanted` runs while the marker is written, and nothing is created unless it yields true.
+/// Creates a stream with its event index and its retention for events, for a caller that has just missed the stream in an
+/// unencrypted basin. `is_wanted` runs while the marker is written, and nothing is created unless it yields true.
 ///
 /// Returns the first manifest, for which the caller must call [`StreamIndex::note_events`]. If the attempt loses a
-/// race, this is [`Streams::provision`] and returns `None`, so the stream may still lack an index.
+/// race, this is [`Streams::provision`] and returns `None`, so the stream may still lack both.
 pub(super) async fn provision_for_events(
     streams: &Streams,
     basin: &BasinRecord,
@@ -29,7 +29,7 @@ pub(super) async fn provision_for_events(
     }
     let new = NewStream::in_basin(basin, stream, known.as_deref());
     let fill = |first: &mut Manifest| {
-        streams.configure_new(basin, config, first);
+        streams.configure_for_events(basin, config, first);
         StreamIndex(stream).add_to(first);
         FirstBatch::Absent
     };

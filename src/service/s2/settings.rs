@@ -65,13 +65,14 @@ impl Defaults {
         }
     }
 
-    /// The settings after a request that replaces them all. Unless the request names a retention, it never shortens the
-    /// stream's retention, and leaves that of a stream of events as it is.
+    /// The settings after a request that replaces them all. Unless the request names a retention, a chosen one stays, because
+    /// a shorter one would delete records, and a longer one would bring expired records back. An unchosen one can only grow.
     pub(super) fn replace(self, stream: &Manifest, request: StreamConfigLayer) -> Settings {
         let settings = self.create(request);
         let default = settings.config.retention_policy;
         let would_shorten = default.is_shorter_than(stream.config.retention_policy);
-        if request.retention_policy.is_none() && (would_shorten || has_events(stream)) {
+        let is_chosen = !stream.header.has_default_retention();
+        if request.retention_policy.is_none() && (is_chosen || would_shorten) {
             return settings.with_retention_of(stream);
         }
         settings
@@ -82,12 +83,8 @@ impl Defaults {
         let settings = self.create(patch.apply(stream.config.into()));
         match patch.retention_policy {
             Patch::Keep => settings.with_retention_of(stream),
-            Patch::Clear if has_events(stream) => settings.for_events(),
+            Patch::Clear if stream.header.has_events() => settings.for_events(),
             Patch::Clear | Patch::Set(_) => settings,
         }
     }
-}
-
-fn has_events(stream: &Manifest) -> bool {
-    stream.header.has_events()
 }

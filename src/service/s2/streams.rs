@@ -182,6 +182,17 @@ impl Streams {
         self.defaults(basin).create(config).write_to(first);
     }
 
+    /// Like [`Streams::configure_new`], but the retention is infinite unless `config` or the basin names one.
+    pub(in crate::service) fn configure_for_events(
+        &self,
+        basin: &BasinRecord,
+        config: StreamConfigLayer,
+        first: &mut Manifest,
+    ) {
+        let settings = self.defaults(basin).create(config);
+        settings.for_events().write_to(first);
+    }
+
     /// Deletes a stream. Once this returns, the stream is not listed and its name is free.
     pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<()> {
         Purpose::Reclaim

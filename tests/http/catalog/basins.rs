@@ -110,7 +110,7 @@ async fn a_basin_created_without_a_request_token_cannot_be_created_again() {
 async fn put_creates_updates_or_keeps_a_basin() {
     let client = Client::bare();
     let path = format!("/basins/{}", client.basin);
-    let with = json!({"config": {"default_stream_config": {"retention_policy": {"age": 60}}}});
+    let with = json!({"config": {"default_stream_config": {"storage_class": "express"}}});
     let created = client.put(&path).json(&with).send().await.is(201);
     assert_eq!(created.header("s2-provision-result"), "created");
     let same = client.put(&path).json(&with).send().await.is(200);
@@ -399,7 +399,7 @@ async fn the_largest_u64_is_kept_in_a_configuration() {
 }
 
 #[tokio::test]
-async fn a_put_keeps_the_cipher_and_a_longer_retention_unless_it_names_them() {
+async fn a_put_keeps_the_cipher_and_the_retention_unless_it_names_them() {
     let settings = |cipher: &str, retention: Value| json!({"stream_cipher": cipher, "default_stream_config": {"retention_policy": retention}});
     let client = Client::with(settings("aegis-256", json!({"infinite": {}}))).await;
     let put = async |config: Value| {
@@ -419,5 +419,7 @@ async fn a_put_keeps_the_cipher_and_a_longer_retention_unless_it_names_them() {
     assert_eq!(config(&client).await["create_stream_on_append"], true);
 
     put(settings("aes-256-gcm", json!({"age": 60}))).await;
+    assert_eq!(kept().await, json!(["aes-256-gcm", {"age": 60}]));
+    put(json!({})).await;
     assert_eq!(kept().await, json!(["aes-256-gcm", {"age": 60}]));
 }

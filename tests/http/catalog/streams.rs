@@ -277,17 +277,15 @@ async fn put_creates_updates_or_keeps_a_stream() {
         assert_eq!(noop.header("s2-provision-result"), "noop");
         assert_eq!(noop.json(), created.json());
     }
-    let updated = client.put("/streams/s").send().await.is(200);
+    let longer = json!({"retention_policy": {"age": 90}});
+    let updated = client.put("/streams/s").json(&longer).send().await.is(200);
     assert_eq!(updated.header("s2-provision-result"), "updated");
     assert_eq!(
         updated.json(),
         created.json(),
         "PUT keeps the creation time"
     );
-    assert_eq!(
-        config(&client, "s").await["retention_policy"]["age"],
-        604_800
-    );
+    assert_eq!(config(&client, "s").await["retention_policy"]["age"], 90);
     assert_eq!(client.read("s", "seq_num=0").await.bodies(), ["x"]);
 }
 
@@ -536,21 +534,27 @@ async fn the_storage_classes_depend_on_the_express_store() {
 }
 
 #[tokio::test]
-async fn a_put_without_a_retention_never_shortens_it() {
+async fn a_put_without_a_retention_keeps_a_chosen_one() {
     let age = |secs: u64| json!({"age": secs});
     let infinite = json!({"infinite": {}});
-    // The default of the basin, the retention of the stream, and its retention after the PUT.
+    // The later default of the basin, the chosen retention of the stream, and its retention after the PUT.
     for (default, before, after) in [
         (Value::Null, infinite.clone(), infinite.clone()),
         (Value::Null, age(9_000_000), age(9_000_000)),
         (age(60), age(3_600), age(3_600)),
-        (infinite.clone(), age(3_600), infinite.clone()),
+        (Value::Null, age(60), age(60)),
+        (infinite.clone(), age(3_600), age(3_600)),
+        (infinite.clone(), age(604_800), age(604_800)),
+        (infinite.clone(), Value::Null, infinite.clone()),
+        (age(60), Value::Null, age(604_800)),
     ] {
-        let defaults = json!({"default_stream_config": {"retention_policy": default}});
-        let client = Client::with(defaults).await;
+        let client = Client::with(json!({})).await;
         client
             .stream_with("s", json!({"retention_policy": before}))
             .await;
+        let defaults = json!({"default_stream_config": {"retention_policy": default}});
+        let basin = client.patch(&format!("/basins/{}", client.basin));
+        basin.json(&defaults).send().await.is(200);
         let put = client.put("/streams/s");
         let other_setting = json!({"timestamping": {"mode": "arrival"}});
         put.json(&other_setting).send().await.is(200);

@@ -17,14 +17,7 @@ fn infinite() -> Value {
 
 #[apply(simulated_test!)]
 async fn the_built_in_retention_becomes_infinite_with_the_first_event() {
-    for steps in [
-        "put",
-        "post",
-        "records",
-        "put patch",
-        "chosen put",
-        "chosen clear",
-    ] {
+    for steps in ["put", "post", "records", "put patch", "chosen clear"] {
         let client = server().await;
         for step in steps.split(' ') {
             let call = match step {
@@ -177,13 +170,30 @@ async fn a_change_of_retention_has_no_dry_run() {
 }
 
 #[apply(simulated_test!)]
-async fn a_plain_stream_gets_the_default_of_s2() {
+async fn a_stream_that_an_event_creates_gets_the_retention_chosen_for_its_basin() {
+    let age = |secs: u64| json!({"age": secs});
     let client = server().await;
-    client
-        .stream_with("s", json!({"retention_policy": {"age": 60}}))
-        .await;
-    client.put("/streams/s").send().await.is(200);
-    assert_eq!(retention(&client).await, json!({"age": WEEK_SECS}));
+    // The server has cached the former default of the basin in each round but the first.
+    for (default, requested, expected) in [
+        (Value::Null, Value::Null, infinite()),
+        (age(60), Value::Null, age(60)),
+        (age(WEEK_SECS), Value::Null, age(WEEK_SECS)),
+        (age(60), infinite(), infinite()),
+        (Value::Null, Value::Null, infinite()),
+    ] {
+        let defaults = json!({"default_stream_config": {"retention_policy": default}});
+        let patch = client.patch("/basins/test-basin").json(&defaults);
+        patch.send().await.is(200);
+        let config = json!({"retention_policy": requested}).to_string();
+        let append = client
+            .post("/streams/s/events")
+            .header("s2-stream-config", &config)
+            .json(&json!({"events": [event("a", &[])]}));
+        let receipt = append.send().await.is(200).json();
+        assert_eq!(retention(&client).await, expected, "{default}");
+        assert_eq!(receipt.get("warning").is_some(), expected != infinite());
+        client.delete("/streams/s").send().await.is(202);
+    }
 }
 
 #[apply(simulated_test!)]

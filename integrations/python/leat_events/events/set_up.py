@@ -11,8 +11,6 @@ from ..http.api import FOREVER, Json, Request
 from .routes import FEED_NAME, Routes
 
 UNREADABLE = ("basin_not_found", "stream_not_found", "permission_denied")
-# The first event of a stream makes this built-in retention infinite.
-DEFAULT_RETENTION_SECONDS = 7 * 24 * 60 * 60
 INFINITE = '{"infinite":{}}'
 
 
@@ -121,8 +119,7 @@ class SetUp:
         if not config.get("create_stream_on_append"):
             remedy = "set its create_stream_on_append to true, or call set_up for each stream"
             self._warn(f"The basin {basin!r} does not create streams on append: {remedy}")
-        seconds = retention_seconds(config.get("default_stream_config") or {})
-        if seconds not in (None, DEFAULT_RETENTION_SECONDS):
+        if seconds := retention_seconds(config.get("default_stream_config") or {}):
             remedy = f"set the retention_policy of its default_stream_config to {INFINITE}"
             self._warn(f"New streams of the basin {basin!r} delete events after {seconds} seconds: {remedy}")
 

@@ -5,7 +5,6 @@
 
 use async_trait::async_trait;
 
-use crate::types::config::RETENTION_AGE_SECS_DEFAULT;
 use crate::types::error::Invalid;
 use crate::types::feed::FeedState;
 use crate::types::name::BasinName;
@@ -105,10 +104,7 @@ impl FoundBasin {
         if !self.creates_on_append {
             tracing::warn!(%basin, "the basin does not create streams on append: set its `create_stream_on_append`, or call `set_up` for each stream");
         }
-        // The first event of a stream makes the built-in retention infinite.
-        if let Some(seconds) = self.retention_secs
-            && seconds != RETENTION_AGE_SECS_DEFAULT
-        {
+        if let Some(seconds) = self.retention_secs {
             tracing::warn!(%basin, "new streams of the basin delete events after {seconds} seconds: give its `default_stream_config` an infinite `retention_policy`");
         }
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::types::encryption::Cipher;
 
 /// Default retention: 7 days.
-pub(crate) const RETENTION_AGE_SECS_DEFAULT: u64 = 604_800;
+const RETENTION_AGE_SECS_DEFAULT: u64 = 604_800;
 
 /// Trade-off between cost and latency of a stream. Stored configurations contain the number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -286,16 +286,12 @@ impl BasinConfig {
         }
     }
 
-    /// The result of replacing the `current` configuration by this one. An omitted cipher is kept, and an omitted retention is
-    /// never shortened, because a program that only ensures its basin must not undo what an operator has set to protect data.
+    /// The result of replacing the `current` configuration by this one. An omitted cipher or retention is kept,
+    /// because a program that only ensures its basin must not undo what an operator has set to protect data.
     #[doc(hidden)]
     pub fn replacing(mut self, current: Self) -> Self {
-        let longer_retention = current
-            .default_stream_config
-            .retention_policy
-            .filter(|retention| RetentionPolicy::default().is_shorter_than(*retention));
         let retention = &mut self.default_stream_config.retention_policy;
-        *retention = retention.or(longer_retention);
+        *retention = retention.or(current.default_stream_config.retention_policy);
         self.stream_cipher = self.stream_cipher.or(current.stream_cipher);
         self
     }

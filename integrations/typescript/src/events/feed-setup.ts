@@ -9,7 +9,7 @@ import type { Request } from "../http/connection.js";
 import type { Client } from "./client.js";
 import { FEED_NAME } from "./feed.js";
 import type { Page } from "./pages.js";
-import { BUILT_IN_RETENTION_SECS, FOREVER, isReadable } from "./setup.js";
+import { FOREVER, isReadable } from "./setup.js";
 
 const TAKEN = "resource_already_exists";
 
@@ -132,8 +132,7 @@ export class FeedSetup {
       this.#warn(`The basin ${this.#basinName} does not create streams on append: ${remedy}`);
     }
     const age = default_stream_config?.retention_policy?.age;
-    // The first event of a stream makes the built-in retention infinite.
-    if (!age || age === BUILT_IN_RETENTION_SECS) return;
+    if (!age) return;
     const remedy = 'set the retention_policy of its default_stream_config to {"infinite":{}}.';
     this.#warn(`New streams of the basin ${this.#basinName} delete events after ${age} seconds: ${remedy}`);
   }

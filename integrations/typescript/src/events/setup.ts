@@ -8,7 +8,7 @@ import type { Page } from "./pages.js";
 
 export const FOREVER = { retention_policy: { infinite: {} } };
 /** The retention of a stream for which nobody has chosen one. */
-export const BUILT_IN_RETENTION_SECS = 604_800;
+const BUILT_IN_RETENTION_SECS = 604_800;
 /** The codes for a stream that is missing, or that the token may not read. */
 const UNREADABLE = ["basin_not_found", "stream_not_found", "permission_denied"];
 

@@ -61,7 +61,7 @@ async fn an_interrupted_feed_is_finished_with_its_own_settings_and_a_warning_for
     let first = cluster.process();
     let basin = Leat::over(first.service).basin(BASIN).unwrap();
     let mut defaults = BasinConfig::default();
-    defaults.default_stream_config.retention_policy = Some(RetentionPolicy::Age(7_200));
+    defaults.default_stream_config.retention_policy = Some(RetentionPolicy::Age(604_800));
     basin.ensure(defaults).await.unwrap();
     let config = FeedConfig {
         bodies: false,
@@ -84,7 +84,7 @@ async fn an_interrupted_feed_is_finished_with_its_own_settings_and_a_warning_for
             "without history",
             "without bodies",
             "on append",
-            "7200 seconds",
+            "604800 seconds",
         ] {
             assert!(log.contains(part), "{part}: {log}");
         }
