@@ -92,7 +92,7 @@ info:
     | Status | Code of Durable Streams | Meaning |
     |---|---|---|
     | 400 | `bad_request` | the request is malformed |
-    | 400 | `bad_epoch` | a new epoch of a producer must start with the number 0 |
+    | 400 | `bad_epoch` | a new epoch of a producer must start with the number 0, or its request 1, 2 or 3 is stored with other content |
     | 400 | `beyond_tail` | the offset lies beyond the end of the stream |
     | 400 | `webhook_url_rejected` | the address of the receiver is not allowed |
     | 401 | `token_invalid` | the bearer token is not that of a wake of this subscription |
@@ -237,8 +237,8 @@ paths:
       operationId: ensureBasin
       summary: Create a basin, or replace its configuration
       description: >-
-        A field that is left out gets its default, with two exceptions that protect data. The basin keeps its `stream_cipher`,
-        and keeps its default `retention_policy` if that is longer than 7 days. Use `PATCH` with null to remove them.
+        A field that is left out gets its default, with two exceptions that protect data. The basin keeps its `stream_cipher`
+        and its default `retention_policy`. Use `PATCH` with null to remove them.
       tags: [Basins]
       requestBody:
         content:
@@ -335,7 +335,7 @@ paths:
       summary: Enable the feed of a basin, or change its retention
       description: |
         Needs `reconfigure-basin` and all streams. After 503, the same request continues the work. A new feed needs a
-        `retention_policy`, unless the `default_stream_config` of the basin has one.
+        `retention_policy`, unless the `default_stream_config` of the basin has one. It also needs `history` if the basin has streams.
 
         Enabling and removing a feed visit every stream, while appends continue. With `create_stream_on_read`, a reader that comes too
         early creates an ordinary stream with the name of the feed. Delete that first.
@@ -464,8 +464,8 @@ paths:
       operationId: ensureStream
       summary: Create a stream, or replace its configuration
       description: >-
-        A field that is left out gets the default of the basin. But without a `retention_policy`, the stream keeps its retention
-        if the default is shorter, or if the stream has events.
+        A field that is left out gets the default of the basin. But without a `retention_policy`, the stream keeps a retention
+        that it got from a request, its basin or its first event. The built-in 7 days change only to a longer default of the basin.
       tags: [Streams]
       requestBody:
         content:
@@ -834,10 +834,9 @@ paths:
         With `skip_stored`, each event needs an `id`. The events whose id the stream or this request already has are left out, and
         the others are stored atomically, in the order of the request.
 
-        The first append gives the stream an index, and infinite retention unless somebody has chosen one. From then on, a `PUT` of the
-        stream without a `retention_policy` keeps the retention. A condition needs the permission to read, because its outcome reveals
-        which events exist.
-        A stream that this request creates has infinite retention even if its basin has another default. `s2-stream-config` overrides that.
+        The first append gives the stream an index, and infinite retention unless somebody has chosen one. For a stream that this
+        request creates, that choice is in `s2-stream-config`, or else in the basin's `default_stream_config`. A condition needs the
+        permission to read, because its outcome reveals which events exist.
 
         - In a repeat, the order of tags does not count, nor do white space and the order of fields in JSON, but `5.0` differs from `5`.
           The `metadata` and the condition may differ, and the stored `metadata` is kept. A request with only a part of the earlier
@@ -2482,7 +2481,7 @@ paths:
 
       - A producer's retry of a stored `POST` gets 204, even if the stream has since been closed.
       - On an open stream, a producer's request 0 gets 403 instead of 204 if its epoch began with other content. The official client's
-        `autoClaim` then raises the epoch.
+        `autoClaim` then raises the epoch. The requests 1 to 3 get 400 if they are stored with other content.
       - A producer's request gets 409 if an earlier one is missing for about half a second.
       - Every 409 to a producer includes `Producer-Expected-Seq`, because some clients would otherwise retry forever.
       - A write with the header `s2-encryption-key` gets 400, because its messages would not be encrypted.
@@ -2745,7 +2744,7 @@ components:
     EncryptionKey:
       name: s2-encryption-key
       in: header
-      description: Base64 of the key of an encrypted stream, 32 bytes. A stream without a cipher refuses an append that has a key
+      description: Base64 of the key of an encrypted stream, 32 bytes. An append is refused if the stream has no cipher, or if its records have another key
       schema: { type: string, minLength: 1, maxLength: 44 }
     StreamConfigHeader:
       name: s2-stream-config
@@ -3154,7 +3153,7 @@ components:
       properties:
         name: &feed_name { type: [string, 'null'], description: 'Name by which the feed is read, `$all` by default' }
         bodies: &feed_bodies { type: [boolean, 'null'], description: Whether events contain copies of the records. True by default }
-        history: &feed_history { type: [boolean, 'null'], description: Whether existing records become events. False by default }
+        history: &feed_history { type: [boolean, 'null'], description: 'Whether existing records become events. A new feed of a basin that has streams needs it, and otherwise it is false by default' }
         retention_policy: { $ref: '#/components/schemas/RetentionPolicy' }
     Feed:
       type: object

@@ -130,7 +130,7 @@ async def bulk(
     """
     events = Events()
     server = await deployment.start(f"--memory-mib={BULK_MEMORY_MIB}")
-    await server.request(f"/v1/basins/{BASIN}/feed", {"bodies": bodies}, "PUT")
+    await server.request(f"/v1/basins/{BASIN}/feed", {"bodies": bodies, "history": False}, "PUT")
     batch = json.dumps({"records": [{"body": "x" * size}] * min(1000, 500_000 // size)}).encode()
     rate = megabytes * 10**6 // min(1000 * size, 500_000)
 

@@ -84,7 +84,8 @@ async def measure(leat: Path, load: Load, seconds: int) -> list[str]:
         await asyncio.gather(*(cloud.call("PUT", f"/v1/streams/s{number}", {}) for number in range(load.streams)))
         if load.subscription:
             if not is_delivered:
-                await cloud.call("PUT", f"/v1/basins/{BASIN}/feed", {"retention_policy": {"infinite": {}}})
+                settings = {"history": False, "retention_policy": {"infinite": {}}}
+                await cloud.call("PUT", f"/v1/basins/{BASIN}/feed", settings)
             await cloud.call("PUT", SUBSCRIPTION, {"queue": "receiver"} | load.subscription)
         # The environments are warm after this.
         await cloud.append(load, 100 if load.per_second else 3)

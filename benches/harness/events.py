@@ -21,7 +21,7 @@ class Events:
     async def start(self, deployment: Deployment, *flags: str) -> Server:
         """Starts a server whose basin has a feed, and expects what is appended to it."""
         server = await deployment.start(*flags)
-        await server.request(f"/v1/basins/{BASIN}/feed", {}, "PUT")
+        await server.request(f"/v1/basins/{BASIN}/feed", {"history": False}, "PUT")
         server.acknowledged = self.acknowledged
         return server
 

@@ -150,7 +150,7 @@ class Load:
                 raise LoadError(f"subscription {name} has not got all events")
 
     def run(self) -> None:
-        self.send("PUT", f"/v1/basins/{BASIN}/feed", {"retention_policy": {"infinite": {}}})
+        self.send("PUT", f"/v1/basins/{BASIN}/feed", {"history": False, "retention_policy": {"infinite": {}}})
         self.append_bulk("backlog", self.backlog)
         clients: list[Callable[[], None]] = [self.erase]
         clients += [partial(self.subscribe, number) for number in range(SUBSCRIPTIONS)]

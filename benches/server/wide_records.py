@@ -93,7 +93,7 @@ def encrypted(port: int, batches: int) -> str:
 def in_feed(port: int, batches: int) -> str:
     """Appends, and reads the feed with a filter."""
     load = Load(port, batches)
-    load.send("PUT", f"/v1/basins/{BASIN}/feed", b'{"retention_policy":{"infinite":{}}}')
+    load.send("PUT", f"/v1/basins/{BASIN}/feed", b'{"history":false,"retention_policy":{"infinite":{}}}')
     load.append()
     load.read("/v1/streams/$all", "&prefix=wide")
     return ""
@@ -103,7 +103,7 @@ def as_events(port: int, batches: int) -> str:
     """Appends, follows the events of the feed while it collects them, and reads their pages with a filter."""
     load = Load(port, batches // 2)
     path = "/v1/streams/$all/events"
-    load.send("PUT", f"/v1/basins/{BASIN}/feed", b'{"retention_policy":{"infinite":{}}}')
+    load.send("PUT", f"/v1/basins/{BASIN}/feed", b'{"history":false,"retention_policy":{"infinite":{}}}')
     load.append()
 
     def follow(_client: int) -> None:

@@ -265,7 +265,7 @@ async fn an_append_refuses_the_timestamp_of_a_new_event() {
 async fn what_a_read_prints_can_be_appended_with_the_same_numbers() {
     let (_server, client, user) = start().await;
     let feed = client.put("/basins/demo-basin/feed");
-    feed.json(&json!({"retention_policy": {"age": 604_800}}))
+    feed.json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -120,7 +120,7 @@ impl Places {
         let client = Client::with_basin_on(&server, "demo-basin").await;
         client
             .put("/basins/demo-basin/feed")
-            .json(&json!({"retention_policy": {"age": 604_800}}))
+            .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
             .send()
             .await
             .is(200);

@@ -95,7 +95,7 @@ async fn a_repair_ends_the_editions_and_on_request_the_histories_of_intact_strea
     let client = Client::with_basin_on(&server, "demo-basin").await;
     client
         .put("/basins/demo-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -215,7 +215,7 @@ async fn a_plan_says_that_a_feed_may_collect_lost_events_again() {
         let (_server, client) = site.serve();
         client
             .put(FEED)
-            .json(&json!({"retention_policy": {"age": 604_800}}))
+            .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
             .send()
             .await
             .is(200);

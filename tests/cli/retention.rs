@@ -16,7 +16,7 @@ async fn one_command_changes_all_streams_the_feed_and_the_default_and_asks_befor
     let client = Client::with_basin_on(&server, "demo-basin").await;
     client
         .put("/basins/demo-basin/feed")
-        .json(&json!({"name": "log", "bodies": false, "retention_policy": {"age": 604_800}}))
+        .json(&json!({"name": "log", "bodies": false, "history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

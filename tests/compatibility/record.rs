@@ -715,7 +715,7 @@ impl Recorder {
         let client = &self.client;
         let basin = format!("/v1/basins/{BASIN}");
         let put = async |path: &str, body: Value| send(client.root("PUT", path).json(&body)).await;
-        put(&format!("{basin}/feed"), json!({})).await;
+        put(&format!("{basin}/feed"), json!({"history": false})).await;
         for name in ["mailer", "paused"] {
             let settings = json!({"url": format!("{receiver}/{name}"), "prefix": "order-", "types": ["record"]});
             put(&format!("{basin}/subscriptions/{name}"), settings).await;

@@ -139,7 +139,7 @@ s2 read "s2://$basin/on-demand" --seq-num 0 --count 1 | expect 'made by its firs
 step 'read and follow the feed'
 feed=s2://$basin/\$all
 manage_feed() { curl --silent --fail -X "$1" -H "authorization: Bearer $S2_ACCESS_TOKEN" "$url/v1/basins/$basin/feed" "${@:2}"; }
-manage_feed PUT -H 'content-type: application/json' -d '{"retention_policy":{"infinite":{}}}' | holds active
+manage_feed PUT -H 'content-type: application/json' -d '{"history":false,"retention_policy":{"infinite":{}}}' | holds active
 s2 append "$stream" <<<'of one stream'
 s2 read "$feed" --seq-num 0 --count 1 | expect 'of one stream'
 (sleep 2 && s2 append "s2://$basin/on-demand" <<<'of another') &

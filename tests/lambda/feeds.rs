@@ -16,7 +16,7 @@ use crate::support::s3::{self, S3};
 const SHORT: Duration = Duration::from_secs(3);
 
 fn enable() -> Call {
-    let week = json!({"retention_policy": {"age": 604_800}});
+    let week = json!({"history": false, "retention_policy": {"age": 604_800}});
     call("PUT", &format!("/basins/{BASIN}/feed")).json(&week)
 }
 

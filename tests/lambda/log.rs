@@ -118,7 +118,7 @@ async fn an_interrupted_change_of_several_steps_is_in_the_audit_log() {
     let function = start("log-audit", &[]).await;
     send(&function, ROOT, append("s", "x")).await.is(200);
     let feed = format!("/basins/{BASIN}/feed");
-    let week = json!({"retention_policy": {"age": 604_800}});
+    let week = json!({"history": false, "retention_policy": {"age": 604_800}});
     function
         .proxy
         .inject("PUT", "/manifest/", usize::MAX, DENIED);

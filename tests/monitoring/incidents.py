@@ -101,7 +101,7 @@ async def no_sweeper(stack: Stack) -> None:
 async def read_only_server(stack: Stack) -> None:
     """It is the only server of its job. Clients read a feed that it cannot collect, and try to append."""
     assert isinstance(stack, Servers)
-    await stack.expect("PUT", FEED, {"retention_policy": {"infinite": {}}})
+    await stack.expect("PUT", FEED, {"history": False, "retention_policy": {"infinite": {}}})
     await append_chunk(stack)
     stack.flags = ["--read-only"]
     await stack.restart_last()
@@ -239,7 +239,7 @@ async def full_connections(stack: Stack) -> None:
 
 
 async def slow_store(stack: Stack) -> None:
-    await stack.expect("PUT", FEED, {"retention_policy": {"infinite": {}}})
+    await stack.expect("PUT", FEED, {"history": False, "retention_policy": {"infinite": {}}})
     stack.delay_seconds = 1.5
     while True:
         await stack.append()
@@ -250,7 +250,7 @@ async def damaged_stream_of_feed(stack: Stack) -> None:
     """Nobody reads the feed."""
     objects = stack.buckets["bench"].objects
     [key] = [key for key, stored in objects.items() if key.startswith("manifest/") and b"orders" in stored.content]
-    await stack.expect("PUT", FEED, {"retention_policy": {"infinite": {}}})
+    await stack.expect("PUT", FEED, {"history": False, "retention_policy": {"infinite": {}}})
     await stack.append()
     objects[key].content = bytes(len(objects[key].content))
     # With its former ETag, a process that has cached the manifest would not load it again.
@@ -259,7 +259,7 @@ async def damaged_stream_of_feed(stack: Stack) -> None:
 
 async def short_outage_of_feed(stack: Stack) -> None:
     """The only reader leaves during the outage, and its server does not sweep."""
-    await stack.expect("PUT", FEED, {"retention_policy": {"infinite": {}}})
+    await stack.expect("PUT", FEED, {"history": False, "retention_policy": {"infinite": {}}})
     stack.denied_operation = "LIST"
     await stack.send("GET", FEED_TAIL)
     await asyncio.sleep(12)

@@ -67,7 +67,7 @@ async fn enable_feed(client: &Client) {
         client,
         "PUT",
         &path,
-        json!({"retention_policy": {"age": 604_800}}),
+        json!({"history": false, "retention_policy": {"age": 604_800}}),
     )
     .await
     .is(200);
@@ -298,7 +298,7 @@ async fn the_timers_of_a_feed_are_listed_as_far_as_it_is_collected() {
     let [writer] = start([options().flag("--sweep-interval-ms", "0")]).await;
     writer.stream("s").await;
     let feed = format!("/v1/basins/{BASIN}/feed");
-    let config = json!({"retention_policy": {"infinite": {}}});
+    let config = json!({"history": false, "retention_policy": {"infinite": {}}});
     send(&writer, "PUT", &feed, config).await.is(200);
     let subscription = format!("/v1/basins/{BASIN}/subscriptions/p");
     let settings = json!({"url": "http://127.0.0.1:1/", "when": "due"});

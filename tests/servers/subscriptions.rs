@@ -103,7 +103,7 @@ async fn every_event_arrives_in_order_although_servers_are_killed_and_the_receiv
     victim.stream("s").await;
     victim
         .put(&format!("/basins/{BASIN}/feed"))
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);
@@ -162,7 +162,7 @@ async fn a_server_with_a_token_calls_loopback_only_if_it_is_named_and_follows_no
     client.create_basin(json!({})).await;
     client
         .put(&format!("/basins/{BASIN}/feed"))
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);
@@ -227,7 +227,7 @@ async fn sweeps_report_the_lag_unless_it_is_paused_and_no_error_shows_the_url() 
     client.create_basin(json!({})).await;
     client
         .put(&format!("/basins/{BASIN}/feed"))
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

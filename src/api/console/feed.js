@@ -220,7 +220,7 @@ async function enable(feed) {
       h("input", { name: "name", value: feed.name, required: true, autocomplete: "off" }),
       "Clients read the feed like a stream with this name.",
     ),
-    check("Begin with the records that exist already", { name: "history" }),
+    check("Begin with the records that exist already", { name: "history", checked: true }),
     check("Copy the records into the feed. The copies stay when their stream is deleted.", {
       name: "bodies",
       checked: true,

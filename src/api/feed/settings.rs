@@ -30,6 +30,10 @@ pub(crate) struct Feed {
 }
 
 impl FeedSettings {
+    pub(crate) fn has_history_field(&self) -> bool {
+        self.history.is_some()
+    }
+
     /// The configuration that results from these settings, with `base` for those that are omitted.
     pub(crate) fn over(self, base: FeedConfig) -> Result<FeedConfig> {
         let name = self.name.as_deref().map(StreamName::try_from).transpose();

@@ -27,7 +27,7 @@ fn numbers_in(body: &str) -> impl Iterator<Item = usize> {
 async fn function_with_messages() -> Function {
     let function = function_with(crate::store::memory(), Clock::system());
     let function = with_streams(function).await;
-    let feed = json!({"bodies": true, "retention_policy": {"age": 604_800}});
+    let feed = json!({"bodies": true, "history": false, "retention_policy": {"age": 604_800}});
     write(&function, "PUT", "/v1/basins/demo-basin/feed", feed).await;
     for number in 0..MESSAGES {
         let events = json!({ "events": [{ "type": "noted", "data": message(number) }] });

@@ -24,6 +24,7 @@ use crate::service::feed::continuation::Continuation;
 use crate::service::feed::{
     Feeds, LinkedFeed, STREAMS_AT_ONCE, being_restored, has_events_of, unfinished,
 };
+use crate::service::lifecycle::catalog::list_catalog;
 use crate::service::lifecycle::container::Containers;
 use crate::service::lifecycle::create::NewStream;
 use crate::service::lifecycle::protection::Removal;
@@ -44,6 +45,7 @@ use crate::types::durable::{ContentType, Lifetime};
 use crate::types::feed::{FeedConfig, FeedInfo, FeedState};
 use crate::types::id::Incarnation;
 use crate::types::name::ContainerName;
+use crate::types::stream::ListRequest;
 use crate::types::time::Deadline;
 
 /// Catalog entries after which the progress is stored.
@@ -73,6 +75,13 @@ pub(super) struct Beginning {
     pub(super) has_saved_events: bool,
 }
 
+/// Whether a request to enable a feed has said if the feed begins with the existing records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HistoryChoice {
+    Stated,
+    Omitted,
+}
+
 impl FeedSetup<'_> {
     /// Returns the feed of a basin or bucket, if it has one.
     pub async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
@@ -95,6 +104,17 @@ impl FeedSetup<'_> {
         container: &ContainerName,
         config: &FeedConfig,
     ) -> Result<FeedInfo> {
+        self.enable_feed_with(container, config, HistoryChoice::Stated)
+            .await
+    }
+
+    /// Like [`FeedSetup::enable_feed`]. If the request has omitted `history`, a basin that has streams gets no new feed.
+    pub(crate) async fn enable_feed_with(
+        self,
+        container: &ContainerName,
+        config: &FeedConfig,
+        history: HistoryChoice,
+    ) -> Result<FeedInfo> {
         let mut deadline = self.context.deadline();
         let mut may_start_over = true;
         let mut marker = None;
@@ -113,6 +133,17 @@ impl FeedSetup<'_> {
                     retention_policy: Some(retention.ok_or_else(needs_retention)?),
                     ..config.clone()
                 };
+                if history == HistoryChoice::Omitted
+                    && matches!(container, ContainerName::Basin(_))
+                    && self.has_streams(&header).boxed().await?
+                {
+                    // The listed stream can be that of a feed which another request has just begun.
+                    if self.open_header(container).await?.0 != header {
+                        continue;
+                    }
+                    self.check_feed_name(container, &header, &config).await?;
+                    return Err(needs_history().into());
+                }
                 let enabling = self
                     .begin_enabling(container, header, config, Beginning::default())
                     .boxed()
@@ -246,6 +277,15 @@ impl FeedSetup<'_> {
             Ok((next.feed_role() != header.feed_role()).then_some(next))
         };
         self.containers.change_header(container, next).await
+    }
+
+    async fn has_streams(self, container: &DocumentHeader) -> ServiceResult<bool> {
+        let first = ListRequest {
+            limit: 1,
+            ..ListRequest::after(None)
+        };
+        let page = list_catalog(self.context, container.incarnation, &first).await?;
+        Ok(!page.items.is_empty())
     }
 
     /// Fails if an ordinary stream has the name of a new feed.
@@ -625,6 +665,15 @@ fn in_state(link: &FeedLink, state: FeedState) -> FeedLink {
 fn needs_retention() -> ServiceError {
     ServiceError::Invalid(
         r#"a new feed needs a `retention_policy`, because its basin has none: `{"infinite":{}}` keeps all changes, and `{"age":604800}` those of a week"#
+            .to_owned(),
+    )
+}
+
+/// Neither default is safe: without history, totals silently lack the existing records, and with it, the feed copies them all.
+fn needs_history() -> ServiceError {
+    ServiceError::Invalid(
+        "a new feed needs `history`, because its basin has streams: with `true`, the feed begins with their records, \
+         which totals and views need, and with `false`, it has only later changes"
             .to_owned(),
     )
 }

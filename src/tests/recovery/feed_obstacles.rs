@@ -49,7 +49,7 @@ async fn servers(bucket: &SimulatedBucket) -> ([Server; 2], String) {
     assert_eq!(second.send("PUT", "/v1/streams/a", "{}").await, 201);
     let manifests = list_all(&*bucket.store(), "manifest/".to_owned()).await;
     let manifest = manifests.unwrap().pop().unwrap().key;
-    let week = r#"{"retention_policy":{"age":604800}}"#;
+    let week = r#"{"history":false,"retention_policy":{"age":604800}}"#;
     assert_eq!(second.send("PUT", FEED, week).await, 200);
     assert_eq!(first.send("GET", TAIL, "").await, 200);
     let batch = r#"{"records": [{"body": "x"}]}"#;

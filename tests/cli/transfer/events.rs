@@ -393,7 +393,7 @@ async fn the_summary_names_the_subscriptions_that_will_get_the_imported_events()
     client.stream_with("shop", json!({})).await;
     client
         .put("/basins/demo-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -27,7 +27,7 @@ await step("a feed can be enabled with the existing records", async () => {
   await go("#/basins/shop-orders")
   await page.getByRole("link", { name: "Feed" }).click()
   await press("Enable the feed")
-  await dialog.getByLabel("exist already").check()
+  assert.ok(await dialog.getByLabel("exist already").isChecked())
   await checkLayout()
   await press("Enable", dialog)
   await shows(".body", ["joined", "created"])
@@ -127,7 +127,7 @@ await step("the placeholders of a repair are shown", async () => {
 
 await step("a blocked feed shows its stored events, and names the stream that it waits for", async () => {
   await ask("POST", "/v1/basins", { ...BASIN, basin: "blocked-basin" })
-  await ask("PUT", "/v1/basins/blocked-basin/feed", { retention_policy: { infinite: {} } })
+  await ask("PUT", "/v1/basins/blocked-basin/feed", { history: false, retention_policy: { infinite: {} } })
   const inBasin = { "s2-basin": "blocked-basin" }
   await ask("POST", "/v1/streams/order/records", { records: [{ body: "stored" }] }, inBasin)
   await ask("GET", "/v1/streams/$all/records/tail", undefined, inBasin)

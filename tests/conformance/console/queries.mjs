@@ -396,7 +396,7 @@ await step("the warning of an append stays until it is closed", async () => {
 
 await step("a feed has queries, too", async () => {
   await ask("POST", "/v1/basins", { ...BASIN, basin: "with-feed" })
-  await ask("PUT", "/v1/basins/with-feed/feed", { retention_policy: { infinite: {} } })
+  await ask("PUT", "/v1/basins/with-feed/feed", { history: false, retention_policy: { infinite: {} } })
   const appendTo = (stream) =>
     ask(
       "POST",

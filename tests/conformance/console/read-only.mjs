@@ -15,7 +15,7 @@ const collect = () => ask("GET", "/v1/streams/$all/records/tail?basin=shop-order
 
 await step("only a read-only server says that it is one", async () => {
   await ask("POST", "/v1/basins", { basin: "shop-orders", config: { create_stream_on_append: true } })
-  await ask("PUT", "/v1/basins/shop-orders/feed", { retention_policy: { infinite: {} } })
+  await ask("PUT", "/v1/basins/shop-orders/feed", { history: false, retention_policy: { infinite: {} } })
   await sell("first sale")
   await go("#/basins/shop-orders/streams/orders")
   await seen("first sale")

@@ -158,7 +158,7 @@ const follow = (name) => page.getByRole("link", { name, exact: true }).first().c
 
 await step("rows show types and tags, and a tag leads to the history of its entity", async () => {
   await ask("POST", "/v1/basins", { basin: "my-school", config: { create_stream_on_append: true } })
-  await ask("PUT", "/v1/basins/my-school/feed", { retention_policy: { infinite: {} } })
+  await ask("PUT", "/v1/basins/my-school/feed", { history: false, retention_policy: { infinite: {} } })
   const append = (stream, events) =>
     ask("POST", `/v1/streams/${stream}/events`, { events }, { "s2-basin": "my-school" })
   await append("courses", [

@@ -33,7 +33,7 @@ await step("a basin without a feed has no subscriptions", async () => {
 
 await step("a failing subscription shows its position, lag and error", async () => {
   const url = `http://127.0.0.1:${receiver.address().port}/`
-  await ask("PUT", "/v1/basins/shop-orders/feed", { retention_policy: { infinite: {} } })
+  await ask("PUT", "/v1/basins/shop-orders/feed", { history: false, retention_policy: { infinite: {} } })
   await ask(
     "POST",
     "/v1/streams/order-1/records",

@@ -421,7 +421,7 @@ async def _(s2, stream):
 @step("a feed is read and followed like a stream")
 async def _(s2, stream):
     headers = {"authorization": f"Bearer {os.environ['S2_ACCESS_TOKEN']}", "content-type": "application/json"}
-    settings = b'{"retention_policy":{"infinite":{}}}'
+    settings = b'{"history":false,"retention_policy":{"infinite":{}}}'
     enable = Request(f"{os.environ['LEAT_URL']}/v1/basins/{BASIN}/feed", settings, headers, method="PUT")
     (await asyncio.to_thread(urlopen, enable)).close()
     feed = s2.basin(BASIN).stream("$all")

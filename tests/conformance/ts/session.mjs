@@ -429,7 +429,7 @@ await step("a feed is read and followed like a stream", async () => {
   const enabled = await fetch(`${process.env.LEAT_URL}/v1/basins/${basinName}/feed`, {
     method: "PUT",
     headers: { ...headers, "content-type": "application/json" },
-    body: JSON.stringify({ retention_policy: { infinite: {} } }),
+    body: JSON.stringify({ history: false, retention_policy: { infinite: {} } }),
   });
   assert.equal(enabled.status, 200, await enabled.text());
   const feed = basin.stream("$all", { forceTransport: transport });

@@ -177,7 +177,7 @@ async fn a_page_of_a_feed_that_began_before_an_erasure_has_the_edition_before_it
     call(
         "PUT",
         &format!("/v1/basins/{}/feed", basin()),
-        r#"{"retention_policy":{"age":604800}}"#,
+        r#"{"history":false,"retention_policy":{"age":604800}}"#,
     )
     .await;
     append(&process, &json!(secret(1)).to_string()).await;

@@ -41,7 +41,7 @@ async fn an_erased_event_keeps_its_terms_and_its_effect_on_conditions() {
     let (_, [client, other]) = servers().await;
     client
         .put(FEED)
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -132,7 +132,7 @@ async fn a_time_is_refused_where_it_would_mislead() {
     fill(&client, &[10]).await;
     let enable = client
         .put("/basins/test-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}));
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}));
     enable.send().await.is(200);
     for name in ["until", "from_time"] {
         let quoted = format!("`{name}`");

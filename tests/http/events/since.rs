@@ -291,7 +291,7 @@ async fn a_feed_has_marks_for_its_own_positions() {
     let (_, [reader, writer]) = servers().await;
     let enable = writer
         .put("/basins/test-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}));
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}));
     enable.send().await.is(200);
     fill(&writer, 3).await;
     writer.put("/streams/$all/index").send().await.is(200);

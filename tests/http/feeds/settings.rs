@@ -1,12 +1,18 @@
 //! Enabling, changing and removing a feed.
 
+use std::time::Duration;
+
 use leat::store::Operation;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{DURABLE, FEEDS, events, messages, read_durable, servers, with_feeds, write};
+use crate::fake_store::Fault;
 use crate::frames;
 use crate::support::client::{Client, eventually};
 use crate::support::server::ServerOptions;
+
+const SLOW_LIST: Duration = Duration::from_millis(100);
 
 fn age(secs: u64) -> Value {
     json!({"retention_policy": {"age": secs}})
@@ -25,7 +31,8 @@ async fn a_feed_is_enabled_read_and_removed() {
             .send()
             .await
             .refused(404, "feed_not_found", "has no feed");
-        let info = first.put(feed).send().await.is(200).json();
+        let enable = first.put(feed).json(&json!({"history": false}));
+        let info = enable.send().await.is(200).json();
         let expected = json!({"name": "$all", "bodies": true, "history": false, "state": "active",
             "retention_policy": retention, "incarnation": info["incarnation"]});
         assert_eq!(info, expected);
@@ -81,7 +88,8 @@ async fn a_read_during_the_enabling_is_no_failure_of_the_store() {
             store.release();
             answer
         };
-        let (enabled, read) = tokio::join!(first.put(feed).send(), read);
+        let enable = first.put(feed).json(&json!({"history": false}));
+        let (enabled, read) = tokio::join!(enable.send(), read);
         enabled.is(200);
         let text = read.is(503).text();
         assert!(
@@ -246,4 +254,41 @@ async fn a_new_feed_of_a_basin_needs_a_retention_unless_the_basin_names_one() {
     client.put(feed).json(&age(60)).send().await.is(200);
     let existing = client.put(feed).send().await.is(200).json();
     assert_eq!(existing["retention_policy"]["age"], 60);
+}
+
+#[apply(simulated_test!)]
+async fn a_new_feed_of_a_basin_with_streams_must_say_whether_it_wants_their_history() {
+    let (_, [client, other]) = servers().await;
+    let [feed, _] = FEEDS;
+    client.append_bodies("a", &["before"]).await;
+    for (history, count) in [(true, 2), (false, 0)] {
+        for silent in [json!({}), age(60), json!({"history": null})] {
+            let answer = other.put(feed).json(&silent).send().await;
+            answer.refused(422, "invalid", "needs `history`");
+            client.get(feed).send().await.is(404);
+        }
+        let enable = client.put(feed).json(&json!({"history": history}));
+        enable.send().await.is(200);
+        let existing = other.put(feed).json(&age(60)).send().await.is(200);
+        assert_eq!(existing.json()["history"], history);
+        assert_eq!(client.tail("$all").await, count);
+        client.delete(feed).send().await.is(204);
+    }
+
+    // Neither a deleted stream nor a removed feed has a history.
+    client.delete("/streams/a").send().await.is(202);
+    other.put(feed).send().await.is(200);
+}
+
+#[apply(simulated_test!)]
+async fn the_stream_of_a_feed_that_is_enabled_meanwhile_is_no_history() {
+    let (store, [first, second]) = servers().await;
+    let [feed, _] = FEEDS;
+    store.inject(Operation::List, "catalog/", 1, Fault::Delay(SLOW_LIST));
+    let overtake = async {
+        sleep(SLOW_LIST / 2).await;
+        second.put(feed).send().await
+    };
+    let (slow, fast) = tokio::join!(first.put(feed).send(), overtake);
+    assert_eq!(slow.is(200).json(), fast.is(200).json());
 }

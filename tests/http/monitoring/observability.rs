@@ -119,7 +119,7 @@ async fn metrics_count_the_events_of_feeds_and_their_delay() {
     let client = Client::with_basin_on(&server, "metrics-basin").await;
     client
         .put("/basins/metrics-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -134,7 +134,7 @@ async fn processes() -> [Process; 2] {
         .create_basin(json!({"create_stream_on_append": true}))
         .await;
     client.root("PUT", "/ds/test-basin").send().await.is(201);
-    let forever = json!({"retention_policy": {"infinite": {}}});
+    let forever = json!({"history": false, "retention_policy": {"infinite": {}}});
     for feed in ["/basins/test-basin/feed", "/buckets/test-basin/feed"] {
         client.put(feed).json(&forever).send().await.is(200);
     }

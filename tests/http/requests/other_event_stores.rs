@@ -234,7 +234,7 @@ async fn protecting_a_basin_that_forgets_gives_a_warning() {
             .await
             .contains("records by default after 7 days: to keep them, run `leat retention")
     );
-    let week = json!({"retention_policy": {"age": 604_800}});
+    let week = json!({"history": false, "retention_policy": {"age": 604_800}});
     let enable = client.put(&format!("{basin}/feed")).json(&week);
     enable.send().await.is(200);
     client

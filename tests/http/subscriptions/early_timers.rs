@@ -9,7 +9,7 @@ use super::timers::{DAY, Timers, flat};
 /// A server with a feed, whose subscription `s` has these settings and a query for the type `t`.
 async fn subscribed(mut settings: Value) -> (Timers, Value) {
     let timers = Timers::new().await;
-    let config = json!({"retention_policy": {"infinite": {}}});
+    let config = json!({"history": false, "retention_policy": {"infinite": {}}});
     let feed = "/v1/basins/test-basin/feed";
     timers.leat.send("PUT", feed, config).await.is(200);
     settings["url"] = json!("ok");

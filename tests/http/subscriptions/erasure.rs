@@ -133,7 +133,7 @@ async fn a_reference_in_a_feed_is_parked_without_the_answer() {
     leat.send(
         "PUT",
         "/v1/basins/test-basin/feed",
-        json!({"bodies": false, "retention_policy": {"infinite": {}}}),
+        json!({"bodies": false, "history": false, "retention_policy": {"infinite": {}}}),
     )
     .await
     .is(200);

@@ -17,7 +17,7 @@ async fn subscribed(url: &str, item: Value) -> Timers {
     let timers = Timers::new().await;
     let leat = &timers.leat;
     leat.client.stream_with("b", json!({})).await;
-    let config = json!({"name": "log", "retention_policy": {"infinite": {}}});
+    let config = json!({"name": "log", "history": false, "retention_policy": {"infinite": {}}});
     leat.send("PUT", FEED, config).await.is(200);
     let settings = json!({"url": url, "stream": "log", "when": "due", "query": [item]});
     leat.of_basin("PUT", "s", settings).await.is(201);
@@ -162,9 +162,13 @@ async fn timers_need_a_feed_with_infinite_retention() {
     subscribe()
         .await
         .refused(404, "feed_not_found", "no active feed");
-    leat.send("PUT", FEED, json!({"retention_policy": {"age": 604_800}}))
-        .await
-        .is(200);
+    leat.send(
+        "PUT",
+        FEED,
+        json!({"history": false, "retention_policy": {"age": 604_800}}),
+    )
+    .await
+    .is(200);
     subscribe()
         .await
         .refused(422, "invalid", "a feed with infinite retention");

@@ -240,7 +240,7 @@ async fn subscriptions_end_with_their_feed_or_basin() {
         leat.send(
             "PUT",
             "/v1/basins/test-basin/feed",
-            json!({"retention_policy": {"age": 604_800}}),
+            json!({"history": false, "retention_policy": {"age": 604_800}}),
         )
         .await
         .is(200);

@@ -25,9 +25,13 @@ async fn sweep_with_deletion(path: &str, operation: Operation, number: usize) ->
         .is(201);
     // Without a feed, a deleted stream gets its tombstone at once.
     if path != STREAM {
-        leat.send("PUT", FEED, json!({"retention_policy": {"age": 604_800}}))
-            .await
-            .is(200);
+        leat.send(
+            "PUT",
+            FEED,
+            json!({"history": false, "retention_policy": {"age": 604_800}}),
+        )
+        .await
+        .is(200);
         leat.of_basin("PUT", "all", json!({"url": "fails"}))
             .await
             .is(201);

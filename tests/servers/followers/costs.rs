@@ -64,7 +64,7 @@ async fn requests_per_hour(load: Load, host: Host, followers: u32) -> [usize; 2]
     fleet
         .writer
         .put("/basins/test-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -26,7 +26,7 @@ async fn fleet_with_feed() -> Fleet {
     fleet
         .writer
         .put("/basins/test-basin/feed")
-        .json(&json!({"retention_policy": {"age": 604_800}}))
+        .json(&json!({"history": false, "retention_policy": {"age": 604_800}}))
         .send()
         .await
         .is(200);

@@ -305,7 +305,7 @@ class Declared(InMemory, BadCase):
 
 class Feeds(BadCase):
     def test_a_reference_has_its_type_and_tags_and_refuses_to_show_data(self):
-        call("PUT", f"basins/{self.basin}/feed", {"bodies": False})
+        call("PUT", f"basins/{self.basin}/feed", {"bodies": False, "history": False})
         call("PUT", f"streams/$all/index?basin={self.basin}")
         self.stream.append(joined("ann"))
         feed = self.new_stream(name="$all")

@@ -34,8 +34,9 @@ test(
     await writer.setUp();
     await reader.setUp();
     await assert.rejects(open(readerUrl, "$all").setUp(), REFUSED);
-    const headers = { authorization: `Bearer ${accessToken}` };
-    assert.ok((await fetch(`${writerUrl}/v1/basins/${basin}/feed`, { method: "PUT", headers })).ok);
+    const headers = { authorization: `Bearer ${accessToken}`, "content-type": "application/json" };
+    const body = JSON.stringify({ history: false });
+    assert.ok((await fetch(`${writerUrl}/v1/basins/${basin}/feed`, { method: "PUT", headers, body })).ok);
 
     // So many that the client tries to save the state, and a copy of the view.
     await writer.append(added(...range(1_000)));
