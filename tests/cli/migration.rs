@@ -761,8 +761,12 @@ fn a_file_with_the_newest_line_first_is_refused_but_swapped_neighbours_and_expor
     folder.ok("import adjusted-basin --adjust-times", &one_stream);
     let swapped = file(&[("a", 2), ("a", 1), ("a", 4), ("a", 3)]);
     folder.ok("import swapped-basin", &swapped);
+    let pairs = [("a", 2), ("a", 1), ("b", 3), ("b", 3), ("c", 5), ("c", 4)];
+    folder.ok("import pairs-basin", &file(&pairs));
 
     let falling_streams = file(&[("a", 4), ("b", 3), ("c", 2), ("d", 1)]);
+    let joining = "import demo-basin all --stream-tag=";
+    folder.fails(joining, &falling_streams, "the newest line seems");
     folder.ok("import demo-basin", &falling_streams);
     for (stream, flags) in [("records", ""), ("events", " --events --ordered")] {
         let exported = folder.ok(&format!("export demo-basin{flags}"), "");

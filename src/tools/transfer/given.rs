@@ -68,6 +68,8 @@ pub(super) struct Line {
     pub(super) record: Record,
     /// Whether the line has the fields of an event instead of those of a record.
     pub(super) is_event: bool,
+    /// Whether the line has the form that an export writes.
+    pub(super) is_exported: bool,
     /// Whether the line has fields that only `leat export` writes, so that no database has changed its values.
     pub(super) is_own: bool,
     pub(super) notes: Vec<Note>,
@@ -164,6 +166,7 @@ impl Line {
             content_type,
             record,
             is_event,
+            is_exported,
             is_own,
             notes,
         })

@@ -190,7 +190,8 @@ impl<'a> Input<'a> {
         }
         let mut line = self.parse(json)?;
         if !self.config.adjusts_times {
-            self.direction.add(self.line, &line);
+            let target = self.config.scope.stream.as_ref();
+            self.direction.add(self.line, &line, target);
         }
         if self.config.start_at.is_some()
             && let Some(seq_num) = line.seq_num
@@ -373,6 +374,7 @@ fn filler(event: &Line) -> Line {
             body,
         },
         is_event: true,
+        is_exported: event.is_exported,
         is_own: event.is_own,
         notes: Vec::new(),
     }
