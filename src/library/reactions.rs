@@ -27,7 +27,7 @@
 //!         Err(_erased) => return Ok(()),
 //!     };
 //!     let id = format!("welcomed:{member}");
-//!     context.stream.append([EventDraft::new(ClubEvent::Welcomed { member }).with_id(id)]).await?;
+//!     context.stream.append_skipping_stored([EventDraft::new(ClubEvent::Welcomed { member }).with_id(id)]).await?;
 //!     Ok(())
 //! }
 //!

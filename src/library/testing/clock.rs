@@ -49,7 +49,7 @@ const ROUND_TIME: Duration = Duration::from_secs(20);
 /// let started = Subscription::to_handler().query(QueryItem::of_type("started"));
 /// trials.subscribe("ends", started.delay(30 * DAY)).await?;
 /// let handler = Handler::new(&trials).on("ends", async |_event, context| {
-///     context.stream.append([EventDraft::new(TrialEvent::Ended).with_id("end")]).await?;
+///     context.stream.append_skipping_stored([EventDraft::new(TrialEvent::Ended).with_id("end")]).await?;
 ///     Ok(())
 /// });
 ///
