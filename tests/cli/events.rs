@@ -567,7 +567,7 @@ async fn an_erasure_by_position_leaves_the_other_events_of_the_tag() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_says_copies_only_exactly_if_its_flag_is_given() {
     let done = (200, r#"{"records":1,"copies":0,"is_complete":true}"#);
-    for (flag, expected) in [("", Value::Null), ("--copies-only", json!(true))] {
+    for (flag, expected) in [("", json!(false)), ("--copies-only", json!(true))] {
         let script = Script::of(&[done, done]).await;
         script.user.ok(&format!("erase --tag x --yes {flag}"), "");
         let requests = script.requests();

@@ -20,8 +20,6 @@ struct EraseRequest {
     selection: Selection,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     dry_run: bool,
-    /// Omitted unless set, because servers before 0.2.0 refuse this field.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     copies_only: bool,
 }
 
