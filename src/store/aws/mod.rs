@@ -192,11 +192,14 @@ async fn unnamed_region() -> Option<Region> {
         .await
 }
 
-/// The last version in which the SDK's providers themselves keep the credentials of an instance through an outage of the
-/// metadata service. Later versions leave that to the cache of the SDK's clients, which the requests for objects do not use.
+/// The last version that retries a failed request for up to 3 s. Later ones give up after 0.15 s, so that a short outage
+/// of Secrets Manager or STS would stop a start, and one of SQS would lose a message.
+///
+/// In this version, the SDK's providers also keep the credentials of an instance through an outage of the metadata service.
+/// The latest versions leave that to the cache of the SDK's clients, which the requests for objects do not use.
 #[expect(deprecated, reason = "the SDK deprecates all versions but the latest")]
 fn behavior_version() -> BehaviorVersion {
-    BehaviorVersion::v2026_11_17()
+    BehaviorVersion::v2026_01_12()
 }
 
 /// Loader with the HTTP client of this process.
@@ -258,4 +261,54 @@ pub(super) fn service_url(config: &SdkConfig, service_id: &str) -> String {
             Partition::of(region).domain
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use aws_config::stalled_stream_protection::StalledStreamProtectionConfig;
+    use aws_sdk_secretsmanager::config::{AsyncSleep, Sleep};
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::store::S3Options;
+
+    /// Adds up the pauses between attempts instead of waiting. The SDK's timeouts, which are longer, never expire.
+    #[derive(Clone, Debug, Default)]
+    struct SkippedPauses(Arc<Mutex<Duration>>);
+
+    impl AsyncSleep for SkippedPauses {
+        fn sleep(&self, duration: Duration) -> Sleep {
+            if duration > Duration::from_secs(2) {
+                return Sleep::new(std::future::pending());
+            }
+            *self.0.lock() += duration;
+            Sleep::new(std::future::ready(()))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_retries_of_the_sdk_outlast_a_short_outage() {
+        const CALLS: u32 = 20;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let failing = axum::Router::new().fallback(http::StatusCode::INTERNAL_SERVER_ERROR);
+        tokio::spawn(axum::serve(listener, failing).into_future());
+        let pauses = SkippedPauses::default();
+        let loader = loader()
+            .region(DEFAULT_REGION)
+            .credentials_provider(S3Options::at(&url, "id", "hush").credentials.unwrap())
+            .endpoint_url(url)
+            .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
+            .sleep_impl(pauses.clone());
+        let client = aws_sdk_secretsmanager::Client::new(&Box::pin(loader.load()).await);
+        for _ in 0..CALLS {
+            let request = client.get_secret_value().secret_id("token");
+            Box::pin(request.send()).await.unwrap_err();
+        }
+        // The pauses are random, and their mean is 1.5 s for each call.
+        let mean = *pauses.0.lock() / CALLS;
+        assert!(mean > Duration::from_millis(300), "{mean:?}");
+    }
 }

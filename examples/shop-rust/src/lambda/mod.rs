@@ -4,7 +4,7 @@ mod setup;
 
 use std::env;
 
-use aws_config::BehaviorVersion;
+use aws_config::{BehaviorVersion, retry::RetryConfig};
 use aws_sdk_secretsmanager::error::DisplayErrorContext;
 use aws_smithy_http_client::tls::{Provider, rustls_provider::CryptoMode};
 use axum::extract::State;
@@ -60,7 +60,9 @@ async fn read_hash_key() -> Result<String, Error> {
     let http_client = aws_smithy_http_client::Builder::new()
         .tls_provider(Provider::Rustls(CryptoMode::Ring))
         .build_https();
+    // The default of three attempts ends within 0.15 s, so a short outage would fail the start. Seven take up to 3 s.
     let config = aws_config::defaults(BehaviorVersion::latest())
+        .retry_config(RetryConfig::standard().with_max_attempts(7))
         .http_client(http_client)
         .load()
         .await;
