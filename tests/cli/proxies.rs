@@ -6,6 +6,7 @@ use axum::{
     Json, Router,
     routing::{get, post},
 };
+use http::StatusCode;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
@@ -26,16 +27,21 @@ struct Network {
     proxy: FaultProxy,
 }
 
-async fn assume_role(form: String) -> String {
+async fn assume_role(form: String) -> (StatusCode, String) {
+    if form.contains("forbidden") {
+        let denial = "<ErrorResponse><Error><Code>AccessDenied</Code></Error></ErrorResponse>";
+        return (StatusCode::FORBIDDEN, denial.to_owned());
+    }
     let action = form
         .split('&')
         .find_map(|field| field.strip_prefix("Action="))
         .unwrap();
-    format!(
+    let credentials = format!(
         "<{action}Response><{action}Result><Credentials><AccessKeyId>role</AccessKeyId>\
          <SecretAccessKey>hush</SecretAccessKey><SessionToken>hush</SessionToken><Expiration>{EXPIRY}</Expiration>\
          </Credentials></{action}Result></{action}Response>"
-    )
+    );
+    (StatusCode::OK, credentials)
 }
 
 impl Network {
@@ -60,6 +66,7 @@ impl Network {
             "[keys]\naws_access_key_id = keys\naws_secret_access_key = hush\n\
              [leftover]\nsource_profile = keys\n\
              [from-keys]\nrole_arn = {ROLE}\nsource_profile = keys\n\
+             [denied]\nrole_arn = {ROLE}-forbidden\nsource_profile = keys\n\
              [from-container]\nrole_arn = {ROLE}\ncredential_source = EcsContainer\n"
         );
         fs::write(folder.path().join("profiles"), profiles).unwrap();
@@ -145,6 +152,29 @@ async fn the_error_names_both_routes() {
     );
     let proxy = format!("{} in HTTP_PROXY", network.proxy.address);
     assert!(log.contains(&proxy), "{log}");
+}
+
+#[tokio::test]
+async fn the_error_of_a_role_that_sts_denies_names_sts() {
+    let network = Network::start().await;
+    let [token, _] = WEB_IDENTITY;
+    let role = format!("{ROLE}-forbidden");
+    let no_proxy = ("HTTP_PROXY", "");
+    let cases: [(&[_], _); 2] = [
+        (
+            &[token, ("AWS_ROLE_ARN", role.as_str()), no_proxy],
+            "the web identity",
+        ),
+        (&[("AWS_PROFILE", "denied"), no_proxy], "the AWS profile"),
+    ];
+    for (variables, source) in cases {
+        let (_, log) = network.inspect(variables).await;
+        let failure = format!("cannot assume the role of {source} with STS at");
+        assert!(
+            log.contains(&failure) && log.contains("AccessDenied"),
+            "{log}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -48,16 +48,15 @@ struct RoleProvider {
 
 impl RoleProvider {
     async fn load(&self) -> provider::Result {
-        match self.inner.provide_credentials().await {
-            Err(
-                error
-                @ (CredentialsError::ProviderError(_) | CredentialsError::ProviderTimedOut(_)),
-            ) => {
-                let named = ErrorWithCause::new(self.failure.as_str(), error);
-                Err(CredentialsError::provider_error(named))
+        let loaded = self.inner.provide_credentials().await;
+        loaded.map_err(|error| match error {
+            // These arise before a request to STS.
+            CredentialsError::CredentialsNotLoaded(_)
+            | CredentialsError::InvalidConfiguration(_) => error,
+            _ => {
+                CredentialsError::provider_error(ErrorWithCause::new(self.failure.as_str(), error))
             }
-            other => other,
-        }
+        })
     }
 }
 
