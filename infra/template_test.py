@@ -111,6 +111,19 @@ class Templates(unittest.TestCase):
             ]
             self.assertCountEqual(minutes, [("internal", 1), ("memory", 1), ("unavailable", 2)], path)
 
+    def test_a_number_for_a_variable_of_leat_must_be_whole_and_in_its_range(self) -> None:
+        for path, name, least, most in [
+            ("template.yaml", "BackupIntervalHours", 0, 720),
+            ("template.yaml", "BackupKeepDays", 1, 36_500),
+            ("infra/web-function.yaml", "Timeout", 10, 900),
+        ]:
+            with self.subTest(name):
+                parameter = yaml_parse((ROOT / path).read_text(encoding="utf-8"))["Parameters"][name]
+                values = ["", "0.5", "24.0", "1e2", "00", *map(str, range(-1, 3 * most))]
+                accepted = [value for value in values if re.fullmatch(parameter["AllowedPattern"], value)]
+                self.assertEqual(accepted, [str(number) for number in range(least, most + 1)])
+                self.assertIn(parameter["Default"], accepted)
+
     def test_a_container_has_time_to_shut_down(self) -> None:
         [task] = properties_of("AWS::ECS::TaskDefinition", transformed(ROOT / "infra/server.yaml")).values()
         self.assertGreater(task["ContainerDefinitions"][0]["StopTimeout"], SHUTDOWN_SECONDS_MAX)

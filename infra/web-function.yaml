@@ -41,11 +41,12 @@ Parameters:
     Description: Parameter DefaultStorageClass of the main stack
     AllowedValues: [standard, express]
   Timeout:
-    Type: Number
-    Default: 60
+    # A Number could have a fraction, with which the function would not start.
+    Type: String
+    Default: '60'
     Description: Time limit of a request in seconds. A live read ends shortly before, and the client continues it
-    MinValue: 10
-    MaxValue: 900
+    AllowedPattern: '([1-9][0-9]|[1-8][0-9]{2}|900)'
+    ConstraintDescription: must be a whole number from 10 to 900
   MaxEnvironments:
     Type: String
     Default: ''

@@ -33,6 +33,7 @@ fn the_servers_have_every_variable_and_permission_that_is_not_only_for_functions
         "LEAT_DELIVERY_QUEUE",
         "LEAT_RESPONSES",
         "LEAT_ROLE",
+        "s3:GetBucketDefaultStorageClass",
         "s3:GetIntelligentTieringConfiguration",
         "s3:GetLifecycleConfiguration",
         "s3:ObjectCreated:*",

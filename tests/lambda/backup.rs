@@ -73,7 +73,7 @@ async fn a_generation_continues_across_invocations_and_failures_are_errors_of_th
     assert_eq!(invoke(&runtime, TIMEOUT).await.unwrap(), newest);
     let idle = proxy.log().split_off(before);
     assert!(
-        idle.len() <= 7 && idle.iter().all(|(method, _)| method == "GET"),
+        idle.len() <= 8 && idle.iter().all(|(method, _)| method == "GET"),
         "without work: {idle:?}"
     );
 

@@ -17,13 +17,14 @@ use time::macros::format_description;
 use super::bucket_policy;
 
 /// Settings of a bucket that `leat setup` reads and writes.
-const SETTINGS: [&str; 6] = [
+const SETTINGS: [&str; 7] = [
     "lifecycle",
     "publicAccessBlock",
     "versioning",
     "encryption",
     "object-lock",
     "intelligent-tiering",
+    "default-storage-class",
 ];
 
 /// The refusal of a bucket that has Object Lock with a default retention.

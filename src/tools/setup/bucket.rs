@@ -6,6 +6,7 @@
 
 use std::{io, time::Duration};
 
+use crate::storage::key;
 use crate::tools::setup::client::{Client, Failure, Lifecycle, Result};
 use crate::tools::setup::objects;
 use crate::tools::setup::plan::{Encryption, Merge, State, Target, Uploads, Versioning};
@@ -91,7 +92,9 @@ impl Bucket {
         };
         let tiers = self.client.archive_tiers(&lifecycle.rules).await;
         self.check_rules(&lifecycle, tiers.as_deref().unwrap_or_default())?;
-        match tiers {
+        let default_tiers = self.client.default_archive_tiers().await;
+        self.check_default_tiers(default_tiers.as_deref().unwrap_or_default())?;
+        match tiers.and(default_tiers) {
             Err(Failure::Other(reason)) => Ok((Outcome::Skipped, reason)),
             tiers => tiers.map(|_| (Outcome::Ok, "no rule removes data".to_owned())),
         }
@@ -223,10 +226,18 @@ impl Bucket {
             .map_err(|error| Failure::Other(error.0))
     }
 
+    fn check_default_tiers(&self, tiers: &[ArchiveTier]) -> Result<()> {
+        let target = &self.client.target;
+        target
+            .check_default_tiers(tiers, &target.expiring_rules(), &key::FOLDERS)
+            .map_err(|error| Failure::Other(error.0))
+    }
+
     async fn ensure_rules(&self, versioning: Versioning) -> Step {
         let current = self.client.lifecycle().await?;
         let tiers = self.client.archive_tiers(&current.rules).await?;
         self.check_rules(&current, &tiers)?;
+        self.check_default_tiers(&self.client.default_archive_tiers().await?)?;
         match self
             .install_rules(&current, versioning, Uploads::Abort)
             .await

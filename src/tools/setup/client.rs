@@ -12,9 +12,9 @@ use aws_sdk_s3::config::interceptors::{
 use aws_sdk_s3::config::{ConfigBag, Intercept, RuntimeComponents};
 use aws_sdk_s3::error::{BoxError, ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::types::{
-    BucketInfo, BucketLifecycleConfiguration, BucketNamespace, BucketType,
-    CreateBucketConfiguration, DataRedundancy, LocationInfo, LocationType, ObjectLockEnabled,
-    PublicAccessBlockConfiguration, TransitionDefaultMinimumObjectSize,
+    BucketDefaultStorageClass, BucketInfo, BucketLifecycleConfiguration, BucketNamespace,
+    BucketType, CreateBucketConfiguration, DataRedundancy, LocationInfo, LocationType,
+    ObjectLockEnabled, PublicAccessBlockConfiguration, TransitionDefaultMinimumObjectSize,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use md5::{Digest as _, Md5};
@@ -212,13 +212,55 @@ impl Client {
 
     /// The archive tiers to which these rules can lead. Sends no request unless a rule uses Intelligent-Tiering.
     pub(crate) async fn archive_tiers(&self, rules: &[Rule]) -> Result<Vec<ArchiveTier>> {
-        let mut tiers = Vec::new();
         if !rules
             .iter()
             .any(|rule| self.target.moves_to_intelligent_tiering(rule))
         {
-            return Ok(tiers);
+            return Ok(Vec::new());
         }
+        self.list_archive_tiers().await
+    }
+
+    /// The archive tiers that new objects reach without a rule, because the bucket's default storage class is
+    /// Intelligent-Tiering.
+    pub(crate) async fn default_archive_tiers(&self) -> Result<Vec<ArchiveTier>> {
+        match self.has_intelligent_tiering_by_default().await {
+            Ok(false) => Ok(Vec::new()),
+            Ok(true) => self.list_archive_tiers().await,
+            // The class does not matter in a bucket without archive tiers.
+            Err(failure) => match self.list_archive_tiers().await {
+                Ok(tiers) if tiers.is_empty() => Ok(tiers),
+                _ => Err(failure),
+            },
+        }
+    }
+
+    async fn has_intelligent_tiering_by_default(&self) -> Result<bool> {
+        if self.target.is_directory_bucket() {
+            return Ok(false);
+        }
+        let text = ResponseText::default();
+        let request = self
+            .s3
+            .get_bucket_default_storage_class()
+            .bucket(&self.target.bucket);
+        let request = request.customize().interceptor(text.clone());
+        let found = self
+            .call("GetBucketDefaultStorageClass", || request.send())
+            .await;
+        match found {
+            Ok(found) => Ok(found.default_storage_class_configuration.is_some_and(|it| {
+                it.default_storage_class == BucketDefaultStorageClass::IntelligentTiering
+            })),
+            Err(Failure::NotFound | Failure::Unsupported | Failure::Invalid(_)) => Ok(false),
+            // A store that does not know the setting may take the request for a listing.
+            Err(_) if text.is_complete("List") => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn list_archive_tiers(&self) -> Result<Vec<ArchiveTier>> {
+        let mut tiers = Vec::new();
         let mut token = None;
         loop {
             let request = self.s3.list_bucket_intelligent_tiering_configurations();

@@ -182,7 +182,7 @@ impl Setup {
     }
 }
 
-/// Fails if a lifecycle rule deletes or archives objects in these folders of a backup.
+/// Fails if a lifecycle rule or the default storage class deletes or archives objects in these folders of a backup.
 pub(crate) async fn check_kept(
     url: &StoreUrl,
     profile: Option<&str>,
@@ -194,9 +194,12 @@ pub(crate) async fn check_kept(
     };
     target.region = region.unwrap_or(target.region);
     let client = Client::new(target, profile).await?;
+    let default_tiers = or_warn(client.default_archive_tiers().await);
+    let target = &client.target;
+    target.check_default_tiers(&default_tiers, &[], folders)?;
     let rules = or_warn(client.lifecycle().await).rules;
     let tiers = or_warn(client.archive_tiers(&rules).await);
-    match rules.iter().find_map(|rule| client.target.harm(rule, &tiers, &[], folders)) {
+    match rules.iter().find_map(|rule| target.harm(rule, &tiers, &[], folders)) {
         Some(harm) => Err(format!(
             "{harm}, but new generations need old objects: limit the rule to other prefixes, and use --keep-days"
         )
@@ -210,7 +213,7 @@ fn or_warn<T: Default>(setting: Result<T, Failure>) -> T {
     if let Err(Failure::Invalid(why) | Failure::Other(why)) = &setting {
         tracing::warn!(
             why,
-            "cannot check that no lifecycle rule removes the backup"
+            "cannot check that no lifecycle rule removes the backup, and that its storage class does not archive it"
         );
     }
     setting.unwrap_or_default()

@@ -167,15 +167,7 @@ impl Target {
         folders: &[&str],
     ) -> Option<String> {
         let describe = |prefix: &str, loss: &Loss| {
-            let applies =
-                |folder: &&str| overlap(&format!("{}{folder}", self.prefix), prefix).is_some();
-            let is_earlier = |own: &Rule| {
-                prefix.starts_with(own.prefix())
-                    && own
-                        .first_loss()
-                        .is_some_and(|first| first.days <= loss.days)
-            };
-            let is_harmful = folders.iter().any(applies) && !own.iter().any(is_earlier);
+            let is_harmful = self.is_harmful(prefix, loss, own, folders);
             is_harmful.then(|| format!("the rule `{}` {}", rule.id(), loss.describe(prefix)))
         };
         let through_tier = |tier: &ArchiveTier| {
@@ -190,6 +182,40 @@ impl Target {
             .first_loss()
             .and_then(|loss| describe(rule.prefix(), &loss));
         direct.or_else(|| tiers.iter().find_map(through_tier))
+    }
+
+    /// Fails if one of the `tiers`, which all new objects reach, archives objects in these folders before the `own` rules of
+    /// Leat would delete them.
+    pub(crate) fn check_default_tiers(
+        &self,
+        tiers: &[ArchiveTier],
+        own: &[Rule],
+        folders: &[&str],
+    ) -> Result<(), Invalid> {
+        let is_harmful =
+            |tier: &&ArchiveTier| self.is_harmful(&tier.prefix, &tier.loss_after(0), own, folders);
+        let Some(tier) = tiers.iter().find(is_harmful) else {
+            return Ok(());
+        };
+        Err(Invalid(format!(
+            "the default storage class of the bucket is Intelligent-Tiering, and its configuration `{}` {}, so Leat could not \
+             read them: limit that configuration to other prefixes, or use another prefix or bucket for Leat",
+            tier.id,
+            tier.loss_after(0).describe(&tier.prefix)
+        )))
+    }
+
+    /// Whether a loss below this prefix hits objects in these folders before the `own` rules of Leat would delete them.
+    fn is_harmful(&self, prefix: &str, loss: &Loss, own: &[Rule], folders: &[&str]) -> bool {
+        let applies =
+            |folder: &&str| overlap(&format!("{}{folder}", self.prefix), prefix).is_some();
+        let is_earlier = |own: &Rule| {
+            prefix.starts_with(own.prefix())
+                && own
+                    .first_loss()
+                    .is_some_and(|first| first.days <= loss.days)
+        };
+        folders.iter().any(applies) && !own.iter().any(is_earlier)
     }
 
     /// Adds the rules of Leat to the existing rules of the bucket.

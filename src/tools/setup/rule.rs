@@ -100,6 +100,14 @@ impl ArchiveTier {
             days: configuration.tierings.iter().map(|tier| tier.days).min()?,
         })
     }
+
+    /// When this tier archives an object that enters Intelligent-Tiering at this age.
+    pub(crate) fn loss_after(&self, moved_after_days: i32) -> Loss {
+        Loss {
+            verb: "archives",
+            days: Some(moved_after_days.saturating_add(self.days)),
+        }
+    }
 }
 
 /// The prefix of the keys that have both of these prefixes; `None` if no key has.
@@ -215,10 +223,7 @@ impl Rule {
     /// The prefix of the objects that reach an archive tier because of this rule, and when they do.
     pub(crate) fn loss_in<'a>(&'a self, tier: &'a ArchiveTier) -> Option<(&'a str, Loss)> {
         let moved_after = self.move_to_intelligent_tiering()?.days.unwrap_or_default();
-        let loss = Loss {
-            verb: "archives",
-            days: Some(moved_after.saturating_add(tier.days)),
-        };
+        let loss = tier.loss_after(moved_after);
         Some((overlap(self.prefix(), &tier.prefix)?, loss))
     }
 
