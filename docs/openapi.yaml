@@ -1040,6 +1040,9 @@ paths:
 
         Records that are erased already are not counted, so the retry of a finished erasure reports 0.
 
+        If the bucket has versioning, the records are erased, but the response is 500 with the code `storage`, because old versions of
+        the objects keep their content.
+
         The last bytes leave the store with the sweeps 26 to 29 hours later, except in these cases:
 
         - A damaged stream or journal keeps them until its repair. If the erasure fails for that reason, they stay readable.

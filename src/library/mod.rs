@@ -167,6 +167,8 @@ impl Leat {
         if !matches!(process, Process::ReadOnlyServer) {
             service.subscriptions().place().set_url(&stores.main);
         }
+        let versioning = service.erasures().versioning;
+        versioning.set_stores(&stores.main, stores.separate_express());
         let mut tasks = JoinSet::new();
         let stop_deliveries = watch::Sender::new(false);
         if let Process::Server { sweep_interval } = process {

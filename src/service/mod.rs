@@ -59,6 +59,7 @@ use crate::service::context::Context;
 use crate::service::details::Details;
 use crate::service::durable::DurableStreams;
 use crate::service::events::Events;
+use crate::service::events::erasure::VersioningCheck;
 use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::Containers;
@@ -134,6 +135,7 @@ struct Parts {
     lifecycle: Arc<Lifecycle>,
     tokens: Arc<AccessTokens>,
     readiness: Arc<Readiness>,
+    versioning: Arc<VersioningCheck>,
     usage: Arc<Usage>,
     basins: Arc<Basins>,
     feeds: Feeds,
@@ -183,6 +185,7 @@ impl Service {
         let parts = Parts {
             tokens: Arc::new(AccessTokens::new(context.clone())),
             readiness: Arc::new(Readiness::new(context.clone())),
+            versioning: Arc::default(),
             usage: Arc::new(Usage::new(
                 context.clone(),
                 containers.clone(),
@@ -217,6 +220,7 @@ impl Service {
             lifecycle: own.lifecycle.clone(),
             tokens: own.tokens.clone(),
             readiness: own.readiness.clone(),
+            versioning: own.versioning.clone(),
             usage: own.usage.clone(),
             basins: own.basins.clone(),
             events: Events(streams.clone()),
@@ -372,6 +376,7 @@ impl Service {
     #[must_use]
     pub fn erasures(&self) -> Erasures<'_> {
         Erasures {
+            versioning: &self.parts.versioning,
             context: &self.parts.context,
             feeds: &self.parts.feeds,
             streams: &self.parts.streams,

@@ -4,8 +4,10 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use axum::response::IntoResponse as _;
+use serde_json::json;
 
 use crate::setup::{run, s3, serve, set_rule, setup};
+use crate::support::client::{Client, eventually};
 use crate::support::fault_proxy::{Fault, FaultProxy};
 use crate::support::s3::{S3, variables};
 use crate::support::s3_server::Ignored;
@@ -119,11 +121,57 @@ async fn a_bucket_with_versioning_can_be_read_and_can_hold_a_backup() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_removes_the_records_and_then_fails_while_a_bucket_keeps_versions() {
+    let s3_server = new_server();
+    s3(&s3_server, "PUT", "fast", "").await;
+    let aws = with_header(&s3_server.address, VERSION_ID).await;
+    let options = ServerOptions::on("s3://leat/p").flag("--express-store", "s3://fast/p");
+    let start = move || options.variables(&aws).start();
+    let server = tokio::task::spawn_blocking(start).await.unwrap();
+    let client = Client::with_basin_on(&server, "test-basin").await;
+    for bucket in ["leat", "fast"] {
+        let setting = format!("{bucket}?versioning");
+        s3(&s3_server, "PUT", &setting, VERSIONING).await;
+        client.stream("s").await;
+        let event = json!({"events": [{"type": "t", "tags": ["ann"], "data": "her address"}]});
+        client
+            .post("/streams/s/events")
+            .json(&event)
+            .send()
+            .await
+            .is(200);
+        let erase = |is_dry_run: bool| {
+            let request = json!({"query": [{"tags": ["ann"]}], "dry_run": is_dry_run});
+            client.post("/streams/s/erase").json(&request).send()
+        };
+        erase(true).await.is(200);
+        erase(false)
+            .await
+            .refused(500, "storage", "suspend versioning");
+        let read = client.get("/streams/s/events").send().await.is(200).text();
+        assert!(!read.contains("her address"), "{read}");
+        let command = format!("put-bucket-versioning --bucket {bucket}");
+        eventually("the remedy", async || server.log().contains(&command)).await;
+        let delete = || client.delete("/streams/s?erase=true").send();
+        delete().await.refused(500, "storage", "suspend versioning");
+
+        // The responses still name versions, as those of some stores without versioning do.
+        s3(&s3_server, "DELETE", &setting, "").await;
+        erase(false).await.is(200);
+        delete().await.is(200);
+    }
+}
+
 /// Gives the bucket `leat` a rule that moves all objects to Intelligent-Tiering, and an archive tier with these settings.
 async fn set_archive_tier(server: &S3, settings: &str) {
     let rule = "<Status>Enabled</Status><Filter/>\
         <Transition><Days>0</Days><StorageClass>INTELLIGENT_TIERING</StorageClass></Transition>";
     set_rule(server, "leat", rule).await;
+    add_archive_tier(server, settings).await;
+}
+
+async fn add_archive_tier(server: &S3, settings: &str) {
     let tiers = format!(
         "<ListBucketIntelligentTieringConfigurationsOutput><IntelligentTieringConfiguration><Id>cold</Id>{settings}\
          <Tiering><Days>90</Days><AccessTier>ARCHIVE_ACCESS</AccessTier></Tiering></IntelligentTieringConfiguration>\
@@ -205,6 +253,70 @@ async fn only_a_rule_with_intelligent_tiering_needs_the_permission_to_read_its_t
         line.contains("s3:GetIntelligentTieringConfiguration"),
         "{line}"
     );
+}
+
+async fn set_default_class(server: &S3, class: &str) {
+    let setting = format!(
+        "<DefaultStorageClassConfiguration><DefaultStorageClass>{class}</DefaultStorageClass></DefaultStorageClassConfiguration>"
+    );
+    s3(server, "PUT", "leat?default-storage-class", &setting).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_storage_class_is_refused_if_it_leads_to_an_archive_tier() {
+    let server = new_server();
+    let aws = server.variables();
+    for store in ["s3://main", "s3://leat/other"] {
+        setup(store, &[], &aws).await.ends(0, "the store is set up");
+    }
+    for (class, prefix, is_refused) in [
+        ("INTELLIGENT_TIERING", "", true),
+        ("INTELLIGENT_TIERING", "videos/", false),
+        ("STANDARD", "", false),
+    ] {
+        set_default_class(&server, class).await;
+        let filter = format!("<Status>Enabled</Status><Filter><Prefix>{prefix}</Prefix></Filter>");
+        add_archive_tier(&server, &filter).await;
+        for command in [
+            "setup --dry-run --store s3://leat/p",
+            "setup --dry-run --store s3://main --express-store s3://leat/p",
+            "backup --store s3://main --to s3://leat/backup",
+        ] {
+            let ran = run(&command.split(' ').collect::<Vec<_>>(), &aws).await;
+            let text = format!("{}{}", ran.out, ran.log);
+            assert_eq!(ran.code, Some(is_refused.into()), "{command}: {text}");
+            assert_eq!(
+                text.contains("`cold` archives objects"),
+                is_refused,
+                "{text}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_storage_class_must_be_readable_only_beside_an_archive_tier() {
+    let server = new_server();
+    let proxy = FaultProxy::before(&server.address).await;
+    let aws = variables(&proxy.address);
+    let check = || setup("s3://leat/p", &["--dry-run"], &aws);
+    proxy.inject(
+        "GET",
+        "default-storage-class",
+        usize::MAX,
+        Fault::Answer(403),
+    );
+    assert_eq!(check().await.code, Some(0));
+    add_archive_tier(&server, "<Status>Enabled</Status>").await;
+    let ran = check().await;
+    let line = ran.step("lifecycle");
+    assert!(line.contains("s3:GetBucketDefaultStorageClass"), "{line}");
+
+    // Some stores take the request for an unknown setting as a listing.
+    proxy.heal();
+    let listing = "<ListBucketResult><Name>leat</Name></ListBucketResult>";
+    s3(&server, "PUT", "leat?default-storage-class", listing).await;
+    assert_eq!(check().await.code, Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

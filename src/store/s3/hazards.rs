@@ -3,7 +3,8 @@
 //! A server is usually not permitted to read the settings of its bucket. But the response to a PUT names the version of
 //! the new object, and the lifecycle rule that will delete it. Only the HTTP client sees those headers, and the
 //! `object_store` library lies between it and the consistency probe. So the HTTP client [notes](Hazards::note) them in a
-//! task-local value, which exists while [`Hazards::observe`] runs the probe.
+//! task-local value, which exists while [`Hazards::observe`] runs the probe. Each erasure checks for versioning in the
+//! same way.
 //!
 //! The probe writes only below `meta/`, so it misses a rule that is limited to other keys or to large objects.
 //! `leat setup` reads all rules.
@@ -16,7 +17,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::store::aws::cli::bucket_options;
 use crate::store::s3::{S3Options, settings::settings_config};
-use crate::store::{BoxedError, ProbeError};
+use crate::store::{BoxedError, ProbeError, StoreUrl, sdk_config};
 use crate::types::error::describe;
 
 tokio::task_local! {
@@ -78,32 +79,46 @@ impl Hazards {
 
     /// Fails if the bucket that has sent the responses would delete Leat's objects, or keep old versions of them.
     pub(crate) async fn check(self, bucket: &str, options: &S3Options) -> Result<(), UnsafeBucket> {
-        let bucket = bucket.to_owned();
         if let Some(rule) = self.expiring_rule {
+            let bucket = bucket.to_owned();
             return Err(UnsafeBucket::Expiration { bucket, rule });
         }
         if !self.has_version_id {
             return Ok(());
         }
-        let versioning = UnsafeBucket::Versioning {
-            cli_options: bucket_options(&bucket, options.endpoint.as_deref()),
-            bucket: bucket.clone(),
-        };
-        if options.is_aws() {
-            return Err(versioning);
-        }
-        // Other stores may name a version without keeping any.
-        match Box::pin(has_versioning(&bucket, options)).await {
-            Ok(true) => return Err(versioning),
-            Ok(false) => {}
-            Err(error) => tracing::info!(
-                bucket,
-                error = describe(&*error),
-                "the bucket names versions of objects, but does not say whether it keeps them"
-            ),
-        }
-        Ok(())
+        check_keeps_no_versions(bucket, options).await
     }
+
+    /// Fails if the bucket of this URL, which has sent the responses, keeps old versions of Leat's objects.
+    pub(crate) async fn check_versioning_at(self, url: &StoreUrl) -> Result<(), UnsafeBucket> {
+        let Some((bucket, _prefix)) = url.bucket().filter(|_| self.has_version_id) else {
+            return Ok(());
+        };
+        let options = url.options(&S3Options::new(&sdk_config().await));
+        check_keeps_no_versions(bucket, &options).await
+    }
+}
+
+/// Fails if a bucket that has named the version of an object keeps old versions.
+async fn check_keeps_no_versions(bucket: &str, options: &S3Options) -> Result<(), UnsafeBucket> {
+    let versioning = UnsafeBucket::Versioning {
+        cli_options: bucket_options(bucket, options.endpoint.as_deref()),
+        bucket: bucket.to_owned(),
+    };
+    if options.is_aws() {
+        return Err(versioning);
+    }
+    // Other stores may name a version without keeping any.
+    match Box::pin(has_versioning(bucket, options)).await {
+        Ok(true) => return Err(versioning),
+        Ok(false) => {}
+        Err(error) => tracing::info!(
+            bucket,
+            error = describe(&*error),
+            "the bucket names versions of objects, but does not say whether it keeps them"
+        ),
+    }
+    Ok(())
 }
 
 /// The rule in a header such as `expiry-date="Fri, 23 Dec 2012 00:00:00 GMT", rule-id="old"`. A directory bucket sends

@@ -9,6 +9,7 @@
 //! restores apply the stored erasures again. See `docs/design/erasure.md`.
 
 mod stages;
+mod versioning;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use stages::load_unless_lost;
 pub(crate) use stages::{Mode, Stages};
+pub(crate) use versioning::VersioningCheck;
 
 use crate::engine::{Eraser, ManifestVersion, Stream, Task};
 use crate::runtime::freeze::Stopwatch;
@@ -55,6 +57,7 @@ pub struct Erasures<'a> {
     pub(in crate::service) context: &'a Context,
     pub(in crate::service) feeds: &'a Feeds,
     pub(in crate::service) streams: &'a Streams,
+    pub(crate) versioning: &'a VersioningCheck,
 }
 
 impl<'a> Erasures<'a> {
@@ -83,10 +86,20 @@ impl<'a> Erasures<'a> {
             .map_err(|Invalid(why)| Error::Invalid(why))?;
         self.check_no_restore(container).await?;
         let erasure = self.plan_request(container, name, request).await?;
-        if erasure.origin.is_deleted() {
-            return self.run_in_deleted(erasure).await;
+        let erased = if erasure.origin.is_deleted() {
+            self.run_in_deleted(erasure).await?
+        } else {
+            Box::pin(self.run(erasure)).await?
+        };
+        self.confirm(erased).await
+    }
+
+    /// Passes on the result of an erasure, unless it is complete although the bucket keeps old versions.
+    async fn confirm(self, erased: Erased) -> Result<Erased> {
+        if erased.is_complete {
+            Box::pin(self.versioning.run(self.context.store())).await?;
         }
-        Box::pin(self.run(erasure)).await
+        Ok(erased)
     }
 
     /// Counts what the request of a dry run would erase.
@@ -159,7 +172,7 @@ impl<'a> Erasures<'a> {
         let refusal = match deleted {
             Ok(()) => {
                 let erased = self.erase_deleted(&container, name, None).await;
-                return erased.map_err(interrupted);
+                return self.confirm(erased.map_err(interrupted)?).await;
             }
             // If a live stream turns up after this, it may be the same one, hidden by a lost pointer to the express
             // store. So the client must retry.
@@ -167,7 +180,8 @@ impl<'a> Erasures<'a> {
             Err(error) if error.is_protected() => error,
             Err(error) => return Err(error),
         };
-        self.erase_deleted(&container, name, Some(refusal)).await
+        let erased = self.erase_deleted(&container, name, Some(refusal)).await?;
+        self.confirm(erased).await
     }
 
     /// Erases the copies of the records of a deleted stream. `refusal` says why this request did not delete the stream
