@@ -93,7 +93,7 @@ SWEEPS_MONTH = HOURS * 6
 QUEUE_POLLS_MONTH = 5 * SECONDS / 20
 
 # Requests of an invocation of the backup function without work: tests/lambda/backup.rs counts those to the backup.
-IDLE_BACKUP = (2, 8)
+IDLE_BACKUP = (2, 9)
 
 # Requests for an express stream: PUT and GET to the bucket, then to the express store.
 EXPRESS_OPERATIONS = {
@@ -197,11 +197,14 @@ def follow_hour(gets_per_second):
     return 3600 * (FUNCTION_SECOND + gets_per_second * STANDARD["get"] / MILLION)
 
 
+# A server renews its heartbeat and lists those of all servers every 10 s: tests/http/subscriptions/restarts.rs.
+HEARTBEAT_MONTH = 2 * SECONDS / 10 / MILLION * STANDARD["put"]
 # infra/server.yaml with one server and two subnets.
 SERVER = {
     "server with 0.5 CPU and 1 GB": HOURS * (0.5 * FARGATE_CPU_HOUR + FARGATE_GB_HOUR),
     "load balancer": HOURS * (BALANCER_HOUR + BALANCER_UNIT_HOUR),
     "three public addresses": HOURS * 3 * ADDRESS_HOUR,
+    "heartbeat": HEARTBEAT_MONTH,
 }
 SERVER_MONTH = sum(SERVER.values())
 
@@ -287,6 +290,7 @@ def second_server() -> dict[str, float]:
     journal_gets = 2 * (2 * JOURNAL_FOLLOWED[0] + FOLLOW_BUSY)
     return {
         "the server and its public address": SERVER["server with 0.5 CPU and 1 GB"] + HOURS * ADDRESS_HOUR,
+        "its heartbeat": HEARTBEAT_MONTH,
         "its journal": million_seconds * store(JOURNAL_FOLLOWED),
         "both servers read each other's journal": million_seconds * store((0, journal_gets)),
         "manifests of 1,000 chats": million_seconds * store((0, 1000 * FOLLOW_HINTED)),
@@ -502,6 +506,7 @@ def sentences():
     yield "infra/COSTS.md", f"adds up to ${money(CUSTOM_METRIC)} a month"
 
     yield "infra/COSTS.md", f"costs ${money(SERVER_MONTH)} a month, together with its load balancer"
+    yield "infra/COSTS.md", f"a PUT and a LIST every 10 s, or ${money(HEARTBEAT_MONTH)} a month"
     yield "infra/COSTS.md", f"A function costs ${money(86400 * FUNCTION_SECOND)} a day for each client"
     yield "infra/COSTS.md", f"the log costs ${money(LOG_LEAT * MILLION * LOG_GB / 1e9)} per million requests"
     yield "infra/COSTS.md", f"Subscriptions add ${money(IDLE_SUBSCRIPTIONS)} for two metrics"

@@ -5,16 +5,16 @@
 use bytes::Bytes;
 
 use crate::config::Stores;
-use crate::service::subscriptions::check_is_same_place;
+use crate::service::subscriptions::{check_is_same_place, place_of};
 use crate::storage::format::subscription::ENTRIES;
 use crate::storage::key::PLACE;
-use crate::store::{self, ListQuery, Store};
+use crate::store::{self, ListQuery, Store, StoreUrl};
 use crate::types::error::describe;
 
 /// Records the store's URL, or logs a warning if the store may be a copy. Call this before the process begins to
 /// deliver. A failure does not keep the process from starting.
 pub(super) async fn record(store: &dyn Store, stores: &Stores) {
-    match former_place(store, stores.main.to_string()).await {
+    match former_place(store, &stores.main).await {
         Ok(None) => {}
         Ok(Some(former)) => match check_is_same_place(&former, &stores.main) {
             Err(error) => tracing::warn!("{error}"),
@@ -31,22 +31,25 @@ pub(super) async fn record(store: &dyn Store, stores: &Stores) {
     }
 }
 
-/// The URL that the store has recorded, if it differs from `url` and the store has subscriptions. Otherwise `url`
-/// becomes the recorded one.
-async fn former_place(store: &dyn Store, url: String) -> store::Result<Option<String>> {
+/// The URL that the store has recorded, if it names another place or endpoint than `url`, and the store has
+/// subscriptions. Otherwise `url` becomes the recorded one.
+async fn former_place(store: &dyn Store, url: &StoreUrl) -> store::Result<Option<String>> {
+    let place = place_of(url);
     if let Some(noted) = store.get(PLACE).await? {
-        if noted.bytes == url {
+        let former = String::from_utf8_lossy(&noted.bytes).into_owned();
+        if former == place {
             return Ok(None);
         }
+        let is_same_folder = url.is_folder() && check_is_same_place(&former, url).is_ok();
         let any = ListQuery {
             prefix: ENTRIES.to_owned(),
             start_after: None,
             limit: 1,
         };
-        if !store.list(any).await?.is_empty() {
-            return Ok(Some(String::from_utf8_lossy(&noted.bytes).into_owned()));
+        if !is_same_folder && !store.list(any).await?.is_empty() {
+            return Ok(Some(former));
         }
     }
-    store.put(PLACE, Bytes::from(url)).await?;
+    store.put(PLACE, Bytes::from(place)).await?;
     Ok(None)
 }

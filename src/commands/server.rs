@@ -21,7 +21,6 @@ use crate::library::{Leat, Process};
 use crate::runtime::telemetry::{self, exporter, output, traces::Traces};
 use crate::serve::{self, Certificate, Ended, Shutdown};
 use crate::service::feed::recheck_obstacles;
-use crate::service::subscriptions::PlaceRole;
 use crate::types::access::Mode;
 use crate::types::display::count;
 use crate::types::time::{Clock, Deadline};
@@ -81,10 +80,6 @@ pub(super) async fn run(
             .or_else(|| address_for_others(own_address, tls.is_some()));
     }
     let leat = Leat::start(store, stores, clock, options, process);
-    if may_write {
-        let place = leat.service().subscriptions().place();
-        place.set_role(PlaceRole::Deliverer);
-    }
     let loopback = if matches!(auth, Auth::Open) && own_address.ip().is_loopback() {
         Loopback::Allowed
     } else {

@@ -42,7 +42,7 @@ use crate::engine::JournalOptions;
 use crate::lambda::Queue;
 use crate::library::embedded::HandlerRegistry;
 use crate::runtime::priority::Priority;
-use crate::service::subscriptions::hand_over_deliveries;
+use crate::service::subscriptions::{PlaceRole, hand_over_deliveries};
 use crate::service::{Options, Service};
 use crate::storage::startup::OpenMode;
 use crate::store::{BoundedStore, Retrying, Store};
@@ -180,6 +180,8 @@ impl Leat {
             let stop = stop_deliveries.subscribe();
             let deliveries = service.subscriptions().clone().run_deliveries(stop);
             tokio::spawn(Priority::Background.scope(deliveries));
+            let stop = stop_deliveries.subscribe();
+            tokio::spawn(service.subscriptions().clone().run_heartbeat(stop));
             let takeovers = service.subscriptions().clone().take_over_deliveries();
             tasks.spawn(Priority::Background.scope(takeovers));
         }
@@ -348,7 +350,11 @@ impl Leat {
     /// Sets the key for webhooks, and allows private hosts and the URLs of queues. Call it before a router is created.
     pub(crate) fn allow_receivers(&self, auth: &Auth, receivers: Vec<String>, loopback: Loopback) {
         let webhooks = self.allow(auth, receivers, loopback);
-        self.service().subscriptions().set_webhooks(webhooks);
+        let subscriptions = self.service().subscriptions();
+        if matches!(self.0.process, Process::Server { .. }) {
+            subscriptions.place().set_role(PlaceRole::Deliverer);
+        }
+        subscriptions.set_webhooks(webhooks);
     }
 
     /// Allows the queues among the receivers, and returns a sender of webhooks that may call the hosts among them.

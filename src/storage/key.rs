@@ -15,7 +15,7 @@
 //! | `meta/store` | store record: id, result of the consistency probe |
 //! | `meta/probe/<id>` | object of a running consistency probe, or a random value that another server must read back |
 //! | `meta/place` | URL of the store, by which a server notices a copy |
-//! | `meta/clock` | empty; written to measure the time of the store |
+//! | `meta/clock` | empty; written to measure the time of the store, or to see whether its bucket has versioning |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
 //! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
 //! | `meta/restore-stream-in-<kind>-<name>` | the same while single streams of a basin or bucket are being restored |
@@ -48,6 +48,7 @@
 //! | `tokens/<id>` | access token without its secret |
 //! | `express/manifest/<hh>/<hash>/<id>` | manifest of a stream, in the express store |
 //! | `express/journal/…` | like `journal/…`, in the express store |
+//! | `express/meta/clock` | like `meta/clock`, in an express store that can have versioning |
 //! | `express/inbox/…` | like `inbox/…`, in the express store |
 //!
 //! - `<container>` is the incarnation of the basin or bucket.
@@ -829,7 +830,7 @@ mod tests {
         let object = ObjectId::fresh();
         let name = BasinName::try_from("orders-eu").expect("valid");
         let owner = ContainerName::Basin(name.clone());
-        let kinds: [(String, &[Operation]); 27] = [
+        let kinds: [(String, &[Operation]); 28] = [
             (chunk(DataClass::Days4, &hash, id, object), &[Put, Delete]),
             (page(&hash, id, object), &[Put, Delete]),
             (events_note(&hash, id), &[Put, Delete]),
@@ -843,6 +844,7 @@ mod tests {
             (catalog_entry(container, &listed), &[Delete]),
             (subscription::changed_key(&owner), &[Put]),
             (subscription::wake_stream_key(id), &[Put]),
+            (format!("{}a", subscription::SERVERS), &[Put, Delete]),
             (subscription::PUBLIC_KEYS.to_owned(), &[]),
             (format!("{}1", erasures(&owner, None)), &[Create, Replace]),
             (CLOCK.to_owned(), &[Put]),

@@ -518,7 +518,7 @@ async fn an_erasure_shows_in_the_audit_log_the_export_an_inspection_and_a_restor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_copy_calls_no_receiver_and_a_moved_store_warns_and_goes_on() {
+async fn a_restored_copy_calls_no_receiver_and_a_moved_folder_waits_for_a_confirmation() {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
     let receive = axum::routing::post(async || {
         CALLS.fetch_add(1, SeqCst);
@@ -529,7 +529,7 @@ async fn a_restored_copy_calls_no_receiver_and_a_moved_store_warns_and_goes_on()
     let folder = tempfile::tempdir().unwrap();
     let start = |name: &str| ServerOptions::on_folder(&folder.path().join(name)).start();
     let subscription = "/basins/shop-basin/subscriptions/ship";
-    let warning = "its subscriptions call the same receivers";
+    let warning = "so it may be a copy";
 
     let mut production = start("production");
     let client = Client::with_basin_on(&production, "shop-basin").await;
@@ -573,15 +573,22 @@ async fn a_restored_copy_calls_no_receiver_and_a_moved_store_warns_and_goes_on()
     .unwrap();
     let mut moved = start("moved");
     eventually("the warning", async || moved.log().contains(warning)).await;
-    assert_eq!(CALLS.load(SeqCst), 0);
     Client::at(&moved.url, "shop-basin")
         .append_bodies("shop", &["real"])
         .await;
-    eventually("a call", async || CALLS.load(SeqCst) > 0).await;
+    let is_refused = async || moved.log().contains("a delivery failed");
+    eventually("a refused delivery", is_refused).await;
+    assert_eq!(CALLS.load(SeqCst), 0);
     moved.kill_9();
 
     std::fs::remove_file(folder.path().join("moved/meta/place")).unwrap();
-    for server in [production, staging, start("moved")] {
+    let confirmed = start("moved");
+    eventually("a call", async || CALLS.load(SeqCst) > 0).await;
+    std::os::unix::fs::symlink("moved", folder.path().join("link")).unwrap();
+    let through_link = start("link");
+    let shown = Client::at(&through_link.url, "shop-basin").get(subscription);
+    assert_eq!(shown.send().await.is(200).json()["status"], "active");
+    for server in [production, staging, confirmed, through_link] {
         assert!(!server.log().contains(warning), "{}", server.log());
     }
 }

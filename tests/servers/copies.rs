@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::shared_store::{BASIN, SharedStore, join, start};
-use crate::support::client::eventually;
+use crate::support::client::{Client, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_calls_no_receiver_until_an_operator_confirms_the_move() {
@@ -58,4 +58,28 @@ async fn a_copy_calls_no_receiver_until_an_operator_confirms_the_move() {
     let shown = staging.get(&path).send().await.is(200).json();
     assert_eq!(shown["status"], "active");
     assert_eq!(copy.keys("meta/place").await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_program_that_delivers_recognises_its_folder_at_another_path() {
+    let root = tempfile::tempdir().unwrap();
+    let open = async |name: &str| {
+        let folder = root.path().join(name);
+        let leat = leat::Leat::open(folder.to_str().unwrap()).await.unwrap();
+        let client = Client::of_router(leat.local_router(), BASIN);
+        (leat, client)
+    };
+    let path = format!("/basins/{BASIN}/subscriptions/ship");
+    let (original, client) = open("original").await;
+    client.create_basin(json!({})).await;
+    client.stream("s").await;
+    let settings = json!({"url": "http://127.0.0.1:9/", "stream": "s"});
+    client.put(&path).json(&settings).send().await.is(201);
+    original.close().await;
+
+    std::fs::rename(root.path().join("original"), root.path().join("copy")).unwrap();
+    let (copy, client) = open("copy").await;
+    let error = client.get(&path).send().await.is(200).json()["last_error"].to_string();
+    assert!(error.contains("may be a copy"), "{error}");
+    copy.close().await;
 }

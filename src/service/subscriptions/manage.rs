@@ -21,6 +21,7 @@ use crate::service::subscriptions::documents::Documents;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::overlooked_answers;
+use crate::service::subscriptions::place::DELIVERER_ADVICE;
 use crate::service::subscriptions::reading::delay::Delay;
 use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::status::Status;
@@ -165,10 +166,9 @@ impl Management<'_> {
         }
         match self.subscription(container, name).await {
             Ok(found) if !self.has_ended(&found).await? => Ok(()),
-            Ok(_) | Err(Error::NotFound(_)) => Err(Error::invalid(
-                "nothing would deliver this subscription, because this function has no delivery queue: \
-                 deploy the stack with `Subscriptions=enabled`, which sets LEAT_DELIVERY_QUEUE, or start a server on this store",
-            )),
+            Ok(_) | Err(Error::NotFound(_)) => Err(Error::invalid(format!(
+                "nothing would deliver this subscription, because this function has no delivery queue: {DELIVERER_ADVICE}"
+            ))),
             Err(error) => Err(error),
         }
     }

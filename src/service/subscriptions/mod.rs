@@ -23,6 +23,7 @@
 //! | `lag` | how long the oldest event has waited |
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `place` | keeps the copy of a store from delivering |
+//! | `liveness` | the heartbeats that show which servers are alive |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
 //! | `overlooked_answers` | removes the answers of receivers that erasures have left in data up to 0.1.7 |
@@ -37,6 +38,7 @@ mod documents;
 mod error;
 mod history;
 mod lag;
+mod liveness;
 mod manage;
 mod overlooked_answers;
 mod parking;
@@ -66,7 +68,7 @@ use tokio::sync::{Semaphore, SetOnce};
 pub(crate) use crate::types::secret::PublishedKey;
 pub(crate) use change::{Change, ParkedSelection, Tuning};
 pub(crate) use error::{Error, Result};
-pub(crate) use place::{PlaceRole, check_is_same_place};
+pub(crate) use place::{PlaceRole, check_is_same_place, place_of};
 pub(crate) use receivers::local_handler::{LocalHandler, Reactions};
 pub(crate) use receivers::payload::{listed_streams, woken_streams};
 pub(crate) use receivers::signing::{Keys, Ticket};
@@ -86,6 +88,7 @@ use crate::service::feed::Feeds;
 use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
 use crate::service::subscriptions::documents::{Documents, Listing};
+use crate::service::subscriptions::liveness::LiveServers;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
 use crate::service::subscriptions::place::{PlaceState, StorePlace};
@@ -144,6 +147,7 @@ struct ProcessState {
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
     place: PlaceState,
+    live_servers: LiveServers,
     signing_seed: SigningSeed,
     former_keys: FormerKeys,
     /// URLs of the queues to which subscriptions may send.
@@ -177,6 +181,7 @@ impl ProcessState {
             queue: OnceLock::new(),
             calls_end: SetOnce::new(),
             place: PlaceState::default(),
+            live_servers: LiveServers::default(),
             signing_seed: SigningSeed::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),

@@ -2,13 +2,13 @@
 //!
 //! A copy that was made with other tools has the subscriptions of the original, with their URLs and credentials. Nothing
 //! tells it from a store that was moved. So servers and delivery functions record the store's URL in the object
-//! `meta/place`, and no process delivers while that names another bucket or prefix. An operator confirms a move by
-//! deleting the object.
+//! `meta/place`, and no process delivers while that names another bucket, prefix or folder. An operator confirms a
+//! move by deleting the object.
 //!
-//! Endpoints and the paths of folders do not count, because one store can have several of them, as in containers. A
+//! Folders are compared by their canonical paths. Endpoints do not count, because one store can have several of them. A
 //! process that has passed the check never repeats it.
 //!
-//! The object also shows a function without a delivery queue that some other process delivers.
+//! The object also shows a function without a delivery queue that some other process has been set up to deliver.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,10 +20,14 @@ use crate::storage::format::subscription::Settings;
 use crate::storage::key::PLACE;
 use crate::store::{self, Store, StoreUrl};
 
+/// The remedy if no process delivers the subscriptions of a store.
+pub(super) const DELIVERER_ADVICE: &str = "deploy the stack with `Subscriptions=enabled`, which sets LEAT_DELIVERY_QUEUE, \
+    or start a server on this store";
+
 /// What a process has to do with the recorded place, apart from checking it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlaceRole {
-    /// A server or delivery function, which records the place if it is missing.
+    /// A server, a program that delivers, or a delivery function, which records the place if it is missing.
     Deliverer,
     /// A function without a delivery queue, which accepts new subscriptions only if a place is recorded.
     WithoutQueue,
@@ -71,7 +75,7 @@ impl StorePlace<'_> {
         match load(self.store).await? {
             Some(recorded) => check_is_same_place(&recorded, url)?,
             None if role.get() == Some(&PlaceRole::Deliverer) => {
-                self.store.put(PLACE, Bytes::from(url.to_string())).await?;
+                self.store.put(PLACE, Bytes::from(place_of(url))).await?;
             }
             None => {}
         }
@@ -79,10 +83,14 @@ impl StorePlace<'_> {
         Ok(())
     }
 
+    /// Whether this is a function without a delivery queue.
+    pub(super) fn is_without_queue(self) -> bool {
+        self.state.role.get() == Some(&PlaceRole::WithoutQueue)
+    }
+
     /// Whether this is a function without a delivery queue, and no server or delivery function has used the store.
     pub(super) async fn lacks_deliverer(self) -> Result<bool> {
-        let is_without_queue = self.state.role.get() == Some(&PlaceRole::WithoutQueue);
-        Ok(is_without_queue && load(self.store).await?.is_none())
+        Ok(self.is_without_queue() && load(self.store).await?.is_none())
     }
 }
 
@@ -91,15 +99,31 @@ async fn load(store: &dyn Store) -> store::Result<Option<String>> {
     Ok(found.map(|found| String::from_utf8_lossy(&found.bytes).into_owned()))
 }
 
-/// Fails unless both URLs have the same bucket and prefix, or neither has a bucket.
+/// The text that is recorded for a store with this URL.
+pub(crate) fn place_of(url: &StoreUrl) -> String {
+    url.without_links().to_string()
+}
+
+/// Fails unless both URLs have the same bucket and prefix, or lead to the same folder.
 pub(crate) fn check_is_same_place(recorded: &str, url: &StoreUrl) -> Result<()> {
-    let parsed = recorded.parse::<StoreUrl>();
-    if parsed.is_ok_and(|recorded| recorded.bucket() == url.bucket()) {
+    let place = place_of(url);
+    // Releases up to 0.2.0 have recorded the path of a folder as it was given.
+    let is_same = |recorded: StoreUrl| match url.bucket() {
+        Some(bucket) => recorded.bucket() == Some(bucket),
+        None => place_of(&recorded) == place,
+    };
+    if recorded == place || recorded.parse().is_ok_and(is_same) {
         return Ok(());
     }
+    let advice_for_folders = if url.is_folder() {
+        ". Servers that share a folder need the same path to it"
+    } else {
+        ""
+    };
     Err(Error::invalid(format!(
         "this store comes from {recorded:?}, so it may be a copy, and delivers no subscriptions. \
-         If it was moved, delete its object `{PLACE}`. If it is a copy, first pause its subscriptions or give them other receivers"
+         If it was moved, delete its object `{PLACE}`. If it is a copy, first pause its subscriptions or give them other receivers\
+         {advice_for_folders}"
     )))
 }
 
@@ -108,11 +132,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_bucket_and_the_prefix_count() {
+    fn only_the_bucket_and_the_prefix_or_the_folder_count() {
         for (recorded, url, is_same) in [
             ("s3://main/a", "s3://main/a/?sse=AES256", true),
             ("http://minio:9000/main/a", "s3://main/a", true),
-            ("file:///data", "file:///mnt/data", true),
+            ("file:///data", "file:///mnt/data", false),
+            ("file:///data/./a/", "file:///data/b/../a", true),
             ("s3://main/a", "s3://staging/a", false),
             ("s3://main/a", "s3://main/a/b", false),
             ("s3://main", "file:///data", false),
@@ -122,5 +147,21 @@ mod tests {
             let checked = check_is_same_place(recorded, &url.parse().unwrap());
             assert_eq!(checked.is_ok(), is_same, "{recorded} and {url}");
         }
+    }
+
+    #[test]
+    fn a_link_counts_as_the_folder_to_which_it_led_when_it_was_recorded() {
+        let root = tempfile::tempdir().unwrap();
+        let url = |name| StoreUrl::of_folder(root.path().join(name)).unwrap();
+        let link = root.path().join("current");
+        std::os::unix::fs::symlink("original", &link).unwrap();
+        let recorded = place_of(&url("current"));
+        check_is_same_place(&recorded, &url("original")).unwrap();
+        check_is_same_place(&url("current").to_string(), &url("original")).unwrap();
+
+        std::fs::remove_file(&link).unwrap();
+        std::os::unix::fs::symlink("copy", &link).unwrap();
+        let error = check_is_same_place(&recorded, &url("current")).unwrap_err();
+        assert!(error.to_string().contains("need the same path"), "{error}");
     }
 }

@@ -7,10 +7,11 @@
 use crate::service::error::durable;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::lag::Lag;
+use crate::service::subscriptions::place::DELIVERER_ADVICE;
 use crate::service::subscriptions::reading::delay::Delay;
 use crate::service::subscriptions::reading::source::TopicSource;
 use crate::service::subscriptions::scan::scan;
-use crate::service::subscriptions::{timers, work::Work};
+use crate::service::subscriptions::{Subscriptions, timers, work::Work};
 use crate::storage::format::subscription::{EXPIRED_LEASE, Entry, Failure, Subscription};
 use crate::types::error::describe;
 
@@ -102,7 +103,8 @@ impl Status {
         };
         // A copy calls no receiver, so its other errors are those of the original.
         let problem = match source.subscriptions.place().check(&doc.settings).await {
-            Ok(()) => problem,
+            Ok(()) if problem.is_some() => problem,
+            Ok(()) => Box::pin(deliverer_problem(&source.subscriptions, &doc)).await?,
             Err(error) if error.is_invalid() => Some(error.to_string()),
             Err(error) => return Err(error),
         };
@@ -138,6 +140,21 @@ impl Status {
 async fn scan_with_lag(source: &TopicSource, doc: &mut Subscription) -> Result<(Work, Lag)> {
     let work = scan(source, doc).await?;
     Ok((work, Box::pin(Lag::measure(source, doc, work)).await?))
+}
+
+/// Reports that nothing delivers a subscription, if this is a function without a delivery queue and no server is alive.
+async fn deliverer_problem(
+    subscriptions: &Subscriptions,
+    doc: &Subscription,
+) -> Result<Option<String>> {
+    let needs_server = subscriptions.place().is_without_queue() && !doc.settings.is_for_handler();
+    let servers = &subscriptions.shared.live_servers;
+    if !needs_server || servers.is_any_alive(&subscriptions.context).await? {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "nothing delivers this subscription, because no server is running, and this function has no delivery queue: {DELIVERER_ADVICE}"
+    )))
 }
 
 /// What holds up the subscription of a local handler, although it is not stored as a failure.

@@ -40,6 +40,9 @@ pub(crate) fn is_harmless_twice(operation: Operation, key: &str) -> bool {
         // These objects only tell other processes to look at subscriptions. A duplicate can hide a newer announcement
         // by restoring the former ETag, but a sweep looks at the subscriptions in any case.
         (Put, ["subscriptions", "changed" | "revised" | "handed-over", ..]) => true,
+        // A heartbeat that returns looks like a crash, which causes a needless round. The next renewal replaces one that
+        // vanishes.
+        (Put | Delete, ["subscriptions", "servers", _]) => true,
         // A scan checks the marker of a wake stream against the subscriptions, and corrects or removes it.
         (Put, ["subscriptions", "wake-streams", _]) => true,
 

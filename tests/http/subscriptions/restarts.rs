@@ -1,22 +1,133 @@
-//! A server that stops, and the one that continues its work.
+//! A server that stops or crashes, and the one that continues its work.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
 
 use axum::Router;
-use serde_json::json;
+use leat::api::{ApiOptions, router};
+use leat::service::{Options, Service};
+use leat::store::Operation;
+use leat::types::time::Clock;
+use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::{Setup, wait};
+use super::{OF_BASIN, Receivers, Setup, wait};
+use crate::fake_store::{Fault, Faulty};
 use crate::support::client::{Client, WITHIN, eventually};
 use crate::support::server::{Server, ServerOptions};
+
+const HEARTBEATS: &str = "subscriptions/servers/";
 
 /// Starts another server, which finds no subscription at its start.
 async fn successor(leat: &Setup) -> Setup {
     let next = Setup::on(leat.faults.clone());
     tokio::spawn(next.service.subscriptions().clone().take_over_deliveries());
+    let subscriptions = next.service.subscriptions().clone();
+    tokio::spawn(subscriptions.run_heartbeat(next.stop.subscribe()));
     wait(100).await;
     next
+}
+
+/// Runs a server that stores a subscription and an event, and crashes after these seconds. It has delivered nothing.
+async fn crash_with_work(store: &Faulty, settings: &Value, event: &Value, lifetime_secs: u64) {
+    let service = Service::new(Arc::new(store.clone()), Clock::system(), Options::default());
+    let subscriptions = service.subscriptions().clone();
+    subscriptions.set_webhooks(Arc::new(Receivers::default()));
+    let (_stop, stopped) = tokio::sync::watch::channel(false);
+    let client = Client::of_router(router(service, ApiOptions::default()), "test-basin");
+    let work = async {
+        wait(lifetime_secs).await;
+        let forever = json!({"retention_policy": {"infinite": {}}});
+        client.stream_with("a", forever).await;
+        let subscribe = client.root("PUT", &format!("{OF_BASIN}/s"));
+        subscribe.json(settings).send().await.is(201);
+        let append = client.post("/streams/a/events");
+        append
+            .json(&json!({"events": [event]}))
+            .send()
+            .await
+            .is(200);
+    };
+    tokio::select! {
+        biased;
+        () = subscriptions.run_heartbeat(stopped) => unreachable!("nobody stops it"),
+        () = work => {}
+    }
+}
+
+#[apply(simulated_test!)]
+async fn another_server_continues_the_work_of_a_crashed_one_within_45_seconds() {
+    let timer = json!({"type": "t", "due_at": Clock::system().now_ms()});
+    let event = json!({"type": "t"});
+    for (settings, event) in [
+        (json!({"url": "ok", "stream": "a"}), &event),
+        (json!({"url": "ok", "prefix": "a"}), &event),
+        (
+            json!({"url": "ok", "stream": "a", "delay_ms": 20_000}),
+            &event,
+        ),
+        (json!({"url": "ok", "stream": "a", "when": "due"}), &timer),
+    ] {
+        for lifetime_secs in [1, 9, 31] {
+            let leat = Setup::new().await;
+            let next = successor(&leat).await;
+            crash_with_work(&leat.faults, &settings, event, lifetime_secs).await;
+            assert_eq!(next.positions("ok").await, json!([]), "{settings}");
+            wait(43).await;
+            assert_ne!(next.positions("ok").await, json!([]), "{settings}");
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_crash_causes_one_takeover_even_if_it_fails_at_first_and_leaves_no_object() {
+    let leat = Setup::new().await;
+    let next = successor(&leat).await;
+    let settings = json!({"url": "ok", "stream": "a"});
+    crash_with_work(&leat.faults, &settings, &json!({"type": "t"}), 1).await;
+    let entries = "subscriptions/entries/";
+    next.faults
+        .inject(Operation::List, entries, 1, Fault::Refused);
+    wait(60).await;
+    assert_eq!(next.positions("ok").await, json!([[0]]));
+    assert_eq!(next.keys("servers").await.len(), 2);
+
+    let searches = next.faults.count(Operation::List, entries);
+    wait(3_600).await;
+    assert_eq!(next.faults.count(Operation::List, entries), searches);
+    assert_eq!(next.keys("servers").await.len(), 1);
+    next.stop.send_replace(true);
+    wait(1).await;
+    assert_eq!(next.keys("servers").await.len(), 0);
+}
+
+#[apply(simulated_test!)]
+async fn a_server_that_misses_renewals_causes_no_duplicate_and_is_watched_again() {
+    let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
+    let next = successor(&leat).await;
+    assert_eq!(leat.positions("ok").await, json!([[0]]));
+    let searches = || next.faults.count(Operation::List, "subscriptions/entries/");
+    for _ in 0..2 {
+        let before = searches();
+        next.faults
+            .inject(Operation::Put, HEARTBEATS, 5, Fault::Refused);
+        wait(100).await;
+        assert_eq!(searches(), before + 1);
+    }
+    assert_eq!(next.positions("ok").await, json!([]));
+}
+
+#[apply(simulated_test!)]
+async fn a_renewal_that_hangs_does_not_hold_up_a_stop() {
+    let leat = Setup::new().await;
+    leat.faults
+        .inject(Operation::Put, HEARTBEATS, 1, Fault::Hang);
+    let subscriptions = leat.service.subscriptions().clone();
+    let heartbeat = tokio::spawn(subscriptions.run_heartbeat(leat.stop.subscribe()));
+    wait(1).await;
+    leat.stop.send_replace(true);
+    wait(3).await;
+    assert!(heartbeat.is_finished());
 }
 
 #[apply(simulated_test!)]
@@ -41,14 +152,17 @@ async fn another_server_continues_a_backlog_a_retry_and_a_delay_within_a_minute(
 }
 
 #[apply(simulated_test!)]
-async fn an_idle_server_looks_for_stopped_ones_with_two_reads_a_minute() {
+async fn an_idle_server_sends_six_renewals_six_listings_and_two_reads_a_minute() {
     let leat = Setup::following(&["1"], json!({"url": "ok"})).await;
     leat.stop.send_replace(true);
     let next = successor(&leat).await;
-    let before = next.store.counts();
+    wait(1).await;
+    let counts =
+        || [Operation::Put, Operation::List].map(|kind| next.faults.count(kind, HEARTBEATS));
+    let (before, [renewals, listings]) = (next.store.counts(), counts());
     wait(3_600).await;
-    assert_eq!(next.store.counts().total() - before.total(), 120);
-    assert_eq!(next.store.counts().writes(), before.writes());
+    assert_eq!(counts(), [renewals + 360, listings + 360]);
+    assert_eq!(next.store.counts().total() - before.total(), 840);
 }
 
 /// Starts a server, and waits for a call, which is answered after a notification.

@@ -6,7 +6,7 @@
 //! | `handler_checks` | expired leases of local handlers, and events that their process has not subscribed to |
 //! | `scheduler` | runs the senders of one feed or stream |
 //! | `idle_scans` | keeps the scans of idle senders between the invocations of a function |
-//! | `server` | runs schedulers after the commits of a server, when another one has stopped, and for a local handler |
+//! | `server` | runs schedulers after the commits of a server, when another one has stopped or crashed, and for a local handler |
 //! | `announcements` | collects the appends for which a function must ask for a delivery |
 
 pub(super) mod announcements;

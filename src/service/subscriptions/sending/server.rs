@@ -2,8 +2,8 @@
 //!
 //! A server starts one [`Scheduler`] for each feed or followed stream that it changes, and looks at all subscriptions
 //! when it starts. Servers cannot call each other. So one that stops replaces the object [`HANDED_OVER`], which the
-//! others poll, and they continue its backlogs and retries. After a crash, that work waits for the next append or
-//! sweep.
+//! others poll, and they continue its backlogs and retries. They do the same when the [heartbeat](liveness) of a
+//! server has stopped, as after a crash.
 //!
 //! A [`LocalHandler`] has a scheduler of its own, which polls, and so needs neither that object nor a sweep.
 
@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::runtime::priority::Priority;
+use crate::service::subscriptions::liveness::{self, Heartbeats};
 use crate::service::subscriptions::sending::scheduler::Scheduler;
 use crate::service::subscriptions::{DeliveryQueue, LocalHandler, Subscriptions};
 use crate::storage::format::subscription::{ENTRIES, Entry, HANDED_OVER, Topic};
@@ -25,6 +26,7 @@ use crate::types::{error::describe, id::random_hex};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two checks whether another server has stopped.
 const TAKE_OVER_INTERVAL: Duration = Duration::from_secs(30);
+const TAKE_OVER_FAILURE: &str = "cannot check whether another server has left deliveries";
 /// Pause after a panic in the scheduler of a local handler.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
@@ -98,10 +100,8 @@ impl Subscriptions {
     /// It begins after [`Subscriptions::set_webhooks`].
     pub async fn run_deliveries(self, mut stop: watch::Receiver<bool>) {
         let subscriptions = &self;
-        tokio::select! {
-            biased;
-            _ = subscriptions.shared.webhooks.wait() => {}
-            _ = stop.wait_for(|stop| *stop) => return,
+        if self.wait_for_webhooks(&mut stop).await.is_none() {
+            return;
         }
         let requests = Arc::new(Requests::default());
         subscriptions.set_delivery_queue(requests.clone());
@@ -193,28 +193,71 @@ pub(crate) async fn hand_over_deliveries(subscriptions: Subscriptions) {
     if let Err(error) = put.await {
         tracing::warn!(
             error = describe(&error),
-            "cannot hand over the subscriptions; they wait for an append or a sweep"
+            "cannot hand over the subscriptions; other servers take them over as after a crash"
         );
     }
 }
 
 impl Subscriptions {
-    /// Continues the backlogs, retries and delays of servers that have stopped. It never ends.
-    pub async fn take_over_deliveries(self) {
-        let subscriptions = &self;
-        subscriptions.shared.webhooks.wait().await;
-        let mut known = None;
-        loop {
-            tokio::time::sleep(TAKE_OVER_INTERVAL).await;
-            match take_over(subscriptions, known.as_ref()).await {
-                Ok(current) => known = current,
-                Err(error) => tracing::warn!(
-                    error = describe(&error),
-                    "cannot check whether another server has left deliveries"
-                ),
-            }
+    /// Shows the other processes that this server is alive, until `stop` becomes `true` or its sender is dropped. It
+    /// begins after [`Subscriptions::set_webhooks`].
+    pub async fn run_heartbeat(self, mut stop: watch::Receiver<bool>) {
+        if self.wait_for_webhooks(&mut stop).await.is_some() {
+            liveness::beat(self.context.store(), stop).await;
         }
     }
+
+    /// Continues the backlogs, retries, delays and timers of servers that have stopped or crashed. It never ends.
+    pub async fn take_over_deliveries(self) {
+        self.shared.webhooks.wait().await;
+        tokio::join!(watch_handovers(&self), watch_heartbeats(&self));
+    }
+
+    /// Waits until this process may deliver. Returns `None` if it stops first.
+    async fn wait_for_webhooks(&self, stop: &mut watch::Receiver<bool>) -> Option<()> {
+        tokio::select! {
+            biased;
+            _ = self.shared.webhooks.wait() => Some(()),
+            _ = stop.wait_for(|stop| *stop) => None,
+        }
+    }
+}
+
+async fn watch_handovers(subscriptions: &Subscriptions) {
+    let mut known = None;
+    loop {
+        tokio::time::sleep(TAKE_OVER_INTERVAL).await;
+        match take_over(subscriptions, known.as_ref()).await {
+            Ok(current) => known = current,
+            Err(error) => liveness::warn(TAKE_OVER_FAILURE, &error),
+        }
+    }
+}
+
+async fn watch_heartbeats(subscriptions: &Subscriptions) {
+    let mut known = Heartbeats::default();
+    let mut ticks = liveness::ticks();
+    loop {
+        ticks.tick().await;
+        match take_over_from_crashed(subscriptions, &known).await {
+            Ok(current) => known = current,
+            Err(error) => liveness::warn(TAKE_OVER_FAILURE, &error),
+        }
+    }
+}
+
+/// Asks for all deliveries if one of the `known` heartbeats has stopped. Returns the current heartbeats.
+async fn take_over_from_crashed(
+    subscriptions: &Subscriptions,
+    known: &Heartbeats,
+) -> store::Result<Heartbeats> {
+    let context = &subscriptions.context;
+    let current = known.list_again(context.store()).await?;
+    if current.has_lost_one_of(known) {
+        request_all(subscriptions).await?;
+    }
+    current.remove_old(context).await;
+    Ok(current)
 }
 
 /// Asks for all deliveries if a server has stopped since the `known` version of [`HANDED_OVER`]. Returns the current

@@ -13,6 +13,7 @@
 //! | `revised/<kind>-<container>` | the same, but only when processes must load the documents that they know again |
 //! | `wake-streams/<incarnation>` | this stream gets wake events. It has the key of the entry of a subscription that sends them, or is empty |
 //! | `handed-over` | random bytes; replaced by a server that stops, so that others continue its deliveries |
+//! | `servers/<id>` | empty; the heartbeat of a server, which it replaces regularly, so that others notice its crash |
 //! | `keys` | JSON: public signing keys, each with the time until which it stays published, or `null` while it signs |
 //!
 //! ```text
@@ -56,6 +57,8 @@ pub(crate) const SIGNING_SEED: &str = "meta/signing";
 pub(crate) const PUBLIC_KEYS: &str = "subscriptions/keys";
 /// Key of the object that a server replaces when it stops.
 pub(crate) const HANDED_OVER: &str = "subscriptions/handed-over";
+/// Prefix of the heartbeats of the servers that may deliver.
+pub(crate) const SERVERS: &str = "subscriptions/servers/";
 
 const KIND: u8 = b'w';
 /// Kind that a subscription of timers has in the backups of 0.1.7 to 0.1.15.

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::{runtime::Runtime, sync::watch, time::sleep};
 use tower::ServiceExt;
 
+use super::crash;
 use super::format::{EventsRead, Format};
 use super::pace::{Pace, stop_early};
 use super::single::{self, Single};
@@ -51,6 +52,8 @@ pub(in crate::simulation) struct Deliveries {
     pub(super) single: Single,
     pub(super) timers: Timers,
     pub(super) pace: Pace,
+    /// Whether the event of the server that has crashed in [`crash::check`] was delivered.
+    pub(super) is_taken_over: bool,
 }
 
 /// A client that speaks HTTP. Each process also has one for its receivers, which crashes with it.
@@ -103,6 +106,10 @@ impl Node {
                     .clone()
                     .run_deliveries(node.stop.subscribe()),
             );
+            runtime.spawn(crash::run_heartbeats(
+                service.clone(),
+                node.stop.subscribe(),
+            ));
         }
         node
     }
@@ -527,6 +534,10 @@ impl Webhooks for Receiver {
         let batch = serde_json::from_slice(&call.body).expect("JSON");
         if call.url == "timers" {
             return Ok(timers::receive(&node, &batch).await);
+        }
+        if call.url == crash::RECEIVER {
+            node.seen().is_taken_over = true;
+            return Ok(Answer::new(200, Bytes::new()));
         }
         if call.url == "single" {
             return Ok(single::receive(&node, &batch).await);

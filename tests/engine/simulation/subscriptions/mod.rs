@@ -3,6 +3,7 @@
 //! One follows the feed of the basin, and one the first stream. Those of Durable Streams have a bucket of their own, and timers a basin.
 
 mod clients;
+mod crash;
 mod format;
 mod pace;
 mod single;
@@ -102,4 +103,5 @@ pub(super) fn check(site: &mut Site) {
         );
     }
     timers::check(site);
+    crash::check(site);
 }
