@@ -678,9 +678,6 @@ class AsyncEventStream(Handlers):
         for flag, value in flags.items():
             if not isinstance(value, bool):
                 raise TypeError(f"{flag} must be True or False, but is {value!r}")
-        # During a rolling upgrade, a server of 0.1.15 refuses this field.
-        if not copies_only:
-            del flags["copies_only"]
         bound = self._routes.bind(() if query is None else query)
         selection: Json
         if query is not None and positions is None:
