@@ -18,7 +18,7 @@ from eventsourcing.persistence import (
 from .client import Client
 from .erasure import Erasure
 from .errors import ErasedEventError, LostEventError
-from .snapshot_guard import CHECKED, Place, SnapshotGuard, Verdict
+from .snapshot_guard import CHECKED, Place, SnapshotGuard, Verdict, is_of_other_history
 from .stream import Record, Stream
 
 
@@ -137,7 +137,7 @@ class LeatAggregateRecorder(StreamRecorder):
 
 
 class LeatSnapshotRecorder(StreamRecorder):
-    """Versions ascend, so that the last record is the newest snapshot.
+    """Versions ascend within a history of the events, so that the last record is the newest snapshot.
 
     A snapshot that comes too late for that is dropped. An error would make `save` fail after it has stored the events.
     Erased and lost snapshots are left out, because the events can replace them.
@@ -154,9 +154,10 @@ class LeatSnapshotRecorder(StreamRecorder):
             while True:
                 last = stream.last()
                 newest = newest_with_content(stream, last)
-                if newest and decode(newest, stream.name).originator_version >= snapshot.originator_version:
-                    break
                 if (checked := self._guard(stream).admit(checked_of(newest))) is None:
+                    break
+                is_late = newest and decode(newest, stream.name).originator_version >= snapshot.originator_version
+                if is_late and not is_of_other_history(checked_of(newest), checked):
                     break
                 record = encode(snapshot)
                 record.headers.append((CHECKED.encode(), checked.encode()))
@@ -182,9 +183,16 @@ class LeatSnapshotRecorder(StreamRecorder):
             return []
         if desc and limit == 1 and matches(newest := decode(last, stream.name)):
             return [newest]
-        events = (decode(record, stream.name) for record in stream.scan(0, last.seq_num + 1) if record.has_content())
-        found = filter(matches, events)
-        return list(reversed(deque(found, maxlen=limit)) if desc else islice(found, limit))
+        found = deque[StoredEvent](maxlen=limit if desc else None)
+        earlier = None
+        for record in filter(Record.has_content, stream.scan(0, last.seq_num + 1)):
+            if checked := checked_of(record):
+                if is_of_other_history(earlier, checked):
+                    found.clear()
+                earlier = checked
+            if matches(snapshot := decode(record, stream.name)):
+                found.append(snapshot)
+        return list(reversed(found) if desc else islice(found, limit))
 
     def _guard(self, stream: Stream) -> SnapshotGuard:
         return SnapshotGuard(self._client, Place(self._events_basin, stream.name), Place(self._basin, stream.name), [])

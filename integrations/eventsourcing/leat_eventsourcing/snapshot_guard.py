@@ -24,6 +24,9 @@ CHECKED = "checked"
 START = Cursor(None, None)
 # The errors of a read whose cursor or mark does not fit the stream any more.
 OUTDATED = ("other_history", "beyond_end", "events_gone", "unknown_mark")
+# What a warning says about snapshots that could not be erased.
+ERASED = "may still have erased data"
+REPLACED = "still have the data of a stream that was deleted, restored or recovered"
 
 log = logging.getLogger("leat_eventsourcing")
 
@@ -34,6 +37,15 @@ class Checked(NamedTuple):
     position: int | None = None
     history: str | None = None
     mark: str | None = None
+
+
+def parse_checked(text: str | None) -> Checked:
+    return Checked(*json.loads(text)) if text else Checked()
+
+
+def is_of_other_history(earlier: str | None, later: str | None) -> bool:
+    """Compares the `CHECKED` of two snapshots. An earlier one that names no history counts for any."""
+    return parse_checked(earlier).history not in (None, parse_checked(later).history)
 
 
 class Finding(NamedTuple):
@@ -64,34 +76,40 @@ class SnapshotGuard:
     def admit(self, last: str | None) -> str | None:
         """Returns what a new snapshot stores as `CHECKED`, or `None` if it must be dropped.
 
-        `last` is that value of the snapshot before it.
+        `last` is that value of the snapshot before it. If that is of another history, this erases the stored snapshots.
         """
         finding = self._examine(last)
-        if finding and finding.checked.history and not finding.checked.mark and self._try_to_index():
+        if finding.checked.history and not finding.checked.mark and not finding.has_erased and self._try_to_index():
             finding = self._examine(last)
-        return compact(finding.checked) if finding else None
+        if finding.has_erased:
+            return None
+        checked = compact(finding.checked)
+        if is_of_other_history(last, checked):
+            # Later reads review only the new snapshot, and would leave these.
+            self._erase_snapshots(REPLACED)
+            if not finding.has_events:
+                return None
+        return checked
 
     def review(self, last: str | None) -> Verdict:
         """Erases the stored snapshots unless they are sound. `last` is the newest one's `CHECKED`, if it has one."""
         finding = self._examine(last)
         # Without a history to compare, only the lack of events shows that they were deleted.
-        if finding and (last or finding.has_events):
+        is_replaced = is_of_other_history(last, compact(finding.checked)) if last else not finding.has_events
+        if not finding.has_erased and not is_replaced:
             return Verdict.SOUND
-        self._erase_snapshots()
+        self._erase_snapshots(ERASED if finding.has_erased else REPLACED)
         return Verdict.UNUSABLE
 
-    def _examine(self, last: str | None) -> Finding | None:
-        """Returns `None` if an event was erased, or if the stream of the events was replaced."""
-        earlier = Checked(*json.loads(last)) if last else Checked()
+    def _examine(self, last: str | None) -> Finding:
+        earlier = parse_checked(last)
         with library_errors():
             try:
-                finding = self._search(earlier if earlier.mark else Checked())
+                return self._search(earlier if earlier.mark else Checked())
             except LeatError as error:
                 if error.code not in OUTDATED:
                     raise
-                finding = self._search(Checked())
-        is_same_stream = earlier.history in (None, finding.checked.history)
-        return finding if is_same_stream and not finding.has_erased else None
+                return self._search(Checked())
 
     def _search(self, earlier: Checked) -> Finding:
         first = page = self._read(Cursor(earlier.position, earlier.history), earlier.mark)
@@ -129,16 +147,17 @@ class SnapshotGuard:
             return False
         return True
 
-    def _erase_snapshots(self) -> None:
+    def _erase_snapshots(self, risk: str) -> None:
         """A failure must not stop the reads of the aggregate, which go on without snapshots, and try this again."""
         try:
             finish(self._snapshots.erase({"query": self._query, "confirm_all": True, "dry_run": False}))
         except LeatError as error:
             log.warning(
-                "The snapshots that match %s in %r of %s are not used, but may still have erased data. "
+                "The snapshots that match %s in %r of %s are not used, but %s. "
                 "Erase them, or let LEAT_TOKEN erase in that basin. %s",
                 compact(self._query),
                 self._snapshots.name,
                 self._snapshots.basin,
+                risk,
                 error,
             )

@@ -168,6 +168,44 @@ class StreamForEachAggregate(BothModules, LeatCase):
         shared = {"LEAT_BASIN": f"{self.basin}-other", "LEAT_SNAPSHOT_BASIN": f"{self.basin}-snapshots"}
         self.assertNotIn(self.diary, self.enterContext(Application(ENCODED | shared)).repository)
 
+    def delete_events(self):
+        call("DELETE", f"{self.path()}?basin={self.basin}&erase=true")
+
+    def write_again(self, texts):
+        """Gives the id of the diary a stream with another history."""
+        self.delete_events()
+        diary = Diary._create(Diary.Created, id=self.diary)
+        for text in texts:
+            diary.note(text)
+        self.strict.save(diary)
+        return diary
+
+    def test_a_token_that_may_not_erase_uses_only_the_snapshots_of_the_present_history(self):
+        for version in [2, 4]:
+            self.strict.take_snapshot(self.diary, version)
+        limited = self.with_token("read", "append", "reconfigure-stream")
+        self.write_again("xy")
+        with self.assertLogs("leat_eventsourcing") as logs:
+            limited.take_snapshot(self.diary)
+        self.assertRegex(logs.output[0], "deleted, restored or recovered.*LEAT_TOKEN")
+        with self.assertNoLogs("leat_eventsourcing"):
+            self.assertEqual([snapshot.originator_version for snapshot in limited.snapshots.get(self.diary)], [3])
+            for version, notes in [(None, ["x", "y"]), (2, ["x"]), (4, ["x", "y"])]:
+                self.assertEqual(limited.repository.get(self.diary, version=version).notes, notes)
+
+    def test_a_new_snapshot_erases_those_of_another_history(self):
+        self.strict.take_snapshot(self.diary)
+        self.strict.snapshots.put([Diary.Snapshot.take(self.write_again("x"))])
+        self.assertEqual([snapshot.originator_version for snapshot in self.strict.snapshots.get(self.diary)], [2])
+        self.assertEqual(self.kept_snapshots(), 1)
+
+    def test_a_snapshot_of_a_state_from_before_a_deletion_is_dropped(self):
+        self.strict.take_snapshot(self.diary, 2)
+        diary = self.strict.repository.get(self.diary)
+        self.delete_events()
+        self.strict.snapshots.put([Diary.Snapshot.take(diary)])
+        self.assertNotIn(self.diary, self.strict.repository)
+
     def test_erased_events_cannot_be_delivered(self):
         self.assertRaisesRegex(
             InfrastructureFactoryError, "needs leat_eventsourcing.events", self.new_factory, LEAT_ERASED="deliver"
