@@ -3,8 +3,10 @@
 import logging
 import time
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
+from enum import Enum
 from functools import partial
+from importlib import import_module
 from itertools import product
 from math import isnan
 from random import Random
@@ -44,14 +46,6 @@ class Returned(BaseModel):
     lines: list[Line] = []
     on: date = Field(default_factory=date.today, alias="day")
     note: str | None = None
-
-
-@dataclass
-class Postdated:
-    day: date | None = None
-
-    def __post_init__(self):
-        self.day = self.day or date.today()
 
 
 class Validated(BaseModel):
@@ -220,12 +214,62 @@ class Additions(InMemory, WarningCase):
 
         factories = [date.today, this_year, lambda: str(this_year()), lambda: date.today().isoformat()]
         factories += [partial(time.strftime, "%Y"), lambda: time.gmtime().tm_year]
+        module = import_module("datetime")
+        factories += [lambda: module.datetime.today().year]
         kinds = [make_dataclass("Dated", [("day", Any, field(default_factory=one))]) for one in factories]
         self.stream.append([Event("lent", data={})])
-        for kind in [*kinds, Lent, Returned, Postdated, Validated]:
+        for kind in [*kinds, Lent, Returned]:
             error = self.assert_fails("bad_event", self.stream.read, event_type("lent", kind).query())
             self.assertRegex(str(error), r"position 0 gets .* the time .* in data\.(day|on),.*constant default")
         self.assert_warnings()
+
+    def test_a_class_that_checks_a_day_may_compute_another_from_it(self):
+        @dataclass
+        class Loan:
+            start: date
+            due: date | None = None
+
+            def __post_init__(self):
+                if self.start > date.today():
+                    raise ValueError("A loan cannot start in the future")
+                self.due = self.due or self.start + timedelta(days=30)
+
+        self.stream.append([Event("loan", data={"start": "2020-01-01"})])
+        self.assertEqual(self.stream.last(event_type("loan", Loan).query()).data.due, date(2020, 1, 31))
+        self.assert_warnings("data.due.*each read can get another value")
+
+    def test_a_missing_field_of_any_type_is_reported_if_a_hook_with_a_clock_fills_it(self):
+        def postdated(fill):
+            def post_init(self):
+                self.day = self.day or fill()
+
+            return make_dataclass("Postdated", [("day", Any, None)], namespace={"__post_init__": post_init})
+
+        fills = [date.today, lambda: date.today().isoformat(), lambda: date.today().year, lambda: [date.today()]]
+        self.stream.append([Event("lent", data={})] * 2)
+        for kind in [*map(postdated, fills), Validated]:
+            self.assertEqual(len(self.stream.read(event_type("lent", kind).query()).events), 2)
+            self.assert_warnings("data.day.*each read can get another value")
+        self.stream.read(event_type("lent", postdated(lambda: date(2020, 1, 1))).query())
+        self.assert_warnings()
+
+    def test_a_factory_that_only_uses_the_name_of_a_clock_is_not_refused(self):
+        speed = Enum("Speed", ["today", "later"])
+        kind = make_dataclass("Sent", [("speeds", list[speed], field(default_factory=lambda: [speed.today]))])
+        self.stream.append([Event("sent", data={})])
+        self.assertEqual(self.stream.last(event_type("sent", kind).query()).data.speeds, [speed.today])
+        self.assert_warnings("data.speeds.*each read can get another value")
+
+    def test_a_factory_may_use_the_clock_for_a_check(self):
+        def currency():
+            if time.time() < 0:
+                raise ValueError("The clock is not set")
+            return "EUR"
+
+        kind = make_dataclass("Priced", [("currency", str, field(default_factory=currency))])
+        self.stream.append([Event("priced", data={})])
+        self.assertEqual(self.stream.last(event_type("priced", kind).query()).data.currency, "EUR")
+        self.assert_warnings("data.currency.*each read can get another value")
 
     def test_a_missing_field_that_gets_the_day_is_found_at_any_depth(self):
         @dataclass
@@ -247,14 +291,14 @@ class Additions(InMemory, WarningCase):
     def test_a_class_may_check_a_given_day_and_find_it_under_a_former_name(self):
         class Checked(BaseModel):
             day: date = Field(default_factory=date.today, validation_alias=AliasChoices("day", "on"))
-            year: int = 0
+            renewals: int = 0
+            notes: list[str] = Field(default_factory=list)
 
             def model_post_init(self, _):
                 assert self.day <= date.today()
-                self.year = self.day.year
 
         self.stream.append([Event("checked", data={"on": "2020-03-31"})])
-        self.assertEqual(self.stream.last(event_type("checked", Checked).query()).data.year, 2020)
+        self.assertEqual(self.stream.last(event_type("checked", Checked).query()).data.day.year, 2020)
         self.assert_warnings()
 
     def test_a_day_that_cannot_be_stored_is_refused(self):

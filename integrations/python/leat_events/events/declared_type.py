@@ -161,9 +161,9 @@ class Declared:
             fact = f"gets a random value or the time from the class {self.kind.__name__} in {path}"
             remedy = "Give that field a constant default, such as None, or fill it in an upcast"
             raise refusal("bad_event", event, f"{fact}, so each read would get another. {remedy}")
-        if any(filled.may_vary() for filled in filled_fields(instance, data)):
+        if path := next((filled.path for filled in filled_fields(instance, data) if filled.may_vary()), None):
             # Such a value can differ only in some pairs of loads, so each such event is tested.
-            self._warn_about_defaults(event)
+            self._warn_about_defaults(event, path)
         elif len(self._steady_forms) < STEADY_FORMS_MAX:
             self._steady_forms.add(form)
         return instance
@@ -186,13 +186,14 @@ class Declared:
     def _varying_path(self, data: Any, instance: Any) -> str | None:
         return changed_path(instance, self._load(deepcopy(data)), "data")
 
-    def _warn_about_defaults(self, event: StoredEvent) -> None:
-        """It only warns, because a factory whose two calls have agreed may well be constant."""
+    def _warn_about_defaults(self, event: StoredEvent, path: str) -> None:
+        """It only warns, because a value on which two loads have agreed may well be constant."""
         if not self._has_warned_about_defaults:
             self._has_warned_about_defaults = True
-            fact = f"The event at position {event.position} lacks a field that {self.kind.__name__} computes"
-            remedy = "Give that field a constant default, such as None"
-            logging.getLogger("leat_events").warning("%s, so each read can get another value. %s", fact, remedy)
+            fact = f"The event at position {event.position} lacks {path}, which {self.kind.__name__} computes"
+            risk = "If that uses the time or a random value, each read can get another value"
+            remedy = "Give that field a constant default, such as None, or fill it in an upcast"
+            logging.getLogger("leat_events").warning("%s. %s. %s", fact, risk, remedy)
 
     def _version_of(self, event: StoredEvent) -> int:
         text = event.metadata.get(VERSION_KEY, "1")

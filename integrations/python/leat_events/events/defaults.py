@@ -4,11 +4,11 @@ from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, S
 from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
 from datetime import date, time
-from functools import cache, partial, reduce
+from functools import cache, lru_cache, partial, reduce
 from operator import getitem
 from typing import Any, NamedTuple
 
-from .clock_use import reads_clock
+from .clock_use import may_read_clock, reads_clock
 from .pydantic_json import is_pydantic
 
 
@@ -51,19 +51,22 @@ class Filled(NamedTuple):
     """The function that has computed the value, or `None`."""
 
     def depends_on_clock(self) -> bool:
-        if self.factory and reads_clock(self.factory):
-            return True
-        # The checks of a class can compare a time with the clock, and compute other fields without it.
-        is_time = isinstance(self.value, date | time) and self.value != self.default
-        return is_time and reads_clock(*hooks_of(self.owner))
+        """This is known only of a factory. A hook can read the clock for a check, and compute the field without it."""
+        return bool(self.factory) and reads_clock(self.factory)
 
     def may_vary(self) -> bool:
-        """A text, number or date needs a factory only if it can vary, which two calls need not show."""
-        return bool(self.factory and isinstance(self.value, str | int | float | date | time) and self.value)
+        """Whether a later read could get another value, which two loads need not show."""
+        if not self.factory:
+            return has_hook_with_clock(self.owner) and bool(self.value != self.default)
+        if isinstance(self.value, Collection) and len(self.value) == 0:
+            return False
+        # A text, number or date needs a factory only if it can vary.
+        is_scalar = bool(isinstance(self.value, str | int | float | date | time) and self.value)
+        return is_scalar or has_hook_with_clock(self.owner) or may_read_clock(self.factory)
 
 
 def clock_path(instance: Any, data: Any) -> str | None:
-    """Names the first field that the JSON lacks, and that the class of the instance takes from the clock."""
+    """Names the first field that the JSON lacks, and whose factory reads the clock."""
     return next((filled.path for filled in filled_fields(instance, data) if filled.depends_on_clock()), None)
 
 
@@ -137,12 +140,13 @@ def at_path(data: Any, keys: Sequence[str | int]) -> Any:
     return None
 
 
-def hooks_of(kind: type) -> list[object]:
-    """The methods that can change the fields of a new instance."""
+@lru_cache
+def has_hook_with_clock(kind: type) -> bool:
+    """Hooks are the methods that can change the fields of a new instance."""
     decorators = getattr(kind, "__pydantic_decorators__", None)
     validators = [*decorators.model_validators.values(), *decorators.field_validators.values()] if decorators else []
     methods = [getattr(kind, name, None) for name in ("__post_init__", "model_post_init")]
-    return [*methods, *(validator.func for validator in validators)]
+    return may_read_clock(*methods, *(validator.func for validator in validators))
 
 
 def aliases_of(info: Any) -> list[Sequence[str | int]]:
