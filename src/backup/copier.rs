@@ -10,6 +10,7 @@
 //! A chunk's key in the backup follows from the ids of the run and the chunk, so a run that resumes after a crash skips
 //! the chunks that it has already uploaded.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,8 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
+use crate::backup::earlier::EarlierRow;
 use crate::backup::loss::{StreamState, flatten};
-use crate::backup::{Error, Result, earlier::EarlierRow, feed::without_progress};
+use crate::backup::{Error, Result};
 use crate::engine::{Engine, ManifestVersion};
 use crate::runtime::progress::Progress;
 use crate::service::walk::{self, FoundStream};
@@ -27,6 +29,7 @@ use crate::storage::cas::header::Document;
 use crate::storage::damage::lost_stream::LostStream;
 use crate::storage::format::backup::{self, Row};
 use crate::storage::format::{identity::Identity, index::Ref, manifest::Manifest};
+use crate::storage::header_fields::feed_role::FeedRole;
 use crate::storage::{frame, header::DocumentHeader};
 use crate::types::{durable::Unusable, id::ObjectId};
 
@@ -273,4 +276,25 @@ fn exists(version: &ManifestVersion, at_ms: u64) -> bool {
     let unusable = durable.and_then(|durable| durable.check_usable(at_ms).err());
     version.doc.header.is_live()
         && !matches!(unusable, Some(Unusable::BeingCreated | Unusable::Expired))
+}
+
+/// A manifest without the fields that track how far its feed has collected it. Those fields would make the stream's row
+/// change without new records, and would keep trimmed records in the backup.
+fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
+    let role = match version.header.feed_role() {
+        None => return Cow::Borrowed(version),
+        Some(FeedRole::Events {
+            feed, completeness, ..
+        }) => Some(FeedRole::Events {
+            feed: feed.clone(),
+            kept_from: u64::MAX,
+            // The row of the basin or bucket has this number.
+            first_seq_num: 0,
+            completeness: *completeness,
+        }),
+        Some(_) => None,
+    };
+    let mut plain = version.clone();
+    plain.header.set_feed_role(role);
+    Cow::Owned(plain)
 }

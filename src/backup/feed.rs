@@ -1,11 +1,10 @@
-//! Saves and restores the feed of a basin or bucket.
+//! Restores the feed of a basin or bucket.
 //!
 //! A feed and its streams are saved at different moments, so the saved feed cannot simply continue. A restore brings
 //! its events back as an ordinary stream, in which they keep their positions. After all other streams, it builds a new
 //! feed that begins with copies of them. Readers of the old feed must start over, and the report says so, as it does if
 //! the new feed may lack events. See `docs/design/feeds.md`.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::backup::feed_positions::{NewFeed, OriginalFeed};
@@ -24,33 +23,12 @@ use crate::storage::format::feed::position::{is_complete, with_completeness};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::{
-    Completeness, FeedCoverage, FeedLink, FeedRole, former_feed_name,
+    Completeness, FeedCoverage, FeedLink, former_feed_name,
 };
 use crate::types::{feed::FeedState, name::ContainerName, record::ReadLimits};
 
 /// Size of the records that weigh as much as one more stream when feeds are built at the same time.
 const BYTES_PER_WEIGHT: u64 = 32 * 1024;
-
-/// A manifest without the fields that track how far its feed has collected it. Those fields would make the stream's row
-/// change without new records, and would keep trimmed records in the backup.
-pub(super) fn without_progress(version: &Manifest) -> Cow<'_, Manifest> {
-    let role = match version.header.feed_role() {
-        None => return Cow::Borrowed(version),
-        Some(FeedRole::Events {
-            feed, completeness, ..
-        }) => Some(FeedRole::Events {
-            feed: feed.clone(),
-            kept_from: u64::MAX,
-            // The row of the basin or bucket has this number.
-            first_seq_num: 0,
-            completeness: *completeness,
-        }),
-        Some(_) => None,
-    };
-    let mut plain = version.clone();
-    plain.header.set_feed_role(role);
-    Cow::Owned(plain)
-}
 
 /// Whether readers of the `current` container's feed may already have seen records of the `saved` container's streams.
 /// Returns `None` if there is no feed, or if it is unrelated to those streams.
