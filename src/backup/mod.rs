@@ -7,98 +7,51 @@
 //! snapshot across streams. Generations share unchanged objects, so damage to one object can affect several of them.
 //! Runs, restores and pruning need no lock, and can be interrupted at any point: see `docs/design/backup.md`.
 //!
-//! | file | content |
+//! A module imports only those in lower rows. `tests/tidy` reads this table, and checks that.
+//!
+//! | Module | Content |
 //! |---|---|
-//! | `archive` | reads and writes the objects of a backup |
-//! | `scan` | reads many generations or packs at once |
-//! | `table` | the rows of a generation, which shares unchanged ones with its parent |
-//! | `save`, `run`, `copier` | the next generation, a run over the store, and the copy of one stream |
-//! | `containers` | reads basins and buckets ahead of a run |
-//! | `earlier` | the generations with which a run compares the store |
-//! | `loss` | finds the saved records that a stream has lost |
-//! | `selection`, `candidates` | the part of a generation that is restored, and the generations that may have it |
-//! | `restore` | chooses a generation, and restores its sections |
-//! | `tokens` | restores the access tokens that were not revoked |
-//! | `marker` | the marker of an unfinished restore |
-//! | `pass`, `opening` | a pass of a restore over the rows of a generation, and the creation of its basins and buckets |
-//! | `job`, `restorer` | one stream to restore, and its restore |
-//! | `restored_content` | what has expired of a stream since the backup |
-//! | `feed_restore`, `later_records` | complete a restored stream with the records that its feed has got after the backup |
-//! | `feed_copies`, `new_chunk` | read records from a feed, and collect them into chunks |
-//! | `predecessors`, `undone_erasures` | find the earlier streams and the erasures that a restore must name |
-//! | `untrim/` | makes trimmed or expired records readable again |
-//! | `takeover` | stops the appends to a lost stream before it is restored |
-//! | `feed`, `feed_positions`, `subscriptions` | restore the feed and the subscriptions of a basin or bucket |
-//! | `erasures` | finds the erasures whose records a generation may still have |
-//! | `prune`, `unused`, `verify` | removal of generations and of their objects, and their check |
 //! | `schedule` | backups at an interval, for a function |
+//! | `untrim` | makes trimmed or expired records readable again |
+//! | `rescue` | finds and reads what a repair takes from a backup |
+//! | `restore` | creates the basins, buckets, streams and tokens of a generation |
+//! | `prune` | lists, verifies and removes generations |
+//! | `save` | writes the next generation |
+//! | `records` | reads records from a generation or a feed, and finds lost ones |
+//! | `erasures` | keeps erased content from coming back |
+//! | `archive` | the objects of a backup, and the rows in them |
 //! | `report` | what the commands print |
-//! | `rescue`, `saved_rows`, `saved_stream` | find and read what a repair takes from a backup |
-//! | `ownership` | whether a backup belongs to the store that is repaired |
-//! | `comparison` | what a store still lacks after its repair |
 //!
 //! `storage/format/backup.rs` has the format, `docs/operate/backup.md` the manual.
 
 mod archive;
-mod candidates;
-mod comparison;
-mod containers;
-mod copier;
-mod earlier;
-mod erased_rows;
 mod erasures;
-mod existing_stream;
-mod feed;
-mod feed_backlog;
-mod feed_copies;
-mod feed_positions;
-mod feed_restore;
-mod job;
-mod later_records;
-mod loss;
-mod marker;
-mod new_chunk;
-mod opening;
-mod ownership;
-mod pass;
-mod predecessors;
 mod prune;
+mod records;
 mod report;
 mod rescue;
 mod restore;
-mod restored_content;
-mod restorer;
-mod run;
 mod save;
-mod saved_rows;
-mod saved_stream;
-mod scan;
 mod schedule;
-mod selection;
-mod subscriptions;
-mod table;
-mod takeover;
-mod tokens;
-mod undone_erasures;
 mod untrim;
-mod unused;
-mod verify;
 
 use std::sync::Arc;
 
-pub(crate) use comparison::{Comparison, Lack, LackingStream};
-pub use feed_restore::FeedUse;
+pub use archive::selection::Selection;
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
 pub(crate) use rescue::Rescue;
+pub(crate) use rescue::comparison::{Comparison, Lack, LackingStream};
+pub(crate) use rescue::saved_stream::{SavedStream, SavedVersion};
 pub use restore::Restore;
-pub use restored_content::Expired;
+pub use restore::feed_restore::FeedUse;
+pub use restore::restored_content::Expired;
 pub use save::Copies;
-pub(crate) use saved_stream::{SavedStream, SavedVersion};
 pub(crate) use schedule::Schedule;
-pub use selection::Selection;
 pub use untrim::{Gaps, Untrim, Untrimmed};
 
 use crate::backup::archive::Archive;
+use crate::backup::prune::verify;
+use crate::backup::rescue::{comparison, ownership};
 use crate::engine::Engine;
 use crate::service::Service;
 use crate::storage::{frame::Damaged, placement, startup::PROBE_TIMEOUT};

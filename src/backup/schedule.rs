@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::backup::{
-    Backup, Copies, Error, Mode, Result, Summary, report::DAMAGE_ADVICE, save::Series,
-};
+use crate::backup::report::{DAMAGE_ADVICE, Summary};
+use crate::backup::save::{Copies, Series};
+use crate::backup::{Backup, Error, Mode, Result};
 use crate::service::Service;
 use crate::storage::format::backup::{Generation, PRUNED};
 use crate::types::error::describe;

@@ -443,7 +443,7 @@
   invariant: I-23
   description: Pruning removes the objects of an unfinished generation.
   edits:
-    - file: src/backup/unused.rs
+    - file: src/backup/prune/unused.rs
       old: keeps_parent || parent.is_none()
       new: 'if keeps_parent || parent.is_none() { return Ok(Needs::Packs(generation.packs().cloned().collect())) } else { false }'
 
@@ -568,7 +568,7 @@
   description: A backup gives up a stream whose lost manifest the sweeper or a repair has replaced by a tombstone.
   test: &damage simulation::seeds_pass_with::damage
   edits:
-    - file: src/backup/copier.rs
+    - file: src/backup/save/copier.rs
       old: now.doc.header.was_lost_since(header)
       new: now.doc.header.is_live() && now.doc.header.was_lost_since(header)
 
@@ -577,7 +577,7 @@
   description: A backup gives up a stream with a lost manifest once an append has created it again.
   test: *damage
   edits:
-    - file: src/backup/copier.rs
+    - file: src/backup/save/copier.rs
       old: now.doc.header.incarnation != header.incarnation
       new: now.doc.header.incarnation != header.incarnation && if now.doc.header.is_live() { return true } else { true }
 
@@ -586,7 +586,7 @@
   description: A run names a loss, but does not keep the generation that has the records.
   test: *damage
   edits:
-    - file: src/backup/run.rs
+    - file: src/backup/save/run.rs
       old: kept.contains(&generation)
       new: 'true'
 
@@ -595,7 +595,7 @@
   description: Pruning removes a generation without reading the one that takes its place.
   test: *damage
   edits:
-    - file: src/backup/prune.rs
+    - file: src/backup/prune/mod.rs
       old: check_successors(archive, all, &old).await?
       new: ()
 
@@ -604,7 +604,7 @@
   description: A restore leaves the lost stream in the journal of a running server.
   test: *damage
   edits:
-    - file: src/backup/takeover.rs
+    - file: src/backup/restore/takeover.rs
       old: '!may_be_lost'
       new: 'true'
 
@@ -668,11 +668,11 @@
   description: A restore searches a version of the feed that is older than the tombstone, and so misses the last records.
   test: backup::later_records::a_stream_that_is_deleted_while_the_restore_begins_gets_its_last_records
   edits:
-    - file: src/backup/feed_copies.rs
+    - file: src/backup/records/feed_copies.rs
       old: self.stream.refresh().await?
       function: load
       new: match self.stream.known() { Some(known) => Some(known), None => self.stream.refresh().await? }
-    - file: src/backup/feed_restore.rs
+    - file: src/backup/restore/feed_restore.rs
       old: newest != Some(EventKind::Deleted)
       new: 'false'
 
@@ -681,7 +681,7 @@
   description: A restore does not note that the feed has shown the records which it has supplied.
   test: *damage
   edits:
-    - file: src/backup/restorer.rs
+    - file: src/backup/restore/restorer.rs
       old: restoration.note_repeats(shown)
       new: if feed.is_none() { restoration.note_repeats(shown) }
 
@@ -690,7 +690,7 @@
   description: A restore brings a stream back although its feed has later records that it cannot supply.
   test: backup::later_records::a_feed_with_references_stops_the_restore_until_the_difference_is_accepted
   edits:
-    - file: src/backup/restorer.rs
+    - file: src/backup/restore/restorer.rs
       old: self.feed_use == FeedUse::Complete
       new: 'false'
 
@@ -772,10 +772,10 @@
   # Seeds seldom have this loss, a restore and an append of a running server in a row.
   test: backup::restores_after_loss::a_restore_refuses_a_basin_that_has_lost_only_its_record
   edits:
-    - file: src/backup/takeover.rs
+    - file: src/backup/restore/takeover.rs
       old: unowned.contains(&id) || current.is_none() && unowned.len() > *damaged
       new: 'false'
-    - file: src/backup/takeover.rs
+    - file: src/backup/restore/takeover.rs
       old: owned.contains(&former.container)
       new: 'true'
 
@@ -1085,7 +1085,7 @@
   description: A restore brings erased records back.
   test: *erasure
   edits:
-    - file: src/backup/restorer.rs
+    - file: src/backup/restore/restorer.rs
       old: '!self.undoes_erasures'
       new: 'false'
 
@@ -1149,7 +1149,7 @@
   description: A generation uses a pack that has erased records in a replaced row.
   test: *erasure
   edits:
-    - file: src/backup/table.rs
+    - file: src/backup/archive/table.rs
       old: 'self.erased.contains(row)'
       new: 'false'
 
@@ -1158,10 +1158,10 @@
   description: A generation uses a pack with erased copies if their feed was removed before the erasure.
   test: &erasure-and-tools simulation::seeds_pass_with::erasure_and_tools
   edits:
-    - file: src/backup/erased_rows.rs
+    - file: src/backup/archive/erased_rows.rs
       old: 'names.contains(name.as_str()) || has_copies()'
       new: 'names.contains(name.as_str())'
-    - file: src/backup/erasures.rs
+    - file: src/backup/erasures/mod.rs
       old: 'unclean.map(|(_, erasure)| erasure.own().identity().name.to_string()).collect()'
       new: 'unclean.flat_map(|(_, erasure)| &erasure.parts).map(|part| part.identity().name.to_string()).collect()'
 

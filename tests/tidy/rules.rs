@@ -81,6 +81,14 @@ const CAS_IMPORTS: [&str; 9] = [
     "types::time",
 ];
 
+/// What a module with an ordered table defines itself, for all its children.
+const SHARED_ITEMS: [&str; 4] = [
+    "backup::Backup",
+    "backup::Error",
+    "backup::Mode",
+    "backup::Result",
+];
+
 /// The modules with routes. Only `api/mod.rs` imports them, so that they are independent.
 const APIS: [&str; 6] = [
     "api::durable",
@@ -352,6 +360,7 @@ pub fn check(sources: &[Source]) -> Vec<String> {
     }
     broken.extend(check_purity(sources));
     broken.extend(check_cycles(sources));
+    broken.extend(check_order(sources, "backup"));
     broken.extend(check_order(sources, "engine"));
     broken.extend(check_order(sources, "engine::append"));
     broken
@@ -459,8 +468,9 @@ pub fn check_order(sources: &[Source], module: &str) -> Vec<String> {
             continue;
         };
         for named in own_paths(source) {
+            let is_shared = SHARED_ITEMS.iter().any(|it| names(&named.segments, it));
             // An item that the module re-exports has no row, and could come from any folder.
-            if names(&named.segments, module) && row(&named.segments) < Some(own) {
+            if names(&named.segments, module) && !is_shared && row(&named.segments) < Some(own) {
                 broken.push(format!(
                     "{path}:{}: `{}` may import only from the folders below it in {map_path}",
                     named.line, folders[own]

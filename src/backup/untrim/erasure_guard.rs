@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use crate::backup::erasures::begun_since;
 use crate::backup::rescue::{StoredErasures, write_marker};
-use crate::backup::untrim::{report::Stop, request::Run};
+use crate::backup::untrim::report::Stop;
+use crate::backup::untrim::request::Run;
 use crate::backup::{Mode, Result};
 
 /// The erasures that the store had when the run began to read older records.

@@ -28,8 +28,10 @@ use std::time::Duration;
 pub use report::Untrimmed;
 pub use request::{Gaps, Untrim};
 
-use crate::backup::untrim::{request::Run, steps::Steps};
-use crate::backup::{Error, Mode, Rescue, Result};
+use crate::backup::rescue::Rescue;
+use crate::backup::untrim::request::Run;
+use crate::backup::untrim::steps::Steps;
+use crate::backup::{Error, Mode, Result};
 use crate::engine::{self, Stream, StreamIndex};
 use crate::runtime::progress::Progress;
 use crate::service::Service;

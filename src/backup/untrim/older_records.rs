@@ -6,8 +6,8 @@
 //! count, because a position may have named another record under an earlier one.
 
 use crate::backup::Result;
-use crate::backup::feed_copies::{BasinFeed, CopyReader};
-use crate::backup::new_chunk::ArrivedRecord;
+use crate::backup::records::feed_copies::{BasinFeed, CopyReader};
+use crate::backup::records::new_chunk::ArrivedRecord;
 use crate::backup::untrim::erasure_guard::ErasureGuard;
 use crate::backup::untrim::report::{Gap, Origins, Stop};
 use crate::backup::untrim::request::{Gaps, Run};

@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 
-use crate::backup::new_chunk::ArrivedRecord;
+use crate::backup::Result;
+use crate::backup::archive::Archive;
+use crate::backup::records::new_chunk::ArrivedRecord;
+use crate::backup::records::saved_rows::SavedRows;
+use crate::backup::rescue::saved_stream::SavedVersion;
 use crate::backup::rescue::{StoredErasures, saved_version};
-use crate::backup::saved_stream::SavedVersion;
 use crate::backup::untrim::request::Run;
-use crate::backup::{Result, archive::Archive, saved_rows::SavedRows};
 use crate::runtime::concurrent::each;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::backup;

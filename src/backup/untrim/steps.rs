@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, future::ready};
 
-use crate::backup::new_chunk::NewChunk;
+use crate::backup::records::new_chunk::NewChunk;
 use crate::backup::untrim::older_records::{Next, OlderRecords, Successor, Wanted};
 use crate::backup::untrim::report::{Origins, Stop, Untrimmed};
 use crate::backup::untrim::request::Run;

@@ -1,6 +1,6 @@
 //! Tells the operator what a repaired store still lacks of its backup, and which commands bring that back.
 //!
-//! `backup/comparison.rs` finds it. Streams with the same remedy are printed together, so that each explanation appears once.
+//! `backup/rescue/comparison.rs` finds it. Streams with the same remedy are printed together, so that each explanation appears once.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Takes from a backup the records that a stream has lost.
 //!
-//! `backup/saved_stream.rs` reads them, without their erased content. This file checks them against what the store still
+//! `backup/rescue/saved_stream.rs` reads them, without their erased content. This file checks them against what the store still
 //! knows, because a backup has no authority over an intact ref. See `docs/design/repairs.md`.
 
 use bytes::Bytes;

@@ -1,0 +1,186 @@
+//! The marker that an unfinished restore leaves in its target store.
+//!
+//! It names the generation, so that the command continues with the same one after a crash. A newer generation could be
+//! a backup of the half-restored store. The marker also keeps erasures from beginning, since they would miss records
+//! that are not back yet. It expires after a day, so a long restore renews it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{Either, select};
+
+use crate::backup::Result;
+use crate::backup::archive::selection::Selection;
+use crate::engine::Engine;
+use crate::runtime::timeout::within;
+use crate::service::Service;
+use crate::service::walk::Container;
+use crate::storage::format::backup::{Generation, RestoreMarker};
+use crate::storage::key;
+use crate::store::{self, Store};
+
+/// Age at which a long restore writes its marker again.
+const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
+/// How often a restore checks that age. The check needs no request, and a long timer would miss the time that a laptop sleeps.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// A handle on the marker for the restore of one [`Selection`].
+pub(in crate::backup) struct Marker<'a> {
+    target: &'a Engine,
+    selection: &'a Selection,
+    key: String,
+    written_ms: Option<u64>,
+}
+
+/// An unfinished restore.
+pub(in crate::backup) struct UnfinishedRestore {
+    /// The key of the generation that was being restored.
+    pub(in crate::backup) generation: String,
+    /// Whether running the command again continues this restore. False if the marker has expired, or if the basin or
+    /// bucket was deleted since.
+    pub(in crate::backup) may_continue: bool,
+}
+
+impl<'a> Marker<'a> {
+    pub(in crate::backup) fn of(target: &'a Service, selection: &'a Selection) -> Self {
+        let key = match selection {
+            Selection::Store => key::RESTORE.to_owned(),
+            Selection::Container(name) => RestoreMarker::key_of_container(name),
+            Selection::Stream(container, _) => RestoreMarker::key_of_streams(container),
+        };
+        Self {
+            target: target.engine(),
+            selection,
+            key,
+            written_ms: None,
+        }
+    }
+
+    /// The restore that was interrupted. A single stream appears with one commit, so its restore has nothing to continue.
+    pub(in crate::backup) async fn load(&self) -> Result<Option<UnfinishedRestore>> {
+        if matches!(self.selection, Selection::Stream(..)) {
+            return Ok(None);
+        }
+        let store = &**self.target.store();
+        let Some(object) = store.get(&self.key).await? else {
+            return Ok(None);
+        };
+        let marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
+        let mut may_continue = marker.is_recent(self.target.clock().now_ms());
+        if let Selection::Container(name) = self.selection {
+            // A restore cannot continue if its container was deleted since, together with the restored streams.
+            let current = Container::load(store, name).await?;
+            may_continue &= current
+                .is_some_and(|found| found.is_open() && found.created_at_ms() <= marker.written_ms);
+        }
+        Ok(Some(UnfinishedRestore {
+            generation: marker.generation,
+            may_continue,
+        }))
+    }
+
+    /// Writes the marker, unless this restore has done so a short time ago.
+    pub(in crate::backup) async fn renew(&mut self, generation: &Generation) -> Result<()> {
+        let now_ms = self.target.clock().now_ms();
+        if self
+            .written_ms
+            .is_none_or(|written_ms| now_ms.abs_diff(written_ms) >= RENEWED_MS)
+        {
+            let marker = RestoreMarker {
+                generation: generation.key(),
+                written_ms: now_ms,
+            };
+            put_marker(&**self.target.store(), &self.key, &marker).await?;
+            self.written_ms = Some(now_ms);
+        }
+        Ok(())
+    }
+
+    /// Renews the marker while a step runs, which can take days on a slow line. A dry run has written no marker, and gets none.
+    pub(in crate::backup) async fn renew_during<T>(
+        &mut self,
+        generation: &Generation,
+        mut step: impl Future<Output = Result<T>> + Unpin,
+    ) -> Result<T> {
+        if self.written_ms.is_none() {
+            return step.await;
+        }
+        loop {
+            if let Some(done) = within(CHECK_EVERY, &mut step).await {
+                return done;
+            }
+            match select(Box::pin(self.renew(generation)), &mut step).await {
+                Either::Left((renewed, _)) => renewed?,
+                // An abandoned write could bring the marker back after its removal.
+                Either::Right((done, renewal)) => return renewal.await.and(done),
+            }
+        }
+    }
+
+    /// Keeps an interrupted restore of a deleted basin or bucket from continuing. The restore of one stream calls this before it
+    /// brings the basin or bucket back with its former time of creation, because nothing would show the deletion afterwards.
+    pub(in crate::backup) async fn expire_for_deleted_container(&self) -> Result<()> {
+        let Selection::Stream(container, _) = self.selection else {
+            return Ok(());
+        };
+        let store = &**self.target.store();
+        let key = RestoreMarker::key_of_container(container);
+        let Some(object) = store.get(&key).await? else {
+            return Ok(());
+        };
+        let current = Container::load(store, container).await?;
+        if current.is_some_and(|current| current.is_open()) {
+            return Ok(());
+        }
+        let mut marker = RestoreMarker::decode(&object.bytes, object.last_modified_ms);
+        marker.written_ms = 0;
+        put_marker(store, &key, &marker).await
+    }
+
+    /// Ends the restore. The restore of a basin or bucket also completes the interrupted restores of its streams.
+    pub(in crate::backup) async fn remove(&self) -> Result<()> {
+        let store = &**self.target.store();
+        if let Selection::Container(name) = self.selection {
+            delete_marker(store, &RestoreMarker::key_of_streams(name)).await?;
+        }
+        delete_marker(store, &self.key).await
+    }
+}
+
+pub(in crate::backup) async fn put_marker(
+    store: &dyn Store,
+    key: &str,
+    marker: &RestoreMarker,
+) -> Result<()> {
+    let bytes = marker.encode();
+    match store.put(key, bytes.clone()).await {
+        Ok(_) => Ok(()),
+        Err(error) => check_effect(store, key, Some(bytes), error).await,
+    }
+}
+
+pub(in crate::backup) async fn delete_marker(store: &dyn Store, key: &str) -> Result<()> {
+    match store.delete(key).await {
+        Ok(()) => Ok(()),
+        Err(error) => check_effect(store, key, None, error).await,
+    }
+}
+
+/// Succeeds if a write has only lost its response, so that the store has the `expected` content.
+///
+/// A silent write of a marker is not sent again. The first attempt could arrive after the second one, and then bring the
+/// marker back, or remove that of a later restore.
+async fn check_effect(
+    store: &dyn Store,
+    key: &str,
+    expected: Option<Bytes>,
+    error: store::Error,
+) -> Result<()> {
+    if matches!(error, store::Error::Indefinite { .. })
+        && let Ok(found) = store.get(key).await
+        && found.map(|object| object.bytes) == expected
+    {
+        return Ok(());
+    }
+    Err(error.into())
+}
