@@ -647,11 +647,8 @@
   description: An untrim takes the records of a backup without applying the erasures since.
   test: backup::untrim::records_that_were_erased_while_they_were_gone_stay_erased
   edits:
-    - file: src/backup/untrim/saved_records.rs
-      old: version.erase(first, slots.collect())
-      new: slots.collect()
-    - file: src/backup/untrim/saved_records.rs
-      old: version.erase(chunk.base_seq, slots)
+    - file: src/backup/rescue/saved_stream.rs
+      old: version.erase(first, slots)
       new: slots
 
 - name: untrim-misses-erasure

@@ -7,10 +7,12 @@
 //! | file | content |
 //! |---|---|
 //! | `table`, `erased_rows` | the rows of a generation, which shares unchanged ones with its parent |
+//! | `part` | reads what is left of a chunk or an inline tail |
 //! | `scan` | reads many generations or packs at once |
 //! | `selection` | the rows that a restore or repair is asked for |
 
 mod erased_rows;
+pub(super) mod part;
 pub(super) mod scan;
 pub(super) mod selection;
 pub(super) mod table;
@@ -29,7 +31,6 @@ use crate::runtime::progress::Progress;
 use crate::service::walk;
 use crate::storage;
 use crate::storage::format::backup::{self, GENERATIONS, Generation, Pack, PackRef, Row};
-use crate::storage::format::salvage::{self, Slot};
 use crate::storage::format::{chunk::read_records, index::Ref};
 use crate::storage::index_page::PageError;
 use crate::storage::{cas::document::Versioned, frame::Damaged};
@@ -241,27 +242,6 @@ impl Archive {
             bytes: checked.await.map_err(|why| Error::damaged(key, why))?,
             _memory: memory,
         })
-    }
-
-    /// Loads the readable records of a chunk that may be damaged or missing. They count against the memory budget until
-    /// the permit is dropped.
-    pub(super) async fn salvage_chunk(
-        &self,
-        from: &dyn Store,
-        key: &str,
-        chunk: Ref,
-        incarnation: Incarnation,
-    ) -> Result<(Vec<Slot>, OwnedSemaphorePermit)> {
-        let memory = self.reserve(&chunk).await;
-        let bytes = match read(from, key, chunk.chunk_bytes()).await {
-            Err(error) if error.is_damage() => Bytes::new(),
-            bytes => bytes?,
-        };
-        let slots = cpu::run(bytes.len(), move || {
-            salvage::records(&bytes, &chunk, incarnation)
-        })
-        .await;
-        Ok((slots.map_err(|why| Error::damaged(key, why))?, memory))
     }
 
     /// Waits until the memory for a chunk is free.

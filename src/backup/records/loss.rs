@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 
 use crate::backup::archive::Archive;
+use crate::backup::archive::part::Part;
 use crate::backup::archive::table::manifest_in;
 use crate::backup::erasures::erased_positions;
 use crate::backup::{Error, Result};
@@ -28,7 +29,7 @@ use crate::storage::format::erasures::erased::{Form, is_accepted_loss};
 use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::{metered_bytes, placeholder};
-use crate::storage::format::record::{StampedRecord, decode_run};
+use crate::storage::format::record::StampedRecord;
 use crate::storage::format::subscription::parked_answer::without_answer;
 use crate::storage::format::{manifest::Manifest, subscription::Subscription};
 use crate::storage::{index_page::IndexWalk, subscriptions};
@@ -303,33 +304,18 @@ impl<'a> StreamState<'a> {
             metered_bytes: metered_bytes(&self.manifest, record),
             arrival_ms,
         };
-        if let Some((chunk, key)) = self.chunk_of(seq_num) {
-            let incarnation = self.manifest.header.incarnation;
-            let (slots, _memory) = self
-                .archive
-                .salvage_chunk(self.store, key, *chunk, incarnation)
-                .await?;
-            let summaries = slots
-                .iter()
-                .map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
-            return Ok(ReadRecords {
-                seq_nums: chunk.seq_nums(),
-                summaries: summaries.collect(),
-            });
-        }
-
-        let mut summaries = Vec::new();
-        for commit in &self.manifest.tail.0 {
-            let Ok(records) = decode_run(&commit.run, commit.count) else {
-                break;
-            };
-            for record in &records {
-                summaries.push(Some(summary(commit.arrival_ms, record)));
-            }
-        }
+        let part = match self.chunk_of(seq_num) {
+            Some((chunk, key)) => Part::Chunk(*chunk, key),
+            None => Part::InlineTail,
+        };
+        let read = self.archive.read_part(self.store, &self.manifest, part);
+        let (slots, _memory) = read.await?;
+        let summaries = slots
+            .iter()
+            .map(|slot| slot.as_ref().map(|(at_ms, record)| summary(*at_ms, record)));
         Ok(ReadRecords {
-            seq_nums: self.manifest.tail_base()..self.manifest.log.next_seq_num,
-            summaries,
+            seq_nums: part.seq_nums(&self.manifest),
+            summaries: summaries.collect(),
         })
     }
 }

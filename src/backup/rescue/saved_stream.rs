@@ -1,4 +1,4 @@
-//! Reads the saved records of one stream for a repair.
+//! Reads the saved records of one stream for a repair or an untrim.
 //!
 //! A record is found in two ways. A chunk that the backup has under the same id or checksum is the very chunk that the
 //! store has lost, in any history. Otherwise, as after a merge, records are found by their numbers, which count only
@@ -6,15 +6,18 @@
 
 use std::{collections::HashMap, ops::Range};
 
+use futures::TryStreamExt;
+
 use crate::backup::Result;
 use crate::backup::archive::Archive;
+use crate::backup::archive::part::Part;
+use crate::runtime::concurrent::each;
 use crate::storage::format::backup;
 use crate::storage::format::erasures::rule::ChunkEraser;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::is_placeholder;
-use crate::storage::format::record::decode_run;
-use crate::storage::format::salvage::{Slot, bounded, fill_gaps, is_whole};
+use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
 use crate::storage::format::{durable_state::Stage, identity::Identity};
 use crate::types::{event::History, id::ObjectId};
 
@@ -39,20 +42,11 @@ impl SavedVersion {
         !self.eraser.rules.is_empty()
     }
 
-    /// Reads what is left of a chunk, without applying the later erasures.
-    pub(in crate::backup) async fn load(
-        &self,
-        archive: &Archive,
-        chunk: &Ref,
-    ) -> Result<Vec<Slot>> {
-        let Some(key) = self.keys.get(&chunk.id) else {
-            return Ok(Vec::new());
-        };
-        let incarnation = self.manifest.header.incarnation;
-        let (slots, _memory) = archive
-            .salvage_chunk(&*archive.store, key, *chunk, incarnation)
-            .await?;
-        Ok(bounded(slots, chunk))
+    /// Reads what is left of a part, without applying the later erasures.
+    async fn load(&self, archive: &Archive, part: Part<'_>) -> Result<Vec<Slot>> {
+        let read = archive.read_part(&*archive.store, &self.manifest, part);
+        let (slots, _memory) = read.await?;
+        Ok(slots)
     }
 
     /// Applies the later erasures to some records, which begin at the sequence number `first`.
@@ -139,16 +133,13 @@ impl SavedStream {
             };
             if !is_whole(&slots, lost)
                 && let Some(saved) = backup::chunks(&version.manifest).find(is_copy)
+                && let Some(key) = version.keys.get(&saved.id)
             {
-                let mut found = version
-                    .load(
-                        &self.archive,
-                        &Ref {
-                            id: saved.id,
-                            ..*lost
-                        },
-                    )
-                    .await?;
+                let copy = Ref {
+                    id: saved.id,
+                    ..*lost
+                };
+                let mut found = version.load(&self.archive, Part::Chunk(copy, key)).await?;
                 if version
                     .manifest
                     .side_objects()
@@ -164,52 +155,58 @@ impl SavedStream {
 
     /// Reads records by their numbers. Where a version has damage or a placeholder, earlier ones are tried.
     pub(crate) async fn read(&self, seq_nums: Range<u64>) -> Result<Vec<Slot>> {
-        let mut found = Found {
-            seq_nums,
-            slots: Vec::new(),
-        };
+        let mut found = FoundRecords::new(seq_nums);
         for version in self
             .of_history()
             .filter(|version| version.obstacle.is_none())
         {
-            let saved = &version.manifest;
-            for chunk in saved.refs() {
-                let mut wanted = chunk.base_seq.max(found.seq_nums.start)
-                    ..chunk.end_seq().min(found.seq_nums.end);
-                if wanted.any(|at| found.lacks(saved, at)) {
-                    found.add(
-                        version,
-                        chunk.base_seq,
-                        version.load(&self.archive, chunk).await?,
-                    );
-                }
-            }
-            let mut first = saved.tail_base();
-            for commit in &saved.tail.0 {
-                if first < found.seq_nums.end {
-                    let records = decode_run(&commit.run, commit.count).into_iter().flatten();
-                    found.add(
-                        version,
-                        first,
-                        records
-                            .map(|record| Some((commit.arrival_ms, record)))
-                            .collect(),
-                    );
-                }
-                first += commit.count;
-            }
+            found.fill_from(&self.archive, version).await?;
         }
         Ok(found.slots)
     }
 }
 
-/// The records that a read has found so far.
-struct Found {
+/// The records of a range that the saved versions of one history have supplied so far.
+pub(in crate::backup) struct FoundRecords {
     seq_nums: Range<u64>,
-    slots: Vec<Slot>,
+    /// They end early if the last records are not found.
+    pub(in crate::backup) slots: Vec<Slot>,
 }
 
-impl Found {
+impl FoundRecords {
+    pub(in crate::backup) fn new(seq_nums: Range<u64>) -> Self {
+        Self {
+            seq_nums,
+            slots: Vec::new(),
+        }
+    }
+
+    /// Takes from a version the records that are still missing, or of which only placeholders were found.
+    pub(in crate::backup) async fn fill_from(
+        &mut self,
+        archive: &Archive,
+        version: &SavedVersion,
+    ) -> Result<()> {
+        let saved = &version.manifest;
+        let mut parts = Part::all_with(saved, &version.keys, &self.seq_nums);
+        parts.retain(|part| self.lacks_any(saved, &part.seq_nums(saved)));
+        let loads = each(parts, |part| async move {
+            let slots = version.load(archive, part).await?;
+            Result::Ok((part.seq_nums(saved).start, slots))
+        });
+        for (first, slots) in loads.try_collect::<Vec<_>>().await? {
+            self.add(version, first, slots);
+        }
+        Ok(())
+    }
+
+    /// Whether an earlier version could add to the records with these numbers.
+    pub(in crate::backup) fn lacks_any(&self, stream: &Manifest, seq_nums: &Range<u64>) -> bool {
+        let mut wanted =
+            seq_nums.start.max(self.seq_nums.start)..seq_nums.end.min(self.seq_nums.end);
+        wanted.any(|seq_num| self.lacks(stream, seq_num))
+    }
+
     fn index_of(&self, seq_num: u64) -> Option<usize> {
         let index = usize::try_from(seq_num.checked_sub(self.seq_nums.start)?).ok()?;
         (seq_num < self.seq_nums.end).then_some(index)

@@ -16,6 +16,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
+use crate::backup::archive::part::Part;
 use crate::backup::archive::{Archive, CHUNKS_AT_ONCE, missing};
 use crate::backup::restore::feed_restore::{FeedSearch, FeedUse, LaterChunks, search_feed};
 use crate::backup::restore::job::{Job, Outcome};
@@ -450,15 +451,11 @@ impl Restorer {
         key: &str,
         saved: Ref,
     ) -> Result<ChunkReplacement> {
-        let (slots, _memory) = self
+        let part = Part::Chunk(saved, key);
+        let read = self
             .archive
-            .salvage_chunk(
-                &*self.archive.store,
-                key,
-                saved,
-                job.saved.header.incarnation,
-            )
-            .await?;
+            .read_part(&*self.archive.store, &job.saved, part);
+        let (slots, _memory) = read.await?;
         // The chunk is not lost if the whole generation was pruned, or the backup is not mounted.
         if self.archive.store.get(&self.generation).await?.is_none() {
             let why = "the generation has left the backup during the restore: check the backup, and run the restore again";

@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use crate::backup::Result;
 use crate::backup::archive::Archive;
+use crate::backup::archive::part::Part;
 use crate::backup::restore::job::Job;
 use crate::storage::format::erasures::rule::{ChunkEraser, Rule};
 use crate::storage::format::placeholder::add_range;
-use crate::storage::format::record::decode_run;
-use crate::storage::format::salvage::{Slot, bounded};
+use crate::storage::format::salvage::Slot;
 use crate::types::display::{count, printable};
 use crate::types::limits::ERASED_POSITIONS_MAX;
 use crate::types::time::rfc3339;
@@ -83,27 +83,11 @@ pub(super) async fn list(archive: &Archive, job: &Job) -> Result<Vec<String>> {
         unlisted: 0,
     });
     let mut undone: Vec<_> = undone.collect();
-    for chunk in saved.levels.concat() {
-        let Some(key) = job.chunks.get(&chunk.id) else {
-            continue;
-        };
-        let salvaged = archive.salvage_chunk(&*archive.store, key, chunk, incarnation);
-        let (slots, _memory) = salvaged.await?;
-        let slots = bounded(slots, &chunk);
+    for part in Part::all_with(saved, &job.chunks, &(0..u64::MAX)) {
+        let (slots, _memory) = archive.read_part(&*archive.store, saved, part).await?;
         for erasure in &mut undone {
-            erasure.add(chunk.base_seq, &slots);
+            erasure.add(part.seq_nums(saved).start, &slots);
         }
-    }
-    let mut first = saved.tail_base();
-    for commit in &saved.tail.0 {
-        let records = decode_run(&commit.run, commit.count).into_iter().flatten();
-        let slots: Vec<_> = records
-            .map(|record| Some((commit.arrival_ms, record)))
-            .collect();
-        for erasure in &mut undone {
-            erasure.add(first, &slots);
-        }
-        first += commit.count;
     }
     undone.retain(|erasure| !erasure.ranges.is_empty());
     undone.sort_by_key(|erasure| erasure.rule.started_ms);

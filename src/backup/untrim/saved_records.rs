@@ -4,22 +4,19 @@
 //! stream's incarnation and history, in which a position names the same record. An older generation never has a later
 //! tail, so the reader need not return to a newer one. It holds one row, and the records of a few chunks.
 
+use std::ops::Range;
 use std::sync::Arc;
-
-use futures::TryStreamExt;
 
 use crate::backup::Result;
 use crate::backup::archive::Archive;
 use crate::backup::records::new_chunk::ArrivedRecord;
 use crate::backup::records::saved_rows::SavedRows;
-use crate::backup::rescue::saved_stream::SavedVersion;
+use crate::backup::rescue::saved_stream::{FoundRecords, SavedVersion};
 use crate::backup::rescue::{StoredErasures, saved_version};
 use crate::backup::untrim::request::Run;
-use crate::runtime::concurrent::each;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::backup;
-use crate::storage::format::record::decode_run;
-use crate::storage::format::salvage::Slot;
+use crate::storage::format::manifest::Manifest;
 
 /// The amount from which no further chunk is loaded at the same time.
 const LOADED: Amount = Amount {
@@ -111,53 +108,38 @@ impl<'a> SavedRecords<'a> {
         Ok(Some(version))
     }
 
-    /// Loads the inline tail of a version if it has records below `end`, or else its last chunks with such records.
+    /// Loads the newest records that a version has below `end`.
     async fn load_before(&mut self, version: &SavedVersion, end: u64) -> Result<()> {
-        let saved = &version.manifest;
-        let mut first = saved.tail_base();
-        if first < end && !saved.tail.0.is_empty() {
-            self.loaded_from = first;
-            for commit in &saved.tail.0 {
-                let records = decode_run(&commit.run, commit.count).into_iter().flatten();
-                let slots = records.map(|record| Some((commit.arrival_ms, record)));
-                self.add(first, version.erase(first, slots.collect()), end);
-                first += commit.count;
-            }
-            return Ok(());
-        }
-        // A saved manifest names all its chunks directly.
-        let chunks = saved.levels.first().map_or(&[][..], Vec::as_slice);
-        let (older, _) = chunks.split_at(chunks.partition_point(|chunk| chunk.base_seq < end));
-        let mut amount = Amount::default();
-        let mut wanted = Vec::new();
-        for chunk in older.iter().rev() {
-            wanted.push(*chunk);
-            amount = amount + Amount::of_ref(chunk, 0);
-            if amount.reaches(LOADED) {
-                break;
-            }
-        }
-        wanted.reverse();
-        self.loaded_from = wanted.first().map_or(0, |oldest| oldest.base_seq);
-        let archive = self.archive;
-        let loads = each(wanted, |chunk| async move {
-            let slots = version.load(archive, &chunk).await?;
-            Result::Ok((chunk.base_seq, version.erase(chunk.base_seq, slots)))
-        });
-        for (first, slots) in loads.try_collect::<Vec<_>>().await? {
-            self.add(first, slots, end);
-        }
-        Ok(())
-    }
-
-    fn add(&mut self, first: u64, slots: Vec<Slot>, end: u64) {
-        for (position, slot) in (first..end).zip(slots) {
+        let positions = last_positions(&version.manifest, end);
+        let mut found = FoundRecords::new(positions.clone());
+        found.fill_from(self.archive, version).await?;
+        self.loaded_from = positions.start;
+        for (position, slot) in positions.zip(found.slots) {
             if let Some((arrival_ms, record)) = slot {
                 self.loaded
                     .push((position, ArrivedRecord { arrival_ms, record }));
             }
         }
+        Ok(())
     }
+}
+
+/// The positions below `end` in the inline tail of a saved stream, or else in its last chunks with such positions.
+fn last_positions(saved: &Manifest, end: u64) -> Range<u64> {
+    let end = end.min(saved.log.next_seq_num);
+    let mut start = saved.tail_base();
+    if start < end {
+        return start..end;
+    }
+    let mut amount = Amount::default();
+    for chunk in saved.refs().rev().skip_while(|chunk| chunk.base_seq >= end) {
+        start = chunk.base_seq;
+        amount = amount + Amount::of_ref(chunk, 0);
+        if amount.reaches(LOADED) {
+            break;
+        }
+    }
+    start..end
 }
 
 fn has_records_below(version: &SavedVersion, end: u64) -> bool {

@@ -13,6 +13,7 @@ use bytes::{Buf, Bytes};
 use crate::storage::format::chunk::{CRC_BYTES, Footer, HEAD, TRAILER_BYTES, open_block};
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::record::{StampedRecord, decode_run, get_bytes, get_varint};
+use crate::storage::format::tail::InlineCommit;
 use crate::storage::frame::{CRC_AT, Damaged, FORMAT_MAX, HEADER_BYTES, WRITER_MAX};
 use crate::storage::key::DataClass;
 use crate::storage::ranges::{LOST_RECORDS_MAX, check_at_most};
@@ -214,6 +215,16 @@ pub(crate) fn bounded(mut slots: Vec<Slot>, chunk: &Ref) -> Vec<Slot> {
     for (arrival_ms, record) in slots.iter_mut().flatten() {
         *arrival_ms = chunk.first_arrival_ms.max(*arrival_ms);
         record.timestamp = record.timestamp.max(chunk.timestamp_floor);
+    }
+    slots
+}
+
+/// The records of consecutive inline commits. Those of a commit that cannot be decoded are lost.
+pub(crate) fn inline_records(commits: &[InlineCommit]) -> Vec<Slot> {
+    let mut slots = Vec::new();
+    for commit in commits {
+        let mut records = decode_run(&commit.run, commit.count).into_iter().flatten();
+        slots.extend((0..commit.count).map(|_| Some((commit.arrival_ms, records.next()?))));
     }
     slots
 }

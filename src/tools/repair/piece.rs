@@ -11,8 +11,8 @@ use std::{collections::HashMap, ops::Range, rc::Rc};
 
 use crate::storage::format::index::{Ref, Target};
 use crate::storage::format::placeholder::is_placeholder;
-use crate::storage::format::salvage::{Slot, fill_gaps, is_whole};
-use crate::storage::format::{record::decode_run, tail::InlineCommit};
+use crate::storage::format::salvage::{Slot, fill_gaps, inline_records, is_whole};
+use crate::storage::format::tail::InlineCommit;
 use crate::tools::repair::overlap::{Digest, is_erased, skip};
 use crate::tools::repair::work::Result;
 use crate::tools::repair::writer::{Writer, span};
@@ -73,12 +73,7 @@ impl Piece {
 
     /// The records of consecutive commits, the first of which has the sequence number `first`.
     pub(super) fn of_commits(first: u64, commits: &[InlineCommit]) -> Option<Self> {
-        let mut slots = Vec::new();
-        for commit in commits {
-            let records = decode_run(&commit.run, commit.count);
-            let mut records = records.into_iter().flatten();
-            slots.extend((0..commit.count).map(|_| Some((commit.arrival_ms, records.next()?))));
-        }
+        let slots = inline_records(commits);
         let (first_ms, oldest) = slots.iter().flatten().next()?;
         let newest = commits.last()?;
         let all = span(
