@@ -38,6 +38,7 @@ mod untrim;
 use std::sync::Arc;
 
 pub use archive::selection::Selection;
+pub(crate) use erasures::marker::remove_repair_markers;
 pub use report::{Findings, Generations, Pruned, Restored, Saved, Summary, Verified};
 pub(crate) use rescue::Rescue;
 pub(crate) use rescue::comparison::{Comparison, Lack, LackingStream};

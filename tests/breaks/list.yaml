@@ -656,7 +656,7 @@
   description: An untrim does not look for an erasure that has begun in spite of its marker.
   test: backup::untrim::an_erasure_that_has_passed_the_marker_is_reported_or_reaches_the_returned_records
   edits:
-    - file: src/backup/untrim/erasure_guard.rs
+    - file: src/backup/untrim/steps.rs
       old: is_missed.then_some(Stop::MissedErasure)
       new: None
 

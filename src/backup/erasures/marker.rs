@@ -3,24 +3,30 @@
 //! It names the generation, so that the command continues with the same one after a crash. A newer generation could be
 //! a backup of the half-restored store. The marker also keeps erasures from beginning, since they would miss records
 //! that are not back yet. It expires after a day, so a long restore renews it.
+//!
+//! Repairs from a backup and untrims write a marker, too, which names no generation.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use futures::future::{Either, select};
 
-use crate::backup::Result;
 use crate::backup::archive::selection::Selection;
+use crate::backup::{Error, Result};
 use crate::engine::Engine;
-use crate::runtime::timeout::within;
+use crate::runtime::{concurrent::each, timeout::within};
 use crate::service::Service;
 use crate::service::walk::Container;
 use crate::storage::format::backup::{Generation, RestoreMarker};
 use crate::storage::key;
-use crate::store::{self, Store};
+use crate::store::{self, Store, list_all};
+use crate::types::name::ContainerName;
 
-/// Age at which a long restore writes its marker again.
-const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
+/// What the marker of a repair has in the place of a generation.
+const REPAIR: &str = "repair";
+/// Age at which a long restore or repair writes its marker again.
+pub(in crate::backup) const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
 /// How often a restore checks that age. The check needs no request, and a long timer would miss the time that a laptop sleeps.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -147,11 +153,44 @@ impl<'a> Marker<'a> {
     }
 }
 
-pub(in crate::backup) async fn put_marker(
+/// Writes the marker of a repair or an untrim, which keeps further erasures from beginning in a basin or bucket.
+pub(super) async fn write_repair_marker(target: &Engine, name: &ContainerName) -> Result<()> {
+    let store = target.store();
+    let now_ms = target.clock().now_ms();
+    let key = RestoreMarker::key_of_streams(name);
+    let found = store.get(&key).await?;
+    // The marker of a running restore stays that restore's, so that the end of the repair does not remove it.
+    let generation = found
+        .map(|object| RestoreMarker::decode(&object.bytes, object.last_modified_ms))
+        .filter(|marker| marker.is_recent(now_ms))
+        .map_or_else(|| REPAIR.to_owned(), |marker| marker.generation);
+    let marker = RestoreMarker {
+        generation,
+        written_ms: now_ms,
+    };
+    put_marker(&**store, &key, &marker).await
+}
+
+/// Removes the markers that repairs and untrims have written for one basin or bucket, or for all.
+pub(crate) async fn remove_repair_markers(
     store: &dyn Store,
-    key: &str,
-    marker: &RestoreMarker,
+    only: Option<&ContainerName>,
 ) -> Result<()> {
+    let mut markers = list_all(store, key::RESTORE.to_owned()).await?;
+    markers
+        .retain(|listed| only.is_none_or(|name| listed.key == RestoreMarker::key_of_streams(name)));
+    let removals = each(markers, |listed| async move {
+        if let Some(object) = store.get(&listed.key).await?
+            && RestoreMarker::decode(&object.bytes, 0).generation == REPAIR
+        {
+            delete_marker(store, &listed.key).await?;
+        }
+        Ok::<_, Error>(())
+    });
+    removals.try_collect().await
+}
+
+async fn put_marker(store: &dyn Store, key: &str, marker: &RestoreMarker) -> Result<()> {
     let bytes = marker.encode();
     match store.put(key, bytes.clone()).await {
         Ok(_) => Ok(()),
@@ -159,7 +198,7 @@ pub(in crate::backup) async fn put_marker(
     }
 }
 
-pub(in crate::backup) async fn delete_marker(store: &dyn Store, key: &str) -> Result<()> {
+async fn delete_marker(store: &dyn Store, key: &str) -> Result<()> {
     match store.delete(key).await {
         Ok(()) => Ok(()),
         Err(error) => check_effect(store, key, None, error).await,

@@ -6,7 +6,11 @@
 //!
 //! A restore gathers erasures from the generation, from later generations and from the target store, and applies them
 //! again while it copies chunks. An erasure that none of these sources has cannot be applied.
+//!
+//! An erasure that begins later would be missed, so a `marker` keeps it from beginning, and the `guard` finds one that
+//! has begun in spite of that (I-38).
 
+pub(super) mod guard;
 pub(super) mod marker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +30,7 @@ use crate::storage::format::erasures::rule::Rule;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::header_fields::feed_role::parked_name;
 use crate::storage::key;
-use crate::store::{Store, list_all};
+use crate::store::Store;
 use crate::types::name::{ContainerName, StreamName};
 
 /// Erasures by their keys in a store.
@@ -269,23 +273,6 @@ async fn container_rows(
         }
     }
     Ok(found)
-}
-
-/// Loads the erasures of a basin or bucket whose keys are not among the `known` ones.
-pub(super) async fn begun_since(
-    store: &dyn Store,
-    name: &ContainerName,
-    known: &BTreeSet<String>,
-) -> Result<Vec<Erasure>> {
-    let mut begun = Vec::new();
-    for listed in list_all(store, key::erasures(name, None)).await? {
-        if !known.contains(&listed.key)
-            && let Some(stored) = StoredErasure::load(store, &listed.key).await?
-        {
-            begun.push(stored.doc);
-        }
-    }
-    Ok(begun)
 }
 
 /// The positions that were erased in an encrypted stream, where erased records look like the placeholders of lost ones.

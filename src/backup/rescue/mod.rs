@@ -20,38 +20,32 @@ pub(super) mod saved_stream;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use futures::{TryStreamExt, future::try_join};
+use futures::future::try_join;
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::backup::archive::Archive;
 use crate::backup::archive::table::container_in;
 use crate::backup::erasures::Erasures;
-use crate::backup::erasures::marker::{delete_marker, put_marker};
+use crate::backup::erasures::guard::ErasureGuard;
+use crate::backup::erasures::marker::RENEWED_MS;
 use crate::backup::records::saved_rows::SavedRows;
 use crate::backup::rescue::saved_stream::{SavedStream, SavedVersion};
-use crate::backup::{Backup, Error, Mode, Result};
+use crate::backup::{Backup, Mode, Result};
 use crate::engine::Engine;
-use crate::runtime::concurrent::each;
 use crate::service::walk::Container;
-use crate::storage::damage::damaged::SET_ASIDE;
 use crate::storage::damage::lost_stream::is_renamed;
 use crate::storage::damage::stream_notes::noted_history;
-use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, RestoreMarker, Row, Subject};
+use crate::storage::format::backup::{CLOCK_ERROR_MS_MAX, Generation, Row, Subject};
 use crate::storage::format::erasures::erased::Form;
 use crate::storage::format::erasures::erasure::Erasure;
 use crate::storage::format::erasures::rule::{ChunkEraser, Rule};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
-use crate::store::{Store, list_all};
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{event::History, id::Incarnation, time::rfc3339};
 
 /// How many of the newest generations are searched. Earlier ones help if the newest is damaged.
 const GENERATIONS_MAX: usize = 4;
-/// Age at which a long repair writes its marker and loads the erasures again.
-const RENEWED_MS: u64 = RestoreMarker::AGE_MS_MAX / 24;
-/// What the marker of a repair has in the place of a generation.
-const REPAIR: &str = "repair";
 /// Basins and buckets whose erasures stay in memory although no step uses them.
 const CONTAINERS_MAX: usize = 256;
 
@@ -162,26 +156,6 @@ impl Rescue {
         Ok(None)
     }
 
-    /// Removes the markers that repairs have written for one basin or bucket, or for all.
-    pub(crate) async fn remove_markers(
-        store: &dyn Store,
-        only: Option<&ContainerName>,
-    ) -> Result<()> {
-        let mut markers = list_all(store, key::RESTORE.to_owned()).await?;
-        markers.retain(|listed| {
-            only.is_none_or(|name| listed.key == RestoreMarker::key_of_streams(name))
-        });
-        let removals = each(markers, |listed| async move {
-            if let Some(object) = store.get(&listed.key).await?
-                && RestoreMarker::decode(&object.bytes, 0).generation == REPAIR
-            {
-                delete_marker(store, &listed.key).await?;
-            }
-            Ok::<_, Error>(())
-        });
-        removals.try_collect().await
-    }
-
     /// The entry that all steps in a basin or bucket share. An old one is replaced, so that the marker is renewed.
     async fn open(&self, name: &ContainerName) -> Arc<OpenContainer> {
         let now_ms = self.target.clock().now_ms();
@@ -204,12 +178,7 @@ impl Rescue {
     async fn load_tables(&self, name: &ContainerName) -> Result<Vec<Table>> {
         let row_key = Subject::Container(name.clone()).key();
         let generations = Box::pin(self.searched_generations(Some(&row_key)));
-        let in_store = Box::pin(async {
-            if self.mode == Mode::Apply {
-                write_marker(&self.target, name).await?;
-            }
-            StoredErasures::load(&self.target, name).await
-        });
+        let in_store = Box::pin(ErasureGuard::begin(&self.target, name, self.mode));
         let (generations, stored) = try_join(generations, in_store).await?;
         let mut tables = Vec::new();
         for rows in generations {
@@ -258,54 +227,12 @@ impl Rescue {
     }
 }
 
-/// Writes the marker that keeps further erasures from beginning in a basin or bucket.
-pub(super) async fn write_marker(target: &Engine, name: &ContainerName) -> Result<()> {
-    let store = target.store();
-    let now_ms = target.clock().now_ms();
-    let key = RestoreMarker::key_of_streams(name);
-    let found = store.get(&key).await?;
-    // The marker of a running restore stays that restore's, so that the end of the repair does not remove it.
-    let generation = found
-        .map(|object| RestoreMarker::decode(&object.bytes, object.last_modified_ms))
-        .filter(|marker| marker.is_recent(now_ms))
-        .map_or_else(|| REPAIR.to_owned(), |marker| marker.generation);
-    let marker = RestoreMarker {
-        generation,
-        written_ms: now_ms,
-    };
-    put_marker(&**store, &key, &marker).await
-}
-
-/// The erasures that the store has of a basin or bucket.
-pub(super) struct StoredErasures {
-    pub(super) erasures: Erasures,
-    /// The erasures that cannot be read: the keys and dates of their damaged records.
-    unreadable: Vec<(String, u64)>,
-}
-
-impl StoredErasures {
-    pub(super) async fn load(target: &Engine, name: &ContainerName) -> Result<Self> {
-        let store = &**target.store();
-        let erasures = Erasures::default().with_stored(store, name).await?;
-        let damaged = erasures.damaged.iter().map(|key| (key.clone(), u64::MAX));
-        let mut unreadable: Vec<_> = damaged.collect();
-        // A repair sets a destroyed record aside before it removes it, so one of the two listings has it.
-        for listed in list_all(store, format!("{SET_ASIDE}{}", key::erasures(name, None))).await? {
-            unreadable.push((listed.key, listed.last_modified_ms));
-        }
-        Ok(Self {
-            erasures,
-            unreadable,
-        })
-    }
-}
-
 /// What one generation has of the incarnation that `stream` describes, with the erasures since then.
 pub(super) async fn saved_version(
     rows: Arc<SavedRows>,
     container: &ContainerName,
     stream: &Manifest,
-    stored: &StoredErasures,
+    stored: &ErasureGuard,
 ) -> Result<Option<SavedVersion>> {
     let table = Table::load(rows, container, std::slice::from_ref(container), stored).await?;
     table.find_version(container, stream).await
@@ -317,7 +244,7 @@ impl Table {
         rows: Arc<SavedRows>,
         name: &ContainerName,
         containers: &[ContainerName],
-        stored: &StoredErasures,
+        stored: &ErasureGuard,
     ) -> Result<Self> {
         let row_key = Subject::Container(name.clone()).key();
         let mut erasures = Erasures::new(rows.row(&row_key).await?.as_ref());

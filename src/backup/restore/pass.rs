@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesUnordered};
 
 use crate::backup::archive::table::manifest_in;
-use crate::backup::erasures::begun_since;
+use crate::backup::erasures::guard::find_missed;
 use crate::backup::report::Restored;
 use crate::backup::restore::feed::{SavedFeed, existing_feed};
 use crate::backup::restore::job::{Job, Outcome};
@@ -254,11 +254,11 @@ impl Pass {
     async fn report_missed_erasures(&mut self) -> Result<()> {
         let store = &**self.restorer.target.engine().store();
         let mut lists = each(&self.known_erasures, |(name, known)| async move {
-            (name, begun_since(store, name, known).await)
+            (name, find_missed(store, name, known).await)
         });
-        while let Some((name, begun)) = lists.next().await {
-            for erasure in begun? {
-                let stream = Subject::Stream(name.clone(), erasure.own().identity().name);
+        while let Some((name, missed)) = lists.next().await {
+            for stream in missed? {
+                let stream = Subject::Stream(name.clone(), stream);
                 self.report.problems.add(format!(
                     "{stream}: an erasure has begun during the restore, so its records may be back: send its request again"
                 ));

@@ -11,12 +11,10 @@
 //! | `steps` | decides what the next commit brings back, and uploads it |
 //! | `older_records` | takes each record from the backup or the feed, or finds a gap |
 //! | `saved_records` | reads backwards through the generations of a backup |
-//! | `erasure_guard` | keeps erased content from coming back |
 //! | `report` | what the command prints |
 //!
 //! `engine/events/untrim.rs` has the commit, and `docs/design/repairs.md` the rules.
 
-mod erasure_guard;
 mod older_records;
 mod report;
 mod request;
@@ -28,7 +26,7 @@ use std::time::Duration;
 pub use report::Untrimmed;
 pub use request::{Gaps, Untrim};
 
-use crate::backup::rescue::Rescue;
+use crate::backup::erasures::marker::remove_repair_markers;
 use crate::backup::untrim::request::Run;
 use crate::backup::untrim::steps::Steps;
 use crate::backup::{Error, Mode, Result};
@@ -97,7 +95,7 @@ impl Untrim {
             Err(Error::Storage(engine::Error::Indefinite { .. }))
         );
         if mode == Mode::Apply && !may_commit {
-            let removed = Rescue::remove_markers(store, Some(&container)).await;
+            let removed = remove_repair_markers(store, Some(&container)).await;
             if outcome.is_ok() {
                 removed?;
             }

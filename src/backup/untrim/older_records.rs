@@ -6,9 +6,9 @@
 //! count, because a position may have named another record under an earlier one.
 
 use crate::backup::Result;
+use crate::backup::erasures::guard::ErasureGuard;
 use crate::backup::records::feed_copies::{BasinFeed, CopyReader};
 use crate::backup::records::new_chunk::ArrivedRecord;
-use crate::backup::untrim::erasure_guard::ErasureGuard;
 use crate::backup::untrim::report::{Gap, Origins, Stop};
 use crate::backup::untrim::request::{Gaps, Run};
 use crate::backup::untrim::saved_records::SavedRecords;
@@ -100,7 +100,7 @@ struct Readers<'a> {
 /// Reads the records that the store does not hold any more.
 pub(super) struct OlderRecords<'a> {
     run: Run<'a>,
-    pub(super) guard: ErasureGuard<'a>,
+    pub(super) guard: ErasureGuard,
     /// `None` until the first record is read, and after [`Self::rewind`].
     readers: Option<Readers<'a>>,
     pub(super) successor: Successor,
@@ -112,7 +112,7 @@ impl<'a> OlderRecords<'a> {
     pub(super) async fn open(run: Run<'a>) -> Result<Self> {
         Ok(Self {
             run,
-            guard: ErasureGuard::begin(run).await?,
+            guard: ErasureGuard::begin(run.engine, &run.request.container(), run.mode).await?,
             readers: None,
             successor: Successor::default(),
             origins: Origins::default(),
@@ -141,8 +141,8 @@ impl<'a> OlderRecords<'a> {
     pub(super) async fn next(&mut self, wanted: Wanted) -> Result<Next> {
         let readers = match &mut self.readers {
             Some(readers) => readers,
-            None => match self.guard.obstacle() {
-                Some(stop) => return Ok(Next::Stop(stop)),
+            None => match self.guard.erasures.obstacle(&self.run.request.stream) {
+                Some(why) => return Ok(Next::Stop(Stop::Failed(why.to_owned()))),
                 None => self
                     .readers
                     .insert(Box::pin(Readers::open(self.run)).await?),
@@ -199,11 +199,11 @@ impl<'a> Readers<'a> {
     async fn take(
         &mut self,
         position: u64,
-        guard: &ErasureGuard<'_>,
+        guard: &ErasureGuard,
         origin: &mut Origins,
     ) -> Result<Option<ArrivedRecord>> {
         if let Some(saved) = &mut self.saved {
-            saved.seek(position + 1, &guard.stored).await?;
+            saved.seek(position + 1, guard).await?;
             if let Some((_, record)) = saved.loaded.pop_if(|(at, _)| *at == position) {
                 origin.backup += 1;
                 return Ok(Some(record));

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use crate::backup::Result;
 use crate::backup::archive::Archive;
+use crate::backup::erasures::guard::ErasureGuard;
 use crate::backup::records::new_chunk::ArrivedRecord;
 use crate::backup::records::saved_rows::SavedRows;
 use crate::backup::rescue::saved_stream::{FoundRecords, SavedVersion};
-use crate::backup::rescue::{StoredErasures, saved_version};
+use crate::backup::rescue::saved_version;
 use crate::backup::untrim::request::Run;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::backup;
@@ -61,7 +62,7 @@ impl<'a> SavedRecords<'a> {
     }
 
     /// Makes the newest saved record below `end` the last of `loaded`, which stays empty if there is none.
-    pub(super) async fn seek(&mut self, end: u64, erasures: &StoredErasures) -> Result<()> {
+    pub(super) async fn seek(&mut self, end: u64, erasures: &ErasureGuard) -> Result<()> {
         while self.loaded.pop_if(|(at, _)| *at >= end).is_some() {}
         self.loaded_from = self.loaded_from.min(end);
         while self.loaded.is_empty() {
@@ -83,7 +84,7 @@ impl<'a> SavedRecords<'a> {
         &mut self,
         key: &str,
         end: u64,
-        erasures: &StoredErasures,
+        erasures: &ErasureGuard,
     ) -> Result<Option<SavedVersion>> {
         let found = self.archive.load_readable(key).await?;
         let Some(found) = found.filter(|found| found.doc.is_complete()) else {

@@ -120,7 +120,10 @@ impl<'a> Steps<'a> {
     /// Looks for an erasure that has begun since the run first read the backup or the feed.
     async fn find_missed(&self) -> Result<Option<Stop>> {
         match &self.older {
-            Some(older) if self.run.mode == Mode::Apply => older.guard.find_missed().await,
+            Some(older) if self.run.mode == Mode::Apply => {
+                let is_missed = older.guard.has_missed(&self.run.request.stream).await?;
+                Ok(is_missed.then_some(Stop::MissedErasure))
+            }
             _ => Ok(None),
         }
     }
@@ -364,10 +367,10 @@ impl<'a> Steps<'a> {
 
     /// Why the records that were read must not be committed, if an erasure has begun since.
     async fn check_erasures(&self) -> Result<Option<Stop>> {
-        match &self.older {
-            Some(older) => older.guard.renew_and_check().await,
-            None => Ok(None),
+        if let Some(older) = &self.older {
+            older.guard.renew().await?;
         }
+        self.find_missed().await
     }
 
     /// Begins a commit, which must precede its uploads (I-8). A dry run has none.

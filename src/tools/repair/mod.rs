@@ -287,7 +287,7 @@ impl Repairer {
     /// Lets erasures begin again in the scope of a plan, also after an interrupted repair. Returns the problem if that fails.
     pub(crate) async fn remove_markers(&self, plan: &Plan) -> Option<Problem> {
         self.backup.as_ref()?;
-        let error = Rescue::remove_markers(&self.placement, plan.scope.as_ref())
+        let error = backup::remove_repair_markers(&self.placement, plan.scope.as_ref())
             .await
             .err()?;
         let message = format!(
