@@ -11,7 +11,7 @@ use crate::backup::records::feed_copies::FeedCopy;
 use crate::backup::records::new_chunk::ArrivedRecord;
 use crate::storage::format::manifest::Manifest;
 use crate::types::display::{count, records};
-use crate::types::feed::EventKind;
+use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::query::RecordLayout;
 use crate::types::record::Header;
 
@@ -36,6 +36,23 @@ pub(super) struct CopiedRun {
     pub(super) has_events: bool,
     first_trim: Option<u64>,
     first_erased: Option<u64>,
+}
+
+impl CopiedRun {
+    /// Whether the run can continue a stream with this tail and last timestamp.
+    fn can_follow(&self, tail: u64, last_timestamp: u64) -> bool {
+        self.positions.start == tail && self.first_timestamp >= last_timestamp
+    }
+}
+
+/// Whether an event stands for records, which may be lost.
+fn has_records(event: &FeedEvent) -> bool {
+    event.seq_num < event.next_seq_num
+}
+
+/// Whether an event stands for records that the feed has not shown before.
+fn is_first_showing(copy: &FeedCopy) -> bool {
+    has_records(&copy.event) && !copy.is_shown_again
 }
 
 /// What the feed has had of a stream after its backup.
@@ -102,9 +119,9 @@ pub(super) struct Survey<'a> {
     end: u64,
     /// The kind of the stream's newest event.
     pub(super) newest: Option<EventKind>,
-    /// The run that ends with the oldest original so far.
+    /// The run that ends with the oldest later record so far.
     run: Option<CopiedRun>,
-    /// The lowest position among the originals so far.
+    /// The lowest position among the later records so far.
     lowest: u64,
     /// The first position that the feed cannot supply, with the reason.
     obstacle: (u64, &'static str),
@@ -130,41 +147,55 @@ impl<'a> Survey<'a> {
     /// Adds the next older event. Breaks if that is part of the saved stream, so that all later ones were seen.
     pub(super) fn add(&mut self, copy: &FeedCopy) -> ControlFlow<()> {
         let event = &copy.event;
-        let Manifest { header, log, .. } = self.saved;
-        if !event.incarnation.is_related_to(header.incarnation) {
+        if !event
+            .incarnation
+            .is_related_to(self.saved.header.incarnation)
+        {
             self.of_others += u64::from(event.has_record() && !copy.is_shown_again);
             return ControlFlow::Continue(());
         }
         self.of_successors = self.of_others;
         self.newest.get_or_insert(event.kind);
         self.end = self.end.max(event.next_seq_num);
-        let has_records = event.seq_num < event.next_seq_num;
-        let is_original = has_records && !copy.is_shown_again;
-        if event.next_seq_num > log.next_seq_num {
-            if is_original {
+        if event.next_seq_num > self.saved_tail() {
+            if is_first_showing(copy) {
                 self.add_later(copy);
             }
-            return ControlFlow::Continue(());
-        }
-        let is_of_saved_incarnation = event.incarnation == header.incarnation
-            && (has_records || event.kind == EventKind::Created);
-        let is_last_saved = is_original
-            && event.next_seq_num == log.next_seq_num
-            && event.timestamp == log.last_timestamp;
-        if is_of_saved_incarnation || is_last_saved {
+        } else if self.is_of_saved_incarnation(event) || self.is_last_saved_record(copy) {
             return ControlFlow::Break(());
-        }
-        // The later records so far follow another record than the last saved one.
-        if is_original && self.lowest == log.next_seq_num {
-            self.block(log.next_seq_num, AMBIGUOUS);
+        } else if self.takes_place_of_last_saved_record(copy) {
+            self.block(self.saved_tail(), AMBIGUOUS);
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
     }
 
+    fn saved_tail(&self) -> u64 {
+        self.saved.log.next_seq_num
+    }
+
+    /// Whether an event is the creation or a record of the very incarnation that was saved.
+    fn is_of_saved_incarnation(&self, event: &FeedEvent) -> bool {
+        event.incarnation == self.saved.header.incarnation
+            && (has_records(event) || event.kind == EventKind::Created)
+    }
+
+    /// Whether an event has the last saved record, which the feed may have got from an earlier incarnation.
+    fn is_last_saved_record(&self, copy: &FeedCopy) -> bool {
+        is_first_showing(copy)
+            && copy.event.next_seq_num == self.saved_tail()
+            && copy.event.timestamp == self.saved.log.last_timestamp
+    }
+
+    /// Whether the later records so far follow this event, although it is not the last saved record.
+    fn takes_place_of_last_saved_record(&self, copy: &FeedCopy) -> bool {
+        is_first_showing(copy) && self.lowest == self.saved_tail()
+    }
+
     fn add_later(&mut self, copy: &FeedCopy) {
-        let position = copy.event.seq_num.max(self.saved.log.next_seq_num);
-        if position >= self.lowest {
+        let position = copy.event.seq_num.max(self.saved_tail());
+        let is_position_used_again = position >= self.lowest;
+        if is_position_used_again {
             self.block(self.lowest, AMBIGUOUS);
         }
         self.lowest = self.lowest.min(position);
@@ -179,9 +210,8 @@ impl<'a> Survey<'a> {
     /// Puts a record before the run, or begins another run with it.
     fn extend_run(&mut self, copy: &FeedCopy, original: &ArrivedRecord) {
         let event = &copy.event;
-        self.run.take_if(|run| {
-            run.positions.start != event.next_seq_num || run.first_timestamp < event.timestamp
-        });
+        self.run
+            .take_if(|run| !run.can_follow(event.next_seq_num, event.timestamp));
         let run = self.run.get_or_insert_with(|| CopiedRun {
             positions: event.seq_num..event.next_seq_num,
             in_feed: copy.position..copy.position + 1,
@@ -210,12 +240,10 @@ impl<'a> Survey<'a> {
     }
 
     pub(super) fn finish(mut self) -> LaterRecords {
-        let log = &self.saved.log;
-        let tail = log.next_seq_num;
+        let tail = self.saved_tail();
         let run = self.run.take().filter(|run| run.positions.start == tail);
-        if run
-            .as_ref()
-            .is_some_and(|run| run.first_timestamp < log.last_timestamp)
+        if let Some(run) = &run
+            && !run.can_follow(tail, self.saved.log.last_timestamp)
         {
             self.block(tail, AMBIGUOUS);
         }
