@@ -310,7 +310,7 @@ fn successor(
     let incarnation = if has_chunks {
         key::new_restored_incarnation()
     } else {
-        Incarnation::fresh()
+        key::new_inline_restored_incarnation()
     };
     entry.incarnation = incarnation.related_to(saved.header.incarnation);
     let Manifest {

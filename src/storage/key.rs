@@ -352,6 +352,19 @@ pub(crate) const RESTORE: &str = "meta/restore";
 /// Prefix of the incarnations of restored streams, which get their chunks before their first commit.
 const RESTORED: [u8; 4] = *b"rest";
 
+/// Prefix of the incarnations of restored streams that have all their records in the manifest.
+const RESTORED_INLINE: [u8; 4] = *b"rinl";
+
+/// Creates an incarnation for a stream that is restored without chunks.
+pub(crate) fn new_inline_restored_incarnation() -> Incarnation {
+    tagged(RESTORED_INLINE)
+}
+
+/// Whether a restore has created an incarnation, with or without chunks. Up to 0.2.0, the latter had no tag.
+pub(crate) fn is_from_backup(incarnation: Incarnation) -> bool {
+    is_restored(incarnation) || incarnation.as_bytes().starts_with(&RESTORED_INLINE)
+}
+
 /// Creates an incarnation for a stream that is restored with chunks.
 pub(crate) fn new_restored_incarnation() -> Incarnation {
     tagged(RESTORED)

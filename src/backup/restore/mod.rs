@@ -167,8 +167,14 @@ impl Restore {
             Tokens::Named
         };
         let report = self.pass(expired, mode, tokens).await?;
-        if mode == Mode::Apply {
-            marker.remove().await?;
+        if mode == Mode::Apply
+            && let Err(error) = marker.remove().await
+        {
+            // The next run would not repeat the report, which may ask to send an erasure again.
+            return Err(Error::Refused(format!(
+                "its marker cannot be removed, so erasures are still refused ({})\n{report}",
+                describe(&error)
+            )));
         }
         Ok(report)
     }

@@ -12,7 +12,8 @@ use leat::{Erase, Record};
 use crate::helpers::backups::{DAY, delete_basin, keeping, restore, small, whole_basin};
 use crate::helpers::cluster::{Process, basin, batch, name};
 use crate::helpers::erasure::{
-    delete, delete_and_erase, erase, fill, note, odd, secret, secrets, with_interrupted_erasure,
+    clean_up, delete, delete_and_erase, erase, fill, note, odd, secret, secrets,
+    with_interrupted_erasure,
 };
 use crate::helpers::fixtures::frozen_store;
 use crate::helpers::objects::manifest_key;
@@ -324,5 +325,72 @@ async fn a_restore_that_has_erased_a_copy_in_a_feed_can_be_repeated() {
         let report = restore(&process, whole_basin(), Expired::Remove).await;
         let report = report.expect("restored");
         assert_eq!(report.problems.count, 0, "{report}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_erasure_that_a_whole_restore_overtakes_fails_and_its_retry_erases_the_restored_records()
+{
+    for size in [20, 1_100] {
+        for request in ["in a deleted stream", "by query", "by position", "deletion"] {
+            let cluster = small();
+            let process = keeping(&cluster).await;
+            fill(&process, &[size, size]).await;
+            process.save().await;
+            if request == "in a deleted stream" {
+                delete(&process).await;
+            }
+            let slow = cluster.process();
+            let send = async || match request {
+                "deletion" => delete_and_erase(&slow).await,
+                "by position" => erase(&slow, &Erase::positions([1])).await,
+                _ => erase(&slow, &odd()).await,
+            };
+            slow.faults.hold(Operation::Create, "meta/erasures/");
+            let overtake = async {
+                slow.faults
+                    .seen(1, Operation::Create, "meta/erasures/")
+                    .await;
+                if request.starts_with("by") {
+                    delete(&process).await;
+                }
+                let restored = restore(&process, one_stream(), Expired::Remove).await;
+                assert_eq!(restored.expect("restored").streams, 1);
+                slow.faults.release();
+            };
+            let (outcome, ()) = tokio::join!(send().boxed_local(), overtake.boxed_local());
+            assert!(outcome.expect_err(request).is_indefinite());
+            assert!(send().boxed_local().await.expect("erased").is_complete);
+            clean_up(&cluster).await;
+            let left = process.read_all("s", 0).await.unwrap_or_default();
+            assert!(left.get(1).is_none_or(|record| record.body.is_empty()));
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_deletion_with_an_erasure_fails_beside_an_unfinished_restore_but_not_beside_a_creation() {
+    for is_restored in [false, true] {
+        let (process, restorer) = with_slow_restore().await;
+        process.faults.hold(Operation::Create, "meta/erasures/");
+        let overtake = async {
+            process
+                .faults
+                .seen(1, Operation::Create, "meta/erasures/")
+                .await;
+            if is_restored {
+                let stopped = restore(&restorer, one_stream(), Expired::Remove).boxed_local();
+                let stopped = tokio::time::timeout(Duration::from_secs(1), stopped).await;
+                stopped.expect_err("interrupted");
+            } else {
+                restorer.append("s", &["new"]).await.expect("created");
+            }
+            process.faults.release();
+        };
+        let (outcome, ()) = tokio::join!(delete_and_erase(&process), overtake);
+        assert_eq!(outcome.is_err(), is_restored, "{outcome:?}");
+        if !is_restored {
+            assert_eq!(process.bodies("s").await, ["new"]);
+        }
     }
 }

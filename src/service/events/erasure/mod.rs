@@ -86,11 +86,7 @@ impl<'a> Erasures<'a> {
             .map_err(|Invalid(why)| Error::Invalid(why))?;
         self.check_no_restore(container).await?;
         let erasure = self.plan_request(container, name, request).await?;
-        let erased = if erasure.origin.is_deleted() {
-            self.run_in_deleted(erasure).await?
-        } else {
-            Box::pin(self.run(erasure)).await?
-        };
+        let erased = self.run_and_check(erasure).await?;
         self.confirm(erased).await
     }
 
@@ -202,6 +198,10 @@ impl<'a> Erasures<'a> {
         if is_live && let Some(refusal) = refusal {
             return Err(refusal);
         }
+        if is_live && key::is_from_backup(manifest.header.incarnation) {
+            // A restore has undone the deletion.
+            return Err(Error::TransactionConflict(name.to_string()));
+        }
 
         let mut erasure = plan(
             self.context,
@@ -215,30 +215,53 @@ impl<'a> Erasures<'a> {
             erasure.origin.tail = 0;
             erasure.origin.last_timestamp = 0;
         }
-        self.run_in_deleted(erasure).await
+        self.run_and_check(erasure).await
     }
 
-    /// Runs the erasure of a deleted stream, and fails if a repair has brought back a stream of its name meanwhile.
-    async fn run_in_deleted(self, erasure: Erasure) -> Result<Erased> {
-        let stream = self.context.engine.stream(&erasure.own().identity());
+    /// Runs an erasure, and fails if a repair or a restore has brought back a stream of its name meanwhile.
+    async fn run_and_check(self, erasure: Erasure) -> Result<Erased> {
         let erased = Box::pin(self.run(erasure.clone())).await?;
         if erased.is_complete {
-            let checked = check_not_revived(&stream, &erasure).await;
+            let checked = Box::pin(self.check_not_revived(&erasure)).await;
             checked.map_err(interrupted)?;
         }
         Ok(erased)
     }
 
-    /// Fails during a restore, which applies only the erasures that the store had when it began.
-    async fn check_no_restore(self, container: &ContainerName) -> Result<()> {
+    /// Fails if a repair or a restore has brought back another stream of the name since an erasure was planned, or is
+    /// about to. That command may have looked for erasures before this one was stored.
+    async fn check_not_revived(self, erasure: &Erasure) -> Result<()> {
+        let stream = self.context.engine.stream(&erasure.own().identity());
+        let name = &stream.identity.name;
+        let current = stream.reload().await;
+        let current = current.map_err(|error| stream_error(name, error))?;
+        let is_missed = match current.filter(|current| current.doc.header.is_live()) {
+            Some(live) => {
+                erasure.origin.is_deleted() && erasure.misses_revived(&live.doc)
+                    || Rule::misses_restored(erasure, &live.doc)
+            }
+            // The restore would report this erasure at its end, but it may be interrupted before that.
+            None => self.has_restore_marker(&erasure.container()).await?,
+        };
+        if is_missed {
+            return Err(Error::TransactionConflict(name.to_string()));
+        }
+        Ok(())
+    }
+
+    async fn has_restore_marker(self, container: &ContainerName) -> Result<bool> {
         let store = self.context.store();
         let keys = RestoreMarker::keys_concerning(container);
         let markers = try_join_all(keys.iter().map(|key| store.get(key))).await?;
-        let is_running = markers.iter().flatten().any(|object| {
+        Ok(markers.iter().flatten().any(|object| {
             RestoreMarker::decode(&object.bytes, object.last_modified_ms)
                 .is_recent(self.context.now_ms())
-        });
-        if !is_running {
+        }))
+    }
+
+    /// Fails during a restore, which applies only the erasures that the store had when it began.
+    async fn check_no_restore(self, container: &ContainerName) -> Result<()> {
+        if !self.has_restore_marker(container).await? {
             return Ok(());
         }
         let message = format!(
@@ -463,18 +486,6 @@ async fn begin(stages: Stages<'_>, erasure: Erasure, deadline: Deadline) -> Resu
         .await
         .map_err(interrupted)?;
     Ok(stored.doc.progress())
-}
-
-/// Fails if a repair has brought back another stream of the name since an erasure was planned. That repair may have looked for
-/// erasures before this one was stored.
-async fn check_not_revived(stream: &Stream, erasure: &Erasure) -> Result<()> {
-    let name = &stream.identity.name;
-    let current = stream.reload().await;
-    let current = current.map_err(|error| stream_error(name, error))?;
-    if current.is_some_and(|current| erasure.misses_revived(&current.doc)) {
-        return Err(Error::TransactionConflict(name.to_string()));
-    }
-    Ok(())
 }
 
 /// Whether a selector can find the copies of a deleted stream. Only a query can, and only those of a basin's plain events.

@@ -20,7 +20,7 @@ use crate::storage::format::subscription::parked_answer::without_answer;
 use crate::storage::format::{index::Ref, manifest::Manifest};
 use crate::storage::header::DocumentHeader;
 use crate::storage::header_fields::feed_role::parked_name;
-use crate::storage::{frame::Damaged, key::DataClass};
+use crate::storage::{frame::Damaged, key, key::DataClass};
 use crate::types::event::History;
 use crate::types::feed::{EventKind, FeedEvent};
 use crate::types::id::{Incarnation, ObjectId};
@@ -173,6 +173,15 @@ impl Rule {
             copies: Some(part),
             ..rule
         })
+    }
+
+    /// Whether `version` is a stream that a restore has created since an erasure was planned, and may have records which
+    /// the erasure selects. The erasure does not reach that incarnation.
+    pub(crate) fn misses_restored(erasure: &Erasure, version: &Manifest) -> bool {
+        let incarnation = version.header.incarnation;
+        incarnation != erasure.own().incarnation()
+            && key::is_from_backup(incarnation)
+            && Self::for_saved(erasure, version, &version.header).is_some()
     }
 
     /// How to find the records in `range` that the rule may select.
