@@ -7,7 +7,7 @@ use std::{fmt, ops::Range};
 
 use serde::Serialize;
 
-use crate::storage::format::backup::{Generation, Subject};
+use crate::storage::format::backup::{Damage, Generation, Subject};
 use crate::storage::ranges::saturating_sum;
 use crate::types::display::{count, records, size};
 use crate::types::time::rfc3339;
@@ -15,9 +15,13 @@ use crate::types::time::rfc3339;
 /// Number of findings that are described.
 const DESCRIBED_MAX: usize = 100;
 /// Introduces the damage of a generation.
-pub(super) const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair --from BACKUP`. \
+const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat repair --from BACKUP`. \
     If that does not bring a stream back, follow \"Replace a stream\" in docs/operate/repair.md, with --at for a generation \
     that is named here. `leat backup --accept-losses` gives the records up";
+/// Introduces the generations that a run could not read.
+const UNREAD_ADVICE: &str = "These earlier generations cannot be read, so the run could not check whether the store has \
+    lost any of their records. Put their objects back, and run the backup again. If they are gone for good, delete these \
+    documents from the backup. Pruning waits until then";
 /// Introduces the streams that a restore brings back without reading their feed.
 const EXISTING_FEED_ADVICE: &str = "These streams return as they were saved. Their feed keeps any events that they got \
     after the backup, so its views can differ from the streams";
@@ -58,6 +62,16 @@ impl Findings {
     }
 }
 
+impl FromIterator<String> for Findings {
+    fn from_iter<I: IntoIterator<Item = String>>(descriptions: I) -> Self {
+        let mut findings = Self::default();
+        for description in descriptions {
+            findings.add(description);
+        }
+        findings
+    }
+}
+
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.first
@@ -87,18 +101,34 @@ pub struct Summary {
     pub bytes: u64,
     /// What could not be read in the store, or was lost there.
     pub damage: Findings,
+    /// Keys of the earlier generations that the run could not read, and so could not compare with the store.
+    pub unread: Findings,
+    /// The damage that earlier runs have reported, and that this run could not check without those generations.
+    pub(crate) unchecked: Findings,
+}
+
+impl Summary {
+    /// Whether the run has compared the store with all that it had to, and found no damage.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.damage.count == 0 && self.unread.count == 0
+    }
+
+    /// What the operator must do about a generation that is not sound.
+    pub(super) fn advice(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| {
+            self.damage.write_below(f, DAMAGE_ADVICE)?;
+            self.unread.write_below(f, UNREAD_ADVICE)?;
+            self.unchecked
+                .write_below(f, "Earlier runs have reported these losses")
+        })
+    }
 }
 
 impl From<&Generation> for Summary {
     fn from(generation: &Generation) -> Self {
-        let mut damage = Findings::default();
-        for found in &generation.damage {
-            damage.add(format!(
-                "{}: {}",
-                Subject::describe(&found.key),
-                found.message
-            ));
-        }
+        let describe =
+            |damage: &Damage| format!("{}: {}", Subject::describe(&damage.key), damage.message);
         Self {
             started_at: rfc3339(generation.began_ms()),
             finished_at: generation.finished_ms.map(rfc3339),
@@ -113,7 +143,9 @@ impl From<&Generation> for Summary {
                     .iter()
                     .map(|section| section.metered_bytes),
             ),
-            damage,
+            damage: generation.damage.iter().map(describe).collect(),
+            unread: generation.unread.iter().cloned().collect(),
+            unchecked: generation.unchecked.iter().map(describe).collect(),
         }
     }
 }
@@ -136,7 +168,6 @@ impl fmt::Display for Saved {
             started_at,
             streams,
             bytes,
-            damage,
             ..
         } = &self.generation;
         let streams = count(*streams, "stream");
@@ -150,7 +181,7 @@ impl fmt::Display for Saved {
             f,
             "Given up; earlier generations have it until they are pruned",
         )?;
-        damage.write_below(f, DAMAGE_ADVICE)
+        write!(f, "{}", self.generation.advice())
     }
 }
 
@@ -178,6 +209,7 @@ impl fmt::Display for Generations {
             streams,
             bytes,
             damage,
+            ..
         } in &self.generations
         {
             let state = if finished_at.is_none() {

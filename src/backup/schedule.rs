@@ -2,13 +2,13 @@
 //!
 //! A step keeps no state outside the backup. It continues an unfinished generation, begins one that is due, or prunes.
 //! At its deadline the run is dropped, and the next invocation resumes from the last checkpoint. Steps keep failing
-//! while the newest generation reports damage, so that an operator notices.
+//! while the newest generation reports damage or an unreadable generation, so that an operator notices.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::backup::report::{DAMAGE_ADVICE, Summary};
+use crate::backup::report::Summary;
 use crate::backup::save::{Copies, Series};
 use crate::backup::{Backup, Error, Mode, Result};
 use crate::service::Service;
@@ -71,10 +71,7 @@ impl Schedule {
                 .await?;
         }
         match series.complete.as_ref().map(Summary::from) {
-            Some(newest) if newest.damage.count > 0 => Err(Error::Refused(format!(
-                "{DAMAGE_ADVICE}:\n{}",
-                newest.damage
-            ))),
+            Some(newest) if !newest.is_sound() => Err(Error::Refused(newest.advice().to_string())),
             newest => Ok(newest),
         }
     }

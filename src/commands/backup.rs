@@ -57,7 +57,7 @@ pub(super) async fn run(config: BackupConfig, stores: &Stores) -> Result<ExitCod
                 let prune = backup.prune_older_than(*keep_ms, clock.now_ms(), Mode::Apply);
                 report(format, &prune.await?)?;
             }
-            saved.generation.damage.count
+            u64::from(!saved.generation.is_sound())
         }
         Action::Function(schedule) => {
             // Each invocation reopens the store and the backup: the store may not exist yet, and the bucket's lifecycle

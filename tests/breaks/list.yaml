@@ -590,6 +590,15 @@
       old: kept.contains(&generation)
       new: 'true'
 
+- name: unread-generation-is-forgotten
+  invariant: I-29
+  description: A run that cannot read an earlier generation takes it for compared.
+  test: *damage
+  edits:
+    - file: src/backup/save/earlier.rs
+      old: new.unread.retain(|key| listed.contains(key))
+      new: new.unread.clear()
+
 - name: prune-before-check
   invariant: I-29
   description: Pruning removes a generation without reading the one that takes its place.

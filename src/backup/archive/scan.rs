@@ -91,6 +91,7 @@ fn outline(generation: Generation) -> Generation {
         sections: Vec::new(),
         containers: Vec::new(),
         erasures: Default::default(),
+        unchecked: Vec::new(),
         damage: generation.damage.iter().take(1).cloned().collect(),
         ..generation
     }

@@ -6,7 +6,8 @@
 //! backup changes in a way that leaves doubt, pruning fails before it removes any pack or chunk.
 //!
 //! An old generation may hold the last copy of records that the store has lost. So it is removed only if a later
-//! generation was compared with it, does not ask to keep it, and can be read (I-29).
+//! generation was compared with it, does not ask to keep it, and can be read (I-29). While the last run could not read a
+//! generation, nothing is removed.
 //!
 //! A crash leaves only unused objects, which the next pruning removes. See `docs/design/backup.md`.
 
@@ -68,6 +69,7 @@ async fn remove(
     mut old: Vec<&Generation>,
     mode: Mode,
 ) -> Result<Pruned> {
+    check_all_were_read(all)?;
     check_successors(archive, all, &old).await?;
     // Unfinished generations are removed first, and the others oldest first. So after an interruption, no unfinished generation lacks
     // its parent, and each complete one still has its successor.
@@ -139,7 +141,9 @@ fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -
         // A generation with a date in the future is at least as old as the generations after it.
         let date_ms = dates_ms.entry(&generation.scope).or_insert(u64::MAX);
         *date_ms = generation.began_ms().min(*date_ms);
-        let is_intact = generation.is_complete() && generation.damage.is_empty();
+        let is_intact = generation.is_complete()
+            && generation.damage.is_empty()
+            && generation.unread.is_empty();
         let is_replaced = if is_intact {
             intact.contains(&generation.scope)
         } else {
@@ -158,6 +162,25 @@ fn old_generations(all: &[Generation], cutoff_ms: impl Fn(&Generation) -> u64) -
     }
     old.reverse();
     old
+}
+
+/// Fails if the last run could not read a generation that is still there. It may have the only copy of lost records.
+fn check_all_were_read(all: &[Generation]) -> Result<()> {
+    let unread: HashSet<_> = backup::newest(all)
+        .into_iter()
+        .flat_map(|newest| &newest.unread)
+        .collect();
+    match all
+        .iter()
+        .map(Generation::key)
+        .find(|key| unread.contains(key))
+    {
+        Some(key) => Err(Error::Refused(format!(
+            "nothing was pruned, because the last run could not read `{key}`: put its objects back and run \
+             `leat backup`, or delete that object of the backup if they are gone for good"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Fails unless the generations that take the place of the `old` ones can be read: those that follow them, or else the newest.

@@ -2,11 +2,13 @@
 //!
 //! Usually a run compares with its parent alone. It also compares with generations that have records which the parent lacks, or that
 //! were made at the same time as the parent and so may have such records. If a generation cannot be read, its predecessors take its place.
+//!
+//! Those may lack its newest records. So the new generation keeps it, and a later run tries again (I-29).
 
 use crate::backup::Result;
 use crate::backup::archive::Archive;
 use crate::backup::archive::table::TableReader;
-use crate::storage::format::backup::{Generation, Row, Section};
+use crate::storage::format::backup::{DAMAGE_MAX, Generation, Row, Section};
 
 pub(in crate::backup) struct EarlierRow {
     pub(in crate::backup) row: Row,
@@ -27,6 +29,8 @@ pub(in crate::backup) struct EarlierGenerations {
     tables: Vec<(Generation, TableReader)>,
     /// Keys of all generations that this reader has tried to load, so that it loads none twice.
     requested: Vec<String>,
+    /// Keys of the generations whose document or rows were found damaged or missing.
+    unread: Vec<String>,
     pub(in crate::backup) sections_of_parent: Vec<Section>,
 }
 
@@ -38,6 +42,7 @@ impl EarlierGenerations {
             parent: generation.parent.clone(),
             tables: Vec::new(),
             requested: Vec::new(),
+            unread: Vec::new(),
             sections_of_parent: Vec::new(),
         };
         earlier
@@ -53,12 +58,17 @@ impl EarlierGenerations {
             }
             if let Some(found) = self.archive.load_readable(&key).await? {
                 let mut generation = found.doc;
+                // A loss stays reported until a run has checked it.
+                generation.damage.append(&mut generation.unchecked);
+                generation.damage.sort_by(|a, b| a.key.cmp(&b.key));
                 let sections = std::mem::take(&mut generation.sections);
                 if self.parent.as_ref() == Some(&key) {
                     self.sections_of_parent.clone_from(&sections);
                 }
                 self.tables
                     .push((generation, TableReader::new(&self.archive, sections)));
+            } else {
+                self.unread.push(key.clone());
             }
             self.requested.push(key);
         }
@@ -146,10 +156,54 @@ impl EarlierGenerations {
     async fn replace_if_damaged(&mut self, index: usize) -> Result<()> {
         if let Some((generation, table)) = self.tables.get(index)
             && table.has_damage
+            && !self.unread.contains(&generation.key())
         {
+            self.unread.push(generation.key());
             let predecessors = generation.predecessors().cloned().collect();
             self.add(predecessors).await?;
         }
+        Ok(())
+    }
+
+    /// Lists the generations that could not be read so far in the `new` one, whose checkpoints must not forget them.
+    pub(in crate::backup) fn note_unread(&self, new: &mut Generation) {
+        for key in &self.unread {
+            if !new.unread.contains(key) {
+                new.unread.push(key.clone());
+            }
+        }
+    }
+
+    /// Lets the `new` generation keep those that its run could not read, and the losses that were reported for them.
+    pub(in crate::backup) async fn keep_unread(&self, new: &mut Generation) -> Result<()> {
+        self.note_unread(new);
+        if new.unread.is_empty() {
+            return Ok(());
+        }
+        // A generation whose document is gone was pruned or given up. A folder that is not mounted lists none at all.
+        let listed = self.archive.generations().await?;
+        if listed.contains(&new.key()) {
+            new.unread.retain(|key| listed.contains(key));
+        }
+        new.unread.sort();
+        for key in &new.unread {
+            if new.predecessors().any(|other| other == key) && !new.kept.contains(key) {
+                new.kept.push(key.clone());
+            }
+        }
+        let mut unchecked = Vec::new();
+        for (earlier, _) in &self.tables {
+            let is_unread_parent =
+                new.parent == Some(earlier.key()) && new.unread.contains(&earlier.key());
+            if is_unread_parent || earlier.kept.iter().any(|key| new.unread.contains(key)) {
+                unchecked.extend(earlier.damage.iter().cloned());
+            }
+        }
+        unchecked.retain(|earlier| new.damage.iter().all(|own| own.key != earlier.key));
+        unchecked.sort_by(|a, b| a.key.cmp(&b.key));
+        unchecked.dedup_by(|a, b| a.key == b.key);
+        unchecked.truncate(DAMAGE_MAX + 1);
+        new.unchecked = unchecked;
         Ok(())
     }
 }

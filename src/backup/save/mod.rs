@@ -180,6 +180,7 @@ impl<'a> Series<'a> {
         for (_, error) in &outlines.damaged {
             tracing::warn!(error = describe(error), "skipping a generation");
         }
+        let (unread, kept) = self.needed_but_damaged(&outlines);
         let mut complete = outlines.generations;
         complete
             .retain(|generation| generation.is_complete() && generation.scope == self.scope_key());
@@ -209,6 +210,8 @@ impl<'a> Series<'a> {
             compared,
             superseded,
             parent,
+            unread,
+            kept,
             is_full: copies == Copies::Everything,
             ..Generation::default()
         };
@@ -217,6 +220,28 @@ impl<'a> Series<'a> {
         let copier = self.copier(&doc);
         let given_up = self.backup.accepts_losses.then(Findings::default);
         self.run(Versioned { doc, etag }, copier, given_up).await
+    }
+
+    /// The keys of the damaged documents with which a run would have to compare the store, and those among them that it
+    /// must keep. The others stay needed because no generation names them.
+    fn needed_but_damaged(&self, outlines: &Outlines) -> (Vec<String>, Vec<String>) {
+        let compared = backup::compared(&outlines.generations);
+        let mut newest = backup::newest(&outlines.generations);
+        newest.retain(|generation| generation.scope == self.scope_key());
+        let mut unread = Vec::new();
+        let mut kept = Vec::new();
+        for (key, _) in &outlines.damaged {
+            let is_kept = newest
+                .iter()
+                .any(|generation| generation.kept.contains(key));
+            if is_kept {
+                kept.push(key.clone());
+            }
+            if is_kept || !compared.contains(key) {
+                unread.push(key.clone());
+            }
+        }
+        (unread, kept)
     }
 
     /// Fails if the clock is behind two dates: that of the last generation, and that of the generation before it or else of the

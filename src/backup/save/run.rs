@@ -127,6 +127,7 @@ impl Run {
             let last_token = done.starts_with(key::TOKENS).then_some(done);
             self.save_tokens(last_token).await?;
         }
+        self.earlier.keep_unread(&mut self.table.generation).await?;
         self.table.finish(self.source.clock().now_ms()).await
     }
 
@@ -396,6 +397,12 @@ impl Run {
         self.steps.push_back(copy.boxed());
     }
 
+    /// Adds a row, which may end with a checkpoint.
+    async fn push(&mut self, row: Row) -> Result<()> {
+        self.earlier.note_unread(&mut self.table.generation);
+        self.table.push(row).await
+    }
+
     fn queue(&mut self, step: Step) {
         self.steps.push_back(ready(step).boxed());
     }
@@ -413,7 +420,7 @@ impl Run {
             match step {
                 Step::Container(key, row, erased) => {
                     if let Some(row) = row {
-                        self.table.push(*row).await?;
+                        self.push(*row).await?;
                         self.table.generation.containers.push(key.clone());
                     }
                     self.table.erased.note(&key, erased);
@@ -424,7 +431,7 @@ impl Run {
                         copied => self.keep_lost(&key, copied?, earlier),
                     };
                     if let Some(row) = row {
-                        self.table.push(row).await?;
+                        self.push(row).await?;
                     }
                 }
                 Step::End(records) => {
@@ -534,7 +541,7 @@ impl Run {
                 Ok(Some(Row::new(key.clone(), &object.bytes)))
             });
             if let Some(row) = self.or_earlier(&key, row).await? {
-                self.table.push(row).await?;
+                self.push(row).await?;
             }
         }
         Ok(())

@@ -82,7 +82,8 @@ pub(crate) struct Generation {
     /// Keys of the generations beside its parent whose records the run has looked for in the store.
     #[prost(string, repeated, tag = "12")]
     pub(crate) compared: Vec<String>,
-    /// Keys of the earlier generations with records that this one lacks, although no user has removed them (I-29).
+    /// Keys of the earlier generations that have records which this one lacks, although no user has removed them, or may
+    /// have such records (I-29).
     #[prost(string, repeated, tag = "13")]
     pub(crate) kept: Vec<String>,
     /// The true start, if that is before `started_ms`.
@@ -97,6 +98,13 @@ pub(crate) struct Generation {
     /// Records of the erasures in deleted basins and buckets, which have no row, by their keys in the store.
     #[prost(btree_map = "string, bytes", tag = "17")]
     pub(crate) erasures: BTreeMap<String, Vec<u8>>,
+    /// Keys of the earlier generations that the run could not read, and so could not compare with the store (I-29). This
+    /// field and the next are absent in data up to 0.2.0.
+    #[prost(string, repeated, tag = "18")]
+    pub(crate) unread: Vec<String>,
+    /// The damage that earlier runs have reported, and that this run could not check without the `unread` generations.
+    #[prost(message, repeated, tag = "19")]
+    pub(crate) unchecked: Vec<Damage>,
 }
 
 impl Generation {
@@ -155,14 +163,25 @@ impl Generation {
     }
 }
 
-/// Keys of the complete generations that may have the only copy of a record: those that no other one was compared with, and those
-/// that they keep (I-29).
+/// Keys of the generations with which a complete run has compared the store, or has tried to.
+pub(crate) fn compared(all: &[Generation]) -> BTreeSet<&String> {
+    all.iter()
+        .filter(|generation| generation.is_complete())
+        .flat_map(|generation| generation.predecessors().chain(&generation.superseded))
+        .collect()
+}
+
+/// The complete generations that no other one was compared with. Unless runs have overlapped, each scope has one.
+pub(crate) fn newest(all: &[Generation]) -> Vec<&Generation> {
+    let compared = compared(all);
+    all.iter()
+        .filter(|generation| generation.is_complete() && !compared.contains(&generation.key()))
+        .collect()
+}
+
+/// Keys of the complete generations that may have the only copy of a record: the [`newest`], and those that they keep (I-29).
 pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
     let complete = || all.iter().filter(|generation| generation.is_complete());
-    let compared: BTreeSet<_> = complete()
-        .flat_map(|generation| generation.predecessors().chain(&generation.superseded))
-        .collect();
-    let newest = complete().filter(|generation| !compared.contains(&generation.key()));
     // If a kept generation is gone, the one before it may have its records.
     let or_earlier = |generation: &Generation, kept: &String| {
         complete()
@@ -171,7 +190,8 @@ pub(crate) fn needed(all: &[Generation]) -> BTreeSet<String> {
             .filter(|key| key <= kept)
             .max()
     };
-    newest
+    newest(all)
+        .into_iter()
         .flat_map(|generation| {
             generation
                 .kept

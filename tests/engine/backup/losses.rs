@@ -13,10 +13,11 @@ use crate::helpers::backups::{
     DAY, delete_basin, frozen_backup, keeping, restore, small, sweep_all, whole_basin,
 };
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
+use crate::helpers::erasure::delete;
 use crate::helpers::fake_store::Fault;
 use crate::helpers::journals::{self, append_to_all, streams, with_journal};
 use crate::helpers::objects::{lose, problems};
-use crate::helpers::repair::repair;
+use crate::helpers::repair::{Harm, copy, copy_keys, harm, keys, repair};
 
 /// Saves and prunes twice, a month apart. Returns the last report.
 async fn save_and_prune(cluster: &Cluster) -> Saved {
@@ -552,7 +553,14 @@ async fn nothing_is_pruned_while_the_later_generation_lacks_an_object() {
             process.copy(Some(&first)).await.0.bodies("s").await.len(),
             1
         );
-        full().await;
+        let saved = full().await;
+        // Without its pack, the second generation cannot be compared with the store.
+        for key in &saved.generation.unread.first {
+            let pruned = process.backup().prune(u64::MAX, Mode::Apply).await;
+            assert!(pruned.expect_err("waits").to_string().contains(key));
+            lose(&cluster, key).await;
+            assert!(process.save().await.generation.is_sound());
+        }
         assert_eq!(
             process
                 .backup()
@@ -844,4 +852,105 @@ async fn the_intact_records_of_a_damaged_backup_are_restored() {
             .existing,
         1
     );
+}
+
+/// Makes a backup while the objects with these keys are away, or hold something else.
+async fn save_without(cluster: &Cluster, keys: &[String], how: Harm) -> Saved {
+    let before = copy(cluster).await;
+    for key in keys {
+        harm(cluster, key, how).await;
+    }
+    let process = cluster.process();
+    process.save().await;
+    let saved = process.save().await;
+    let pruned = process.backup().prune(u64::MAX, Mode::Apply).await;
+    pruned.expect_err("pruning waits");
+    copy_keys(&before, cluster, keys).await;
+    saved
+}
+
+#[apply(simulated_test!)]
+async fn a_generation_that_a_run_cannot_read_is_kept_until_it_has_been_compared() {
+    for (prefix, how) in [
+        ("objects/", Harm::Removed),
+        ("generations/", Harm::Overwritten),
+    ] {
+        for is_reported in [false, true] {
+            let cluster = small();
+            let process = keeping(&cluster).await;
+            process.append("s", &["old"]).await.expect("appended");
+            process.save().await;
+            let document = keys(&cluster, "generations/").await.remove(0);
+            let unreadable = keys(&cluster, prefix).await;
+            lose(&cluster, "manifest/").await;
+            lose(&cluster, "catalog/").await;
+            let process = cluster.process();
+            if is_reported {
+                process.append("s", &["new"]).await.expect("created");
+                process.clock.advance_ms(1);
+                let backup = process.backup();
+                let full = backup.save(&process.service, None, Copies::Everything);
+                assert_eq!(full.await.expect("saved").generation.damage.count, 1);
+            }
+
+            let blind = save_without(&cluster, &unreadable, how).await;
+            assert_eq!(blind.generation.unread.first, [document], "{blind}");
+            assert!(!blind.generation.is_sound());
+            assert_eq!(blind.to_string().contains("\"s\""), is_reported, "{blind}");
+            assert_eq!(process.copy(Some(&blind)).await.1.problems.count, 0);
+
+            let saved = save_and_prune(&cluster).await.generation;
+            assert_eq!((saved.damage.count, saved.unread.count), (1, 0));
+            assert_eq!(saved_states(&cluster).await[0], ["old"]);
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_reported_loss_outlasts_runs_that_cannot_check_it_and_the_deletion_of_its_stream() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append_chunks("s", 1).await;
+    let records = process.bodies("s").await;
+    process.save().await;
+    let unreadable = keys(&cluster, "objects/").await;
+    lose(&cluster, "data/").await;
+    repair(&cluster).await;
+    process.clock.advance_ms(1);
+    let backup = process.backup();
+    let full = backup.save(&process.service, None, Copies::Everything);
+    assert_eq!(full.await.expect("saved").generation.damage.count, 1);
+    delete(&cluster.process()).await;
+    save_without(&cluster, &unreadable, Harm::Removed).await;
+
+    let frozen = frozen_backup("backup-2-unread.json", &process).await;
+    let listed = frozen.process().backup().list().await.expect("listed");
+    assert_eq!(listed.generations[3].unread.count, 1);
+    assert_eq!(save_and_prune(&cluster).await.generation.damage.count, 1);
+    assert_eq!(saved_states(&cluster).await[0], records);
+}
+
+#[apply(simulated_test!)]
+async fn a_generation_that_is_pruned_while_a_run_needs_it_is_no_damage() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    process.append("s", &["a"]).await.expect("appended");
+    process.save().await;
+    let removed = [
+        keys(&cluster, "generations/").await,
+        keys(&cluster, "objects/").await,
+    ];
+    process.faults.hold(Operation::GetRange, "objects/");
+    let prune = async {
+        process
+            .faults
+            .seen(1, Operation::GetRange, "objects/")
+            .await;
+        for key in removed.concat() {
+            lose(&cluster, &key).await;
+        }
+        process.faults.release();
+    };
+    let (saved, ()) = tokio::join!(process.save(), prune);
+    assert!(saved.generation.is_sound(), "{saved}");
 }

@@ -11,8 +11,9 @@ use tokio::task::JoinHandle;
 use super::audit::Audit;
 use super::harm::Harm;
 use super::operator::{Command, Operator, Report};
-use super::{is_in_backup, returns};
+use super::{BACKUP, is_in_backup, returns};
 use crate::helpers::fake_store::mount::Mount;
+use crate::simulation::bucket::{delete, get, keys, put};
 use crate::simulation::history::Request;
 use crate::simulation::ledger::{Marks, Soundness};
 use crate::simulation::network::LATE_MS_MAX;
@@ -331,6 +332,9 @@ impl Operations {
         if site.world.now_ms < self.prunes_until_ms || self.is_pruning() {
             return;
         }
+        if !self.is_busy() && one_in(3) {
+            return self.back_up_without_packs(site);
+        }
         if one_in(2) {
             // Then there are two copies of each record.
             self.complete(
@@ -358,6 +362,40 @@ impl Operations {
                 Command::Prune { keep_ms: Some(0) },
             );
         }
+    }
+
+    /// A stream is lost, and the next run finds no packs, as behind delete markers. They are back for a later run and a pruning.
+    fn back_up_without_packs(&mut self, site: &mut Site) {
+        site.suffer(Soundness::Damaged);
+        self.mount_all();
+        self.complete(site, Command::any_backup());
+        self.lose_manifest(site);
+        if self.is_busy() {
+            return;
+        }
+        self.start(site, 0, Command::any_backup());
+        let store = site.world.network.store.clone();
+        let mut packs = Vec::new();
+        for key in keys(&store, BACKUP[1]) {
+            let bytes = get(&store, &key);
+            if bytes.starts_with(b"LEATBAK") {
+                delete(&store, &key);
+                packs.push((key, bytes));
+            }
+        }
+        site.trace(format_args!("! {} packs are hidden", packs.len()));
+        for _ in 0..30 {
+            if !self.running[0].report.is_finished() {
+                site.advance(SECOND);
+            }
+        }
+        for (key, bytes) in packs {
+            put(&store, &key, bytes);
+        }
+        self.wait(site);
+        self.complete(site, Command::any_backup());
+        self.complete(site, Command::Prune { keep_ms: None });
+        self.check_backup(site);
     }
 
     fn apply(&mut self, site: &Site, harm: &Harm) {

@@ -137,10 +137,10 @@ impl Operator {
                     .save(&service, None, copies)
                     .await?;
                 if client.is_intact() {
-                    assert_eq!(saved.generation.damage.count, 0, "{saved}");
+                    assert!(saved.generation.is_sound(), "{saved}");
                     backup::check_generation(&client, &saved.generation.started_at, &reads).await;
                 }
-                let report = Report::new(saved.generation.damage.count == 0, &saved);
+                let report = Report::new(saved.generation.is_sound(), &saved);
                 Report {
                     generation: Some(saved.generation.started_at),
                     ..report
