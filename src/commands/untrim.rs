@@ -4,7 +4,7 @@
 
 use std::io::Write;
 
-use crate::backup::{Mode, Untrim, Untrimmed};
+use crate::backup::{Error, Mode, Untrim, Untrimmed};
 use crate::commands::backup::service;
 use crate::commands::output::Stdout;
 use crate::config::Stores;
@@ -23,33 +23,46 @@ pub(super) async fn run(
 ) -> Result<(), BoxError> {
     let out = &mut Stdout;
     let current = service(stores, OpenMode::ReadOnly).await?;
-    let progress = Progress::show("Planning", "records");
-    let plan = Box::pin(request.run_with_progress(&current, Mode::DryRun, None, &progress)).await?;
-    drop((current, progress));
-    let returned = plan.returned();
-    // A run with nothing to bring back still completes an interrupted one, and prints its own report.
-    if config.dry_run || !returned.is_empty() {
-        write!(out, "{plan}{warning}")?;
+    let mut plan = None;
+    // A plan reads all sources. Unless somebody needs it, the records that the store still holds are saved first.
+    if config.dry_run || !config.yes {
+        let progress = Progress::show("Planning", "records");
+        let planned = request.run_with_progress(&current, Mode::DryRun, None, &progress);
+        plan = Some(Box::pin(planned).await?);
     }
-    if config.dry_run {
-        return check(&plan, &request);
-    }
-    if !returned.is_empty() && !config.yes && !confirm(out, "Bring these records back?")? {
-        return Err("nothing was changed".into());
+    drop(current);
+    match &plan {
+        Some(plan) if config.dry_run => {
+            write!(out, "{plan}{warning}")?;
+            return check(plan, &request);
+        }
+        Some(plan) if !plan.returned().is_empty() => {
+            write!(out, "{plan}{warning}")?;
+            if !confirm(out, "Bring these records back?")? {
+                return Err("nothing was changed".into());
+            }
+        }
+        // A run with nothing to bring back still completes an interrupted one, and prints its own report.
+        _ => write!(out, "{warning}")?,
     }
 
     let target = service(stores, OpenMode::ReuseProbe).await?;
-    let progress = Progress::show_of("Untrimming", returned.end - returned.start, "records");
+    let progress = match plan.as_ref().map(Untrimmed::returned) {
+        Some(returned) => Progress::show_of("Untrimming", returned.end - returned.start, "records"),
+        None => Progress::show("Untrimming", "records"),
+    };
     let done =
-        Box::pin(request.run_with_progress(&target, Mode::Apply, Some(&plan), &progress)).await;
+        Box::pin(request.run_with_progress(&target, Mode::Apply, plan.as_ref(), &progress)).await;
     drop(progress);
     target.wait_until_idle().await;
-    let done = done.map_err(|error| {
-        ErrorWithCause::new(
-            "the repair is not complete; run it again to continue",
-            error,
-        )
-    })?;
+    let done = match done {
+        Ok(done) => done,
+        Err(refusal @ Error::Refused(_)) => return Err(refusal.into()),
+        Err(error) => {
+            let advice = "the repair is not complete; run it again to continue";
+            return Err(ErrorWithCause::new(advice, error).into());
+        }
+    };
     write!(out, "{done}")?;
     check(&done, &request)
 }

@@ -182,7 +182,8 @@ impl Rescue {
         let (generations, stored) = try_join(generations, in_store).await?;
         let mut tables = Vec::new();
         for rows in generations {
-            tables.push(Table::load(rows, name, &self.containers, &stored).await?);
+            let later = Box::pin(rows.later_erasures(name, &self.containers)).await?;
+            tables.push(Table::load(&rows, name, later, &stored).await?);
         }
         Ok(tables)
     }
@@ -232,29 +233,29 @@ pub(super) async fn saved_version(
     rows: Arc<SavedRows>,
     container: &ContainerName,
     stream: &Manifest,
+    later: &Erasures,
     stored: &ErasureGuard,
 ) -> Result<Option<SavedVersion>> {
-    let table = Table::load(rows, container, std::slice::from_ref(container), stored).await?;
+    let table = Table::load(&rows, container, later, stored).await?;
     table.find_version(container, stream).await
 }
 
 impl Table {
-    /// Loads the erasures that apply to the rows of one of the `containers`.
+    /// Loads the erasures that apply to the rows of a basin or bucket. `later` are those of later generations.
     async fn load(
-        rows: Arc<SavedRows>,
+        rows: &Arc<SavedRows>,
         name: &ContainerName,
-        containers: &[ContainerName],
+        later: &Erasures,
         stored: &ErasureGuard,
     ) -> Result<Self> {
         let row_key = Subject::Container(name.clone()).key();
         let mut erasures = Erasures::new(rows.row(&row_key).await?.as_ref());
-        let later = Box::pin(rows.later_erasures(name, containers)).await?;
         erasures.all.extend(later.all.clone());
         erasures.all.extend(stored.erasures.all.clone());
         let mut unreadable = stored.unreadable.clone();
         unreadable.retain(|(key, _)| !erasures.all.keys().any(|known| key.contains(known)));
         Ok(Self {
-            rows,
+            rows: rows.clone(),
             by_incarnation: OnceCell::new(),
             erasures,
             unreadable,

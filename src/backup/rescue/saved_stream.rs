@@ -4,7 +4,8 @@
 //! store has lost, in any history. Otherwise, as after a merge, records are found by their numbers, which count only
 //! within one history. Later erasures are applied to every record before it leaves this file (I-38).
 
-use std::{collections::HashMap, ops::Range};
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 
 use futures::TryStreamExt;
 
@@ -40,6 +41,21 @@ pub(crate) struct SavedVersion {
 impl SavedVersion {
     pub(crate) fn has_erasures(&self) -> bool {
         !self.eraser.rules.is_empty()
+    }
+
+    /// Forgets the chunks that are among the `known` ones, and adds the others to those. Generations share most chunks.
+    pub(in crate::backup) fn drop_known_chunks(&mut self, known: &mut HashSet<(String, u64)>) {
+        let mut own = HashMap::new();
+        for chunks in &mut self.manifest.levels {
+            chunks.retain(|chunk| {
+                let key = self.keys.get(&chunk.id);
+                let key = key.filter(|key| known.insert(((*key).clone(), chunk.base_seq)));
+                own.extend(key.map(|key| (chunk.id, key.clone())));
+                key.is_some()
+            });
+            chunks.shrink_to_fit();
+        }
+        self.keys = own;
     }
 
     /// Reads what is left of a part, without applying the later erasures.

@@ -7,14 +7,14 @@
 
 use crate::backup::Result;
 use crate::backup::erasures::guard::ErasureGuard;
-use crate::backup::records::feed_copies::{BasinFeed, CopyReader};
+use crate::backup::records::feed_copies::{BasinFeed, CopyReader, FeedCopy};
 use crate::backup::records::new_chunk::ArrivedRecord;
-use crate::backup::untrim::report::{Gap, Origins, Stop};
+use crate::backup::untrim::report::{Gap, Obstacle, Origins, Stop};
 use crate::backup::untrim::request::{Gaps, Run};
 use crate::backup::untrim::saved_records::SavedRecords;
-use crate::storage::format::placeholder::placeholder;
+use crate::storage::format::manifest::Manifest;
+use crate::storage::format::placeholder::{is_placeholder, placeholder};
 use crate::types::event::Direction;
-use crate::types::feed::EventKind;
 use crate::types::id::Incarnation;
 
 /// The record that follows the next one to read. Times never decrease along a stream, so it limits the older ones.
@@ -42,11 +42,13 @@ pub(super) enum Next {
 
 /// A reader of the copies in the feed, from the newest to the oldest.
 struct CopiedRecords {
-    /// `None` once it has reached the creation of the stream, or the start of the feed.
+    /// `None` once it has reached the start of the feed.
     reader: Option<CopyReader>,
     shown_as: Incarnation,
     /// The last record that was read, with its position.
     current: Option<(u64, ArrivedRecord)>,
+    /// Whether the feed has shown wanted positions under an incarnation from before a restore or repair.
+    has_earlier_incarnation: bool,
 }
 
 impl CopiedRecords {
@@ -68,6 +70,7 @@ impl CopiedRecords {
             reader: Some(feed.read(&version, name, all, Direction::Backwards)),
             shown_as: member.shown_as,
             current: None,
+            has_earlier_incarnation: false,
         }))
     }
 
@@ -78,13 +81,19 @@ impl CopiedRecords {
             && let Some(reader) = &mut self.reader
         {
             match reader.next().await? {
-                Some(copy) if copy.event.incarnation != self.shown_as => {}
-                Some(copy) if copy.event.kind != EventKind::Created => {
-                    let position = copy.event.seq_num;
-                    let original = copy.original.filter(|_| position < end);
-                    self.current = original.map(|original| (position, original));
+                Some(FeedCopy {
+                    event,
+                    original: Some(original),
+                    ..
+                }) if event.seq_num < end => {
+                    if event.incarnation == self.shown_as {
+                        self.current = Some((event.seq_num, original));
+                    } else if event.incarnation.is_related_to(self.shown_as) {
+                        self.has_earlier_incarnation = true;
+                    }
                 }
-                _ => self.reader = None,
+                Some(_) => {}
+                None => self.reader = None,
             }
         }
         Ok(())
@@ -151,7 +160,10 @@ impl<'a> OlderRecords<'a> {
         let successor = self.successor;
         let position = successor.position - 1;
         let mut origin = Origins::default();
-        let mut next = match readers.take(position, &self.guard, &mut origin).await? {
+        let mut next = match readers
+            .take(self.run.first, position, &self.guard, &mut origin)
+            .await?
+        {
             Some(next) => next,
             None => {
                 let gap = readers.gap(wanted, successor.position);
@@ -198,18 +210,24 @@ impl<'a> Readers<'a> {
     /// Takes the record at a position from the first source that has it, and counts that source in `origin`.
     async fn take(
         &mut self,
+        stream: &Manifest,
         position: u64,
         guard: &ErasureGuard,
         origin: &mut Origins,
     ) -> Result<Option<ArrivedRecord>> {
+        let mut in_backup = None;
         if let Some(saved) = &mut self.saved {
             saved.seek(position + 1, guard).await?;
-            if let Some((_, record)) = saved.loaded.pop_if(|(at, _)| *at == position) {
-                origin.backup += 1;
-                return Ok(Some(record));
-            }
+            in_backup = saved
+                .loaded
+                .pop_if(|(at, _)| *at == position)
+                .map(|(_, record)| record);
         }
-        if let Some(copied) = &mut self.copied {
+        // In an encrypted stream, an erased record looks like a placeholder, but the feed has no copies.
+        let is_lacking = in_backup
+            .as_ref()
+            .is_none_or(|saved| is_placeholder(stream, &saved.record));
+        if is_lacking && let Some(copied) = &mut self.copied {
             copied.seek(position + 1).await?;
             if let Some((_, record)) = copied.current.take_if(|(at, _)| *at == position) {
                 origin.feed += 1;
@@ -217,7 +235,8 @@ impl<'a> Readers<'a> {
                 return Ok(Some(record));
             }
         }
-        Ok(None)
+        origin.backup += u64::from(in_backup.is_some());
+        Ok(in_backup)
     }
 
     /// The gap before the position `end`, whose last record [`Self::take`] has not found.
@@ -226,10 +245,12 @@ impl<'a> Readers<'a> {
         let copied = self.copied.as_ref().and_then(|it| it.current.as_ref());
         let ends = saved.into_iter().chain(copied).map(|(at, _)| at + 1);
         let start = ends.fold(wanted.from, u64::max);
+        let in_backup = self.saved.as_ref().and_then(|it| it.obstacle.clone());
+        let in_feed = self.copied.as_ref().filter(|it| it.has_earlier_incarnation);
         Gap {
             positions: start..end,
             hides_records: start > wanted.from || wanted.is_missing_chunk,
-            backup_obstacle: self.saved.as_ref().and_then(|it| it.obstacle.clone()),
+            obstacle: in_backup.or(in_feed.map(|_| Obstacle::EarlierIncarnation)),
         }
     }
 }

@@ -41,8 +41,45 @@ pub(super) struct Gap {
     pub(super) positions: Range<u64>,
     /// Whether placeholders would let other records return.
     pub(super) hides_records: bool,
-    /// Why a generation that has older records was not used.
-    pub(super) backup_obstacle: Option<String>,
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+/// Why a source that has older records was not used.
+#[derive(Clone, Debug)]
+pub(super) enum Obstacle {
+    /// A generation or the feed has them under an incarnation in which their positions may have named other records.
+    EarlierIncarnation,
+    /// The text completes the sentence "The backup has older records, but cannot be used, because".
+    InBackup(String),
+}
+
+impl Gap {
+    /// Completes the sentence "The stream lacks the records before position 7, because".
+    fn explain(&self, report: &Untrimmed) -> String {
+        let records = records(&self.positions);
+        let replace = "To get them back, see \"Replace a stream\" in docs/operate/repair.md.";
+        let mut why = match &self.obstacle {
+            None if report.has_backup => {
+                format!("neither the store, the backup nor a feed has {records}.")
+            }
+            None => format!("neither the store nor a feed has {records}."),
+            Some(Obstacle::EarlierIncarnation) => format!(
+                "it was restored or repaired, and an untrim takes no records from before that.\n\
+                 An earlier incarnation of the stream may have {records}. {replace}"
+            ),
+            Some(Obstacle::InBackup(why)) => format!(
+                "no usable source has {records}.\n\
+                 The backup has older records, but cannot be used, because {why}. {replace}"
+            ),
+        };
+        if !report.has_backup {
+            why += "\nIf you have a backup, add --from BACKUP.";
+        }
+        if self.hides_records {
+            why += "\n--fill-gaps puts placeholders there, and brings the older records back.";
+        }
+        why
+    }
 }
 
 /// Why an untrim has ended before its position.
@@ -150,34 +187,7 @@ impl Untrimmed {
         let start = self.returned.start;
         let retention = self.retention.age_secs().map(duration).unwrap_or_default();
         let why = match stop {
-            Stop::Gap(Gap {
-                positions,
-                hides_records,
-                backup_obstacle,
-            }) => {
-                let mut why = if self.has_backup {
-                    format!(
-                        "neither the store, the backup nor a feed has {}.",
-                        records(positions)
-                    )
-                } else {
-                    format!(
-                        "neither the store nor a feed has {}.\nIf you have a backup, add --from BACKUP.",
-                        records(positions)
-                    )
-                };
-                if let Some(obstacle) = backup_obstacle {
-                    why += &format!(
-                        "\nThe backup has older records, but cannot be used, because {obstacle}: \
-                         see \"Replace a stream\" in docs/operate/repair.md."
-                    );
-                }
-                if *hides_records {
-                    why +=
-                        "\n--fill-gaps puts placeholders there, and brings the older records back.";
-                }
-                why
-            }
+            Stop::Gap(gap) => gap.explain(self),
             Stop::Expired => format!(
                 "they are older than its retention of {retention}.\n\
                  Extend the retention, as with `leat retention`, and run the command again."

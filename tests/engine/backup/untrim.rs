@@ -2,21 +2,21 @@
 
 use std::ops::Range;
 
-use leat::backup::{Gaps, Mode, Untrim, Untrimmed};
+use leat::backup::{Copies, Expired, Gaps, Mode, Untrim, Untrimmed};
 use leat::store::Operation;
 use leat::{Erase, SequencedRecord};
 use serde_json::{Value, json};
 
-use crate::helpers::backups::{DAY, keeping, small, sweep_all};
+use crate::helpers::backups::{DAY, keeping, restore, small, sweep_all, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
 use crate::helpers::erasure::{
-    append_later, clean_up, erase, fill, note, odd, secrets, secrets_in,
+    append_later, clean_up, delete, erase, fill, note, odd, secrets, secrets_in,
 };
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feeds::command;
 use crate::helpers::journals::{self, with_journal};
-use crate::helpers::objects::{assert_tidy, keys, problems};
-use crate::helpers::repair::{copy, heal, is_write, manifest_of};
+use crate::helpers::objects::{assert_tidy, keys, lose, problems};
+use crate::helpers::repair::{copy, heal, is_write, manifest_of, repair};
 use crate::helpers::requests::call_path;
 use crate::helpers::restored_feeds::{enable, events};
 
@@ -515,5 +515,88 @@ async fn what_cannot_be_untrimmed_is_refused_with_the_remedy() {
         let refusal = Box::pin(request.run(&process.service, Mode::Apply)).await;
         let refusal = refusal.expect_err("refused").to_string();
         assert!(refusal.contains(why), "{refusal}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn older_generations_supply_what_the_newest_one_has_lost() {
+    for is_placeholder in [false, true] {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        fill(&process, &[LARGE; 6]).await;
+        let before = records(&process).await;
+        process.save().await;
+        if is_placeholder {
+            let chunks = keys(&cluster, "data/").await;
+            lose(&cluster, chunks.first().expect("a chunk")).await;
+            repair(&cluster).await;
+        }
+        let shared = keys(&cluster, "objects/").await;
+        let operator = cluster.process();
+        let backup = operator.backup();
+        let full = backup.save(&operator.service, None, Copies::Everything);
+        full.await.expect("saved");
+        for _ in 0..3 {
+            operator.save().await;
+        }
+        for key in keys(&cluster, "objects/").await.difference(&shared) {
+            let object = cluster.store.get(key).await.expect("read").expect("listed");
+            if !is_placeholder && !object.bytes.starts_with(b"LEATBAK") {
+                lose(&cluster, key).await;
+            }
+        }
+        trim(&operator, 6).await;
+        sweep_all(&cluster).await;
+        assert_complete(&untrim(&operator, &from_backup(&operator, 0)).await, 0..6);
+        assert_eq!(records(&operator).await[..6], before);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_search_through_all_generations_lists_them_no_more_often_than_one_of_a_few() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[LARGE; 3]).await;
+    trim(&process, 3).await;
+    sweep_all(&cluster).await;
+    let mut listings = Vec::new();
+    for generations in [2, 20] {
+        for _ in 0..generations {
+            process.save().await;
+        }
+        let operator = cluster.process();
+        let report = run(&operator, &from_backup(&operator, 0), Mode::Apply).await;
+        assert_stopped(&report, 3..3, "neither the store, the backup nor a feed");
+        listings.push(operator.faults.count(Operation::List, "generations/"));
+    }
+    assert_eq!(listings[0], listings[1]);
+}
+
+#[apply(simulated_test!)]
+async fn records_of_an_incarnation_from_before_a_restore_are_not_denied() {
+    for has_feed in [false, true] {
+        let process = keeping(&small()).await;
+        if has_feed {
+            enable(&process).await;
+        }
+        fill(&process, &[LARGE; 3]).await;
+        process.save().await;
+        trim(&process, 3).await;
+        process.clock.advance_ms(DAY);
+        process.save().await;
+        delete(&process).await;
+        let restored = restore(&process, whole_basin(), Expired::Remove).await;
+        assert_eq!(restored.expect("restored").streams, 1);
+        let request = match has_feed {
+            true => request(0),
+            false => from_backup(&process, 0),
+        };
+        let report = untrim(&process, &request).await;
+        assert_stopped(
+            &report,
+            3..3,
+            "An earlier incarnation of the stream may have records 0 to 2",
+        );
+        assert!(report.to_string().contains("Replace a stream"), "{report}");
     }
 }
