@@ -1,6 +1,7 @@
 //! `leat repair --untrim`: shows what would come back, asks, and brings it back.
 //!
-//! `backup/untrim` does the work. The command fails unless all records from the position on are readable at its end.
+//! `backup/untrim` does the work. The command fails unless all records from the position on are readable at its end,
+//! also in a feed with history.
 
 use std::io::Write;
 
@@ -73,6 +74,9 @@ fn check(report: &Untrimmed, request: &Untrim) -> Result<(), BoxError> {
     }
     if report.has_missed_erasure() {
         return Err("an erasure must be repeated".into());
+    }
+    if !report.has_stopped() {
+        return Err("the stream needs the steps above".into());
     }
     let position = request.position;
     Err(format!("the stream cannot be read from position {position}").into())

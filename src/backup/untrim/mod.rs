@@ -11,10 +11,12 @@
 //! | `steps` | decides what the next commit brings back, and uploads it |
 //! | `older_records` | takes each record from the backup or the feed, or finds a gap |
 //! | `saved_records` | reads backwards through the generations of a backup |
+//! | `checks` | whether the stream is readable to its tail afterwards, and its feed has the records |
 //! | `report` | what the command prints |
 //!
 //! `engine/events/untrim.rs` has the commit, and `docs/design/repairs.md` the rules.
 
+mod checks;
 mod older_records;
 mod report;
 mod request;
@@ -27,6 +29,7 @@ pub use report::Untrimmed;
 pub use request::{Gaps, Untrim};
 
 use crate::backup::erasures::marker::remove_repair_markers;
+use crate::backup::untrim::report::Stop;
 use crate::backup::untrim::request::Run;
 use crate::backup::untrim::steps::Steps;
 use crate::backup::{Error, Mode, Result};
@@ -94,23 +97,32 @@ impl Untrim {
             &outcome,
             Err(Error::Storage(engine::Error::Indefinite { .. }))
         );
+        let mut removed = Ok(());
         if mode == Mode::Apply && !may_commit {
-            let removed = remove_repair_markers(store, Some(&container)).await;
-            if outcome.is_ok() {
-                removed?;
-            }
+            removed = remove_repair_markers(store, Some(&container)).await;
         }
+        // No later failure may drop the report, because the next run would not ask to repeat an erasure.
         let mut report = outcome?;
+        report.note("let erasures begin again", removed.map(|()| None));
         if mode == Mode::Apply {
             Box::pin(build_index(&stream)).await;
         }
-        for subscription in basin.subscriptions(store).await? {
-            if subscription.feed == first.header.incarnation && subscription.settings.has_timers {
-                report.timer_paths.push(format!(
-                    "/v1/basins/{}/subscriptions/{}",
-                    self.basin, subscription.name
-                ));
+        if !matches!(report.stop, Some(Stop::Changed)) {
+            let damage = Box::pin(checks::find_damage(run, &report)).await;
+            report.note("check the chunks of the stream", damage);
+            let absent = Box::pin(checks::find_absent_from_feed(run, &report)).await;
+            report.note("compare the stream with its feed", absent);
+        }
+        match basin.subscriptions(store).await {
+            Ok(mut subscriptions) => {
+                subscriptions
+                    .retain(|it| it.feed == first.header.incarnation && it.settings.has_timers);
+                report.timer_paths = subscriptions
+                    .iter()
+                    .map(|it| format!("/v1/basins/{}/subscriptions/{}", self.basin, it.name))
+                    .collect();
             }
+            Err(error) => report.note("look for subscriptions of timers", Err(error.into())),
         }
         Ok(report)
     }

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::ops::Range;
 
-use crate::backup::Mode;
+use crate::backup::{Error, Mode, Result};
 use crate::types::config::RetentionPolicy;
 use crate::types::display::{count, duration, records};
+use crate::types::error::describe;
 
 /// Ranges of placeholders that the report names.
 const GAPS_NAMED_MAX: usize = 100;
@@ -97,6 +98,62 @@ pub(super) enum Stop {
     Failed(String),
 }
 
+/// What the operator must attend to, however far the untrim has got.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Problem {
+    /// The store lacks the chunks with these positions, which are neither trimmed nor expired.
+    MissingChunks(Vec<Range<u64>>),
+    /// An index page cannot be read, with this error.
+    Damaged(String),
+    /// A feed with history lacks the records at these positions.
+    AbsentFromFeed(Range<u64>),
+    /// The last search for erasures has failed with this error.
+    UnknownErasures(String),
+    /// A step after the commits has failed. The first text completes "The command could not".
+    Unfinished(&'static str, String),
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let repair = "Run `leat repair --from BACKUP`. If no backup has the records, first export their copies from \
+                      the feed, because the repair puts placeholders there.";
+        match self {
+            Self::MissingChunks(lost) => {
+                let named: Vec<_> = lost.iter().take(GAPS_NAMED_MAX).map(records).collect();
+                let named = named.join(", ");
+                let more = if lost.len() > GAPS_NAMED_MAX {
+                    " and more"
+                } else {
+                    ""
+                };
+                write!(
+                    f,
+                    "Reads fail, because the store has lost {named}{more}.\n{repair}"
+                )
+            }
+            Self::Damaged(error) => write!(
+                f,
+                "Reads fail, because the stream is damaged: {error}.\n{repair}"
+            ),
+            Self::AbsentFromFeed(positions) => write!(
+                f,
+                "The feed lacks {}, because it began this stream at position {}, so its views differ from the stream.\n\
+                 Untrim all streams that need it, and then follow \"Rebuild a feed\" in docs/operate/repair.md.",
+                records(positions),
+                positions.end
+            ),
+            Self::UnknownErasures(error) => write!(
+                f,
+                "The command could not look for erasures: {error}.\n\
+                 If one began in this stream together with the command, send its request again."
+            ),
+            Self::Unfinished(step, error) => {
+                write!(f, "The command could not {step}: {error}.\nRun it again.")
+            }
+        }
+    }
+}
+
 /// What an untrim has done, or would do.
 #[derive(Clone, Debug)]
 pub struct Untrimmed {
@@ -106,6 +163,7 @@ pub struct Untrimmed {
     pub(super) former_trim_point: u64,
     pub(super) origins: Origins,
     pub(super) stop: Option<Stop>,
+    pub(super) problems: Vec<Problem>,
     pub(super) retention: RetentionPolicy,
     pub(super) has_backup: bool,
     pub(super) has_events: bool,
@@ -124,7 +182,18 @@ impl Untrimmed {
     /// Whether all records from the requested position on are readable, and the operator need not look further.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.stop.is_none()
+        self.stop.is_none() && self.problems.is_empty()
+    }
+
+    /// Whether the command has ended before the requested position.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.stop.is_some()
+    }
+
+    /// Adds the problem that a `step` after the commits has found, or its failure.
+    pub(super) fn note(&mut self, step: &'static str, outcome: Result<Option<Problem>>) {
+        let failure = |error: Error| Some(Problem::Unfinished(step, describe(&error)));
+        self.problems.extend(outcome.unwrap_or_else(failure));
     }
 
     /// Whether an erasure has begun meanwhile, whose request the operator must send again.
@@ -243,8 +312,11 @@ impl fmt::Display for Untrimmed {
         }
         match &self.stop {
             Some(stop) => self.write_stop(f, stop)?,
-            None if has_returned => {}
+            None if has_returned || !self.problems.is_empty() => {}
             None => writeln!(f, "It is readable from position {}.", self.returned.start)?,
+        }
+        for problem in &self.problems {
+            writeln!(f, "{problem}")?;
         }
         if self.mode == Mode::DryRun || !has_returned && self.stop.is_some() {
             return Ok(());

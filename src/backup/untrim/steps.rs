@@ -12,20 +12,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, future::ready};
-
 use crate::backup::records::new_chunk::NewChunk;
+use crate::backup::untrim::checks::missing_chunks;
 use crate::backup::untrim::older_records::{Next, OlderRecords, Successor, Wanted};
-use crate::backup::untrim::report::{Origins, Stop, Untrimmed};
+use crate::backup::untrim::report::{Origins, Problem, Stop, Untrimmed};
 use crate::backup::untrim::request::Run;
-use crate::backup::{Error, Mode, Result};
+use crate::backup::{Mode, Result};
 use crate::engine::{HeldRange, Rewrite};
-use crate::runtime::concurrent::ITEMS_AT_ONCE;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::index::Ref;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::placeholder::RebuiltChunk;
-use crate::storage::index_page::IndexWalk;
 use crate::types::{error::describe, time::Deadline};
 
 /// Steps in a row that may fail because other processes change the stream.
@@ -101,7 +98,11 @@ impl<'a> Steps<'a> {
                 older.rewind();
             }
         };
-        let missed = self.find_missed().await?;
+        let mut problems = Vec::new();
+        let missed = self.find_missed().await.unwrap_or_else(|error| {
+            problems.push(Problem::UnknownErasures(describe(&error)));
+            None
+        });
         Ok(Untrimmed {
             subject: self.run.request.subject().to_string(),
             returned: self.trim_point.max(self.expired_to)
@@ -109,6 +110,7 @@ impl<'a> Steps<'a> {
             former_trim_point: self.run.first.log.last_trim(),
             origins: self.origins,
             stop: missed.or(stop),
+            problems,
             retention: self.run.first.config.retention_policy,
             has_backup: self.run.request.backup.is_some(),
             has_events: self.run.first.header.event_index().is_some(),
@@ -189,41 +191,18 @@ impl<'a> Steps<'a> {
 
     /// Finds the chunks with trimmed records from `wanted` on that the store lacks.
     async fn search_missing(&mut self, base: &Manifest, wanted: u64) -> Result<Step> {
-        let missing = self.missing_in(base, wanted).await?;
+        let trimmed = wanted..self.trim_point;
+        let missing = missing_chunks(self.run.engine, base, &trimmed).await?;
         if !missing.is_empty() {
             // A sweep or an erasure may have replaced them meanwhile.
             self.run.stream.reload().await?;
             let current = self.run.stream.known_live()?;
-            if self.missing_in(&current.doc, wanted).await? != missing {
+            if missing_chunks(self.run.engine, &current.doc, &trimmed).await? != missing {
                 return Ok(Step::Outdated);
             }
         }
         self.missing = Some(missing);
         Ok(Step::Searched)
-    }
-
-    async fn missing_in(&self, version: &Manifest, wanted: u64) -> Result<Vec<Ref>> {
-        let store = &**self.run.engine.store();
-        let trim_point = self.trim_point;
-        let skips = move |object: &Ref| object.end_seq() <= wanted || object.base_seq >= trim_point;
-        let walk = IndexWalk::new(store, version, version.refs().copied().collect());
-        let objects = futures::stream::try_unfold(walk, move |mut walk| async move {
-            let next = walk.next_skipping(skips).await?;
-            Ok::<_, Error>(next.map(|object| (object, walk)))
-        });
-        let checks = objects.map_ok(move |object: Ref| async move {
-            let is_missing = !object.is_page()
-                && store
-                    .get_range(&version.key_of(&object), 0..1)
-                    .await?
-                    .is_none();
-            Ok::<_, Error>(is_missing.then_some(object))
-        });
-        let checks = checks.try_buffered(ITEMS_AT_ONCE).boxed();
-        checks
-            .try_filter_map(|missing| ready(Ok(missing)))
-            .try_collect()
-            .await
     }
 
     /// Lowers the trim point to a record that the store holds.

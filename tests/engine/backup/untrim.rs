@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use leat::backup::{Copies, Expired, Gaps, Mode, Untrim, Untrimmed};
 use leat::store::Operation;
-use leat::{Erase, SequencedRecord};
+use leat::{Erase, FeedConfig, SequencedRecord};
 use serde_json::{Value, json};
 
 use crate::helpers::backups::{DAY, keeping, restore, small, sweep_all, whole_basin};
@@ -13,7 +13,7 @@ use crate::helpers::erasure::{
     append_later, clean_up, delete, erase, fill, note, odd, secrets, secrets_in,
 };
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::command;
+use crate::helpers::feeds::{command, container};
 use crate::helpers::journals::{self, with_journal};
 use crate::helpers::objects::{assert_tidy, keys, lose, problems};
 use crate::helpers::repair::{copy, heal, is_write, manifest_of, repair};
@@ -598,5 +598,102 @@ async fn records_of_an_incarnation_from_before_a_restore_are_not_denied() {
             "An earlier incarnation of the stream may have records 0 to 2",
         );
         assert!(report.to_string().contains("Replace a stream"), "{report}");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_missing_chunk_or_page_above_the_trim_point_is_reported() {
+    for (prefix, trim_point) in [("data/", 0), ("data/", 1), ("index/", 0)] {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        fill(&process, &[LARGE; 2]).await;
+        trim(&process, trim_point).await;
+        let older = keys(&cluster, prefix).await;
+        fill(&process, &[LARGE; 20]).await;
+        process.save().await;
+        for key in keys(&cluster, prefix).await.difference(&older) {
+            lose(&cluster, key).await;
+        }
+        let report = untrim(&cluster.process(), &request(0)).await;
+        assert_stopped(&report, 0..trim_point, "Run `leat repair --from BACKUP`");
+        assert!(!report.to_string().contains("readable"), "{report}");
+        heal(&cluster).await;
+        assert_complete(&untrim(&cluster.process(), &request(0)).await, 0..0);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn records_that_a_feed_with_history_has_left_out_are_reported_until_it_is_rebuilt() {
+    for history in [false, true] {
+        let process = keeping(&small()).await;
+        fill(&process, &[20; 3]).await;
+        trim(&process, 2).await;
+        let config = FeedConfig {
+            history,
+            ..FeedConfig::default()
+        };
+        let basin = container();
+        let setup = || process.service.feeds().setup();
+        setup().enable_feed(&basin, &config).await.expect("enabled");
+        if history {
+            for returned in [0..2, 0..0] {
+                let report = untrim(&process, &request(0)).await;
+                assert_stopped(&report, returned, "The feed lacks records 0 to 1");
+            }
+            setup().remove_feed(&basin).await.expect("removed");
+            setup().enable_feed(&basin, &config).await.expect("enabled");
+        }
+        assert!(untrim(&process, &request(0)).await.is_complete());
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_feed_with_history_that_has_the_records_from_before_a_restore_is_not_blamed() {
+    let process = keeping(&small()).await;
+    let config = FeedConfig {
+        history: true,
+        ..FeedConfig::default()
+    };
+    let setup = process.service.feeds().setup();
+    setup
+        .enable_feed(&container(), &config)
+        .await
+        .expect("enabled");
+    fill(&process, &[20; 3]).await;
+    // The backup leaves trimmed records out after a while.
+    append_later(&process, command("trim", &2_u64.to_be_bytes())).await;
+    process.save().await;
+    delete(&process).await;
+    let restored = restore(&process, whole_basin(), Expired::Remove).await;
+    assert_eq!(restored.expect("restored").streams, 1);
+    assert_complete(&untrim(&process, &request(0)).await, 0..2);
+}
+
+#[apply(simulated_test!)]
+async fn a_failure_after_the_commits_does_not_drop_the_report() {
+    for (operation, prefix) in [(Operation::Delete, "meta/restore"), (Operation::List, "")] {
+        let cluster = small();
+        let process = keeping(&cluster).await;
+        enable(&process).await;
+        fill(&process, &[LARGE; 3]).await;
+        trim(&process, 3).await;
+        sweep_all(&cluster).await;
+        let operator = cluster.process();
+        operator.faults.hold(Operation::Replace, "manifest/");
+        let fail = async {
+            operator
+                .faults
+                .seen(1, Operation::Replace, "manifest/")
+                .await;
+            operator.faults.release();
+            operator
+                .faults
+                .inject(operation, prefix, usize::MAX, Fault::Unavailable);
+        };
+        let request = request(0);
+        let (report, ()) = tokio::join!(run(&operator, &request, Mode::Apply), fail);
+        assert_stopped(&report, 0..3, "The command could not");
+        assert_complete(&untrim(&process, &request).await, 0..0);
+        assert!(keys(&cluster, "meta/restore").await.is_empty());
     }
 }
