@@ -1,4 +1,4 @@
-//! Reads what the feed of a basin has of one stream, and turns the copies back into records.
+//! Reads what a feed has of one stream, and turns the copies in the feed of a basin back into records.
 //!
 //! A copy has the position, timestamp, headers and body of its record. It lacks the arrival time, so the time at which
 //! the feed has collected it takes that place. An erased copy becomes an erased record.
@@ -24,7 +24,7 @@ use crate::storage::key;
 use crate::types::event::Direction;
 use crate::types::feed::{EventKind, FeedEvent, FeedState, is_shown_again, own_headers};
 use crate::types::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::types::name::StreamName;
+use crate::types::name::{ContainerName, StreamName};
 use crate::types::query::{Pattern, Query, QueryItem};
 use crate::types::record::{Header, SequencedRecord};
 
@@ -35,8 +35,8 @@ const PAGE: Limit = Limit {
 /// About how many ranges of the feed the shared scan notes for one name. It joins ranges that are closer than that allows.
 const RANGES_MAX: u64 = 1_024;
 
-/// The active feed of a basin.
-pub(in crate::backup) struct BasinFeed {
+/// The active feed of a basin or bucket.
+pub(in crate::backup) struct ActiveFeed {
     pub(in crate::backup) link: FeedLink,
     pub(in crate::backup) stream: Arc<Stream>,
     scan: Mutex<Option<SharedScan>>,
@@ -59,16 +59,20 @@ pub(in crate::backup) struct FeedCopy {
     pub(in crate::backup) original: Option<ArrivedRecord>,
 }
 
-impl BasinFeed {
-    /// Returns `None` for a bucket, or if the basin has no active feed. Sends no request.
-    pub(in crate::backup) fn of(engine: &Engine, basin: &Container) -> Option<Self> {
-        let link = basin.header().feed_link()?;
-        let is_usable = matches!(basin, Container::Basin(_)) && link.state == FeedState::Active;
-        is_usable.then(|| Self {
+impl ActiveFeed {
+    /// Returns `None` if the basin or bucket has no active feed. Sends no request.
+    pub(in crate::backup) fn of(engine: &Engine, container: &Container) -> Option<Self> {
+        let link = container.header().feed_link()?;
+        (link.state == FeedState::Active).then(|| Self {
             link: link.clone(),
-            stream: engine.stream(&basin.identity(&link.config.name)),
+            stream: engine.stream(&container.identity(&link.config.name)),
             scan: Mutex::default(),
         })
+    }
+
+    /// Whether its events are records, and not the JSON messages of a bucket.
+    pub(in crate::backup) fn is_of_basin(&self) -> bool {
+        matches!(self.link.feed.container, ContainerName::Basin(_))
     }
 
     /// Loads the current version, without collecting the changes that it lacks.
@@ -115,10 +119,17 @@ impl BasinFeed {
         if direction == Direction::Forwards {
             ranges.reverse();
         }
+        // Only the feed of a basin can be searched by the names of streams.
+        let query = if self.is_of_basin() {
+            Query::from(QueryItem::default().with_stream(name.as_str()))
+        } else {
+            Query::all()
+        };
         CopyReader {
             feed: self.stream.clone(),
             version: version.clone(),
-            has_bodies: self.link.config.bodies,
+            has_bodies: self.link.config.bodies && self.is_of_basin(),
+            query,
             name: name.clone(),
             direction,
             ranges,
@@ -160,6 +171,7 @@ pub(in crate::backup) struct CopyReader {
     feed: Arc<Stream>,
     version: Arc<ManifestVersion>,
     has_bodies: bool,
+    query: Query,
     name: StreamName,
     direction: Direction,
     /// The ranges that are left. The last one is read next.
@@ -182,8 +194,7 @@ impl CopyReader {
             let Some(range) = self.ranges.pop() else {
                 return Ok(None);
             };
-            let query = Query::from(QueryItem::default().with_stream(self.name.as_str()));
-            let pattern = Pattern::Query(&query);
+            let pattern = Pattern::Query(&self.query);
             let events = StreamEvents(&self.feed);
             let read = events.read(&self.version, pattern, self.direction, range, PAGE);
             let page = Box::pin(read).await?;

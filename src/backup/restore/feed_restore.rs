@@ -12,7 +12,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::backup::records::feed_copies::{BasinFeed, CopyReader};
+use crate::backup::records::feed_copies::{ActiveFeed, CopyReader};
 use crate::backup::records::new_chunk::NewChunk;
 use crate::backup::restore::job::Job;
 use crate::backup::restore::later_records::{LaterRecords, Survey};
@@ -34,7 +34,7 @@ use crate::types::record::{Command, ReadLimits, Record};
 /// How far before the start of the generation the search goes back, in case the clock of the backup was fast.
 const CLOCK_MARGIN_MS: u64 = 60 * 60 * 1_000;
 
-/// What a restore does about the records that a stream has got after the backup, if its basin still has its feed.
+/// What a restore does about the records that a stream has got after the backup, if its basin or bucket still has its feed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FeedUse {
     /// The stream gets them from the feed. It is not restored if the feed cannot supply all of them.
@@ -65,7 +65,7 @@ pub(super) async fn search_feed<'a>(
 pub(super) struct FeedSearch<'a> {
     job: &'a Job,
     name: &'a StreamName,
-    feed: &'a BasinFeed,
+    feed: &'a ActiveFeed,
     version: Arc<ManifestVersion>,
     /// The first position of the feed that can have a later record.
     from: u64,
@@ -74,7 +74,7 @@ pub(super) struct FeedSearch<'a> {
 
 impl<'a> FeedSearch<'a> {
     /// Loads the current version of the feed, and finds the parts of it that must be read.
-    async fn begin(job: &'a Job, name: &'a StreamName, feed: &'a BasinFeed) -> Result<Self> {
+    async fn begin(job: &'a Job, name: &'a StreamName, feed: &'a ActiveFeed) -> Result<Self> {
         let version = feed.load().await?;
         let since_ms = job.saved_ms.saturating_sub(CLOCK_MARGIN_MS);
         let first = feed.stream.first_arrived_after(&version.doc, since_ms);
@@ -106,6 +106,8 @@ impl<'a> FeedSearch<'a> {
                 later.expect_uncollected(deleted, self.feed.link.config.bodies);
                 false
             }
+            // The feed of a bucket supplies nothing, so only the messages that it has can make a difference.
+            _ if !self.feed.is_of_basin() => false,
             Some(_) if newest.is_some() || self.job.shown == Some(FeedCoverage::IfCollected) => {
                 newest != Some(EventKind::Deleted)
             }

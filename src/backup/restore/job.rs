@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::backup::records::feed_copies::BasinFeed;
+use crate::backup::records::feed_copies::ActiveFeed;
 use crate::backup::restore::later_records::LaterRecords;
 use crate::storage::format::durable_state::StreamId;
 use crate::storage::format::erasures::erased::Form;
@@ -43,7 +43,7 @@ pub(super) struct Job {
     /// Whether the stream appears in a feed that the target store had before the restore.
     pub(super) joins_existing_feed: bool,
     /// The feed that may have later records of the stream, unless the restore ignores it.
-    pub(super) feed: Option<Arc<BasinFeed>>,
+    pub(super) feed: Option<Arc<ActiveFeed>>,
     /// Why the copies in that feed may have erased content.
     pub(super) erasure_obstacle: Option<&'static str>,
 }

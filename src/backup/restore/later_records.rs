@@ -18,6 +18,7 @@ use crate::types::record::Header;
 const ABSENT: &str = "their events have expired, or are older than the feed";
 const REFERENCES: &str = "the first of them is only a reference there";
 const ENCRYPTED: &str = "it has no copies of encrypted records";
+const MESSAGES: &str = "a restore takes no messages from the feed of a bucket";
 const LOST: &str = "they were lost before it had collected them";
 const AMBIGUOUS: &str =
     "the stream was restored without them and has got other records at their positions";
@@ -182,7 +183,9 @@ impl<'a> Survey<'a> {
 
     /// Whether an event has the last saved record, which the feed may have got from an earlier incarnation.
     fn is_last_saved_record(&self, copy: &FeedCopy) -> bool {
-        is_first_showing(copy)
+        // The feed of a bucket does not mark the messages that it shows again, so older events can still be later ones.
+        self.saved.log.durable.is_none()
+            && is_first_showing(copy)
             && copy.event.next_seq_num == self.saved_tail()
             && copy.event.timestamp == self.saved.log.last_timestamp
     }
@@ -201,6 +204,7 @@ impl<'a> Survey<'a> {
         self.lowest = self.lowest.min(position);
         match &copy.original {
             _ if self.saved.cipher.is_some() => self.block(position, ENCRYPTED),
+            _ if self.saved.log.durable.is_some() => self.block(position, MESSAGES),
             None if copy.event.kind == EventKind::Lost => self.block(position, LOST),
             None => self.block(position, REFERENCES),
             Some(original) => self.extend_run(copy, original),
@@ -278,6 +282,7 @@ impl LaterRecords {
         self.end = uncollected.end;
         let why = match deleted.cipher {
             Some(_) => ENCRYPTED,
+            None if deleted.log.durable.is_some() => MESSAGES,
             None if !has_bodies => REFERENCES,
             None => {
                 self.is_forecast = true;

@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 
 use crate::backup::archive::table::container_in;
 use crate::backup::erasures::Erasures;
-use crate::backup::records::feed_copies::BasinFeed;
+use crate::backup::records::feed_copies::ActiveFeed;
 use crate::backup::restore::feed::shown_by_feed;
 use crate::backup::restore::feed_restore::FeedUse;
 use crate::backup::restore::restorer::Restorer;
@@ -36,7 +36,7 @@ pub(super) struct OpenedContainer {
     /// Whether readers of its feed may have seen the saved records.
     pub(super) shown: Option<FeedCoverage>,
     /// The feed from which its streams get their later records.
-    pub(super) feed: Option<Arc<BasinFeed>>,
+    pub(super) feed: Option<Arc<ActiveFeed>>,
 }
 
 /// The erasures that the backup has for each basin and bucket among these sorted rows.
@@ -129,7 +129,7 @@ async fn open(
     let feed = record
         .as_ref()
         .filter(|_| restorer.feed_use != FeedUse::Ignore)
-        .and_then(|record| BasinFeed::of(restorer.target.engine(), record));
+        .and_then(|record| ActiveFeed::of(restorer.target.engine(), record));
     Ok(OpenedContainer {
         feed: feed.map(Arc::new),
         name,

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, future::ready};
 
-use crate::backup::records::feed_copies::BasinFeed;
+use crate::backup::records::feed_copies::ActiveFeed;
 use crate::backup::untrim::report::{Problem, Untrimmed};
 use crate::backup::untrim::request::Run;
 use crate::backup::{Error, Result};
@@ -112,7 +112,7 @@ pub(super) async fn find_absent_from_feed(
     };
     let mut end = member.first_seq_num;
     // After a restore or repair, the feed may have the records under an earlier incarnation.
-    if let Some(feed) = BasinFeed::of(run.engine, &basin) {
+    if let Some(feed) = ActiveFeed::of(run.engine, &basin) {
         let version = feed.load().await?;
         let all = std::iter::once(0..version.doc.log.next_seq_num).collect();
         let mut reader = feed.read(&version, &run.request.stream, all, Direction::Forwards);

@@ -7,7 +7,7 @@
 
 use crate::backup::Result;
 use crate::backup::erasures::guard::ErasureGuard;
-use crate::backup::records::feed_copies::{BasinFeed, CopyReader, FeedCopy};
+use crate::backup::records::feed_copies::{ActiveFeed, CopyReader, FeedCopy};
 use crate::backup::records::new_chunk::ArrivedRecord;
 use crate::backup::untrim::report::{Gap, Obstacle, Origins, Stop};
 use crate::backup::untrim::request::{Gaps, Run};
@@ -55,7 +55,7 @@ impl CopiedRecords {
     /// Returns `None` if no feed can have copies of the stream's records.
     async fn open(run: Run<'_>) -> Result<Option<Self>> {
         let (Some(feed), Some(member)) = (
-            BasinFeed::of(run.engine, run.basin),
+            ActiveFeed::of(run.engine, run.basin),
             run.first.header.membership(),
         ) else {
             return Ok(None);

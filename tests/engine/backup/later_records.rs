@@ -1,13 +1,16 @@
 //! A restore takes the records after the backup from the feed, or says why it cannot.
 
 use leat::backup::{Expired, FeedUse, Mode, Restored, Selection};
+use leat::service::durable::Precondition;
 use leat::storage::key;
 use leat::store::Operation;
+use leat::types::name::ContainerName;
 use leat::{FeedConfig, Record, RetentionPolicy, SequencedRecord};
 use serde_json::{Value, json};
 
 use crate::helpers::backups::{DAY, keeping, small, sweep_all, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name};
+use crate::helpers::durable_streams::{at, new, post};
 use crate::helpers::erasure::{append_later, delete, erase, fill, lose_manifest, note, odd};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_folds::fold;
@@ -493,4 +496,41 @@ async fn a_restore_names_the_earlier_stream_of_a_name_and_takes_nothing_of_its_s
     let report = Box::pin(restore.run(Expired::Remove, Mode::Apply)).await;
     assert_restored(&report.expect("restored"), "5 records of a later stream");
     assert_eq!(process.bodies("s").await, ["0", "1", "2"]);
+}
+
+#[apply(simulated_test!)]
+async fn a_durable_stream_is_skipped_if_the_feed_of_its_bucket_has_later_messages() {
+    for (has_later, feed_use) in [
+        (false, FeedUse::Complete),
+        (true, FeedUse::AcceptDifference),
+        (true, FeedUse::Ignore),
+    ] {
+        let process = small().process();
+        process.create("s", &new("saved")).await.expect("created");
+        let bucket = ContainerName::Bucket(at("s").bucket);
+        let setup = process.service.feeds().setup();
+        let enabled = setup.enable_feed(&bucket, &FeedConfig::default()).await;
+        enabled.expect("enabled");
+        process.save().await;
+        if has_later {
+            process.post("s", post(b"later")).await.expect("appended");
+        }
+        let stream = Selection::Stream(bucket, name("s"));
+        // The second round finds the messages of the first restore in the feed, too.
+        for _ in 0..2 {
+            let deletion = process.service.durable().deletion();
+            let deleted = deletion.delete_durable(&at("s"), Precondition::NONE).await;
+            deleted.expect("deleted");
+            for mode in [Mode::DryRun, Mode::Apply]
+                .into_iter()
+                .filter(|_| has_later)
+            {
+                let report = run(&process, stream.clone(), FeedUse::Complete, mode).await;
+                assert_refused(&report, "takes no messages from the feed of a bucket");
+            }
+            let report = run(&process, stream.clone(), feed_use, Mode::Apply).await;
+            assert_restored(&report, "1 stream");
+            assert_eq!(process.text("s").await.expect("readable"), "saved");
+        }
+    }
 }
