@@ -430,7 +430,7 @@ impl fmt::Display for Restored {
         if self.is_continued {
             writeln!(
                 f,
-                "This continues an unfinished restore; --at chooses another generation."
+                "This continues an unfinished restore, which has chosen the generation."
             )?;
         } else if self.is_empty() && self.problems.count == 0 {
             writeln!(

@@ -2,7 +2,7 @@
 //!
 //! This file chooses the generation and reads its sections in order. `pass.rs` handles the rows, and `restorer.rs`
 //! creates each stream. A restore only creates what is missing, and each stream appears with one commit. So the remedy
-//! for a crash is to run the command again, and a [`Marker`] makes it continue with the same generation. The marker
+//! for a crash is to run the command again, and a [`Marker`] makes it continue with the same generation only. The marker
 //! expires after a day, or when the basin or bucket is deleted.
 //!
 //! Two rules keep a restore from undoing what users did on purpose. A whole store is restored only into an empty one,
@@ -45,7 +45,7 @@ use crate::backup::archive::Archive;
 use crate::backup::archive::scan::newest_first;
 use crate::backup::archive::selection::Selection;
 use crate::backup::archive::table::{load_row, load_section, section_of};
-use crate::backup::erasures::marker::Marker;
+use crate::backup::erasures::marker::{Marker, UnfinishedRestore};
 use crate::backup::report::Restored;
 use crate::backup::restore::candidates::{Candidates, is_in_time};
 use crate::backup::restore::feed_restore::FeedUse;
@@ -85,15 +85,22 @@ impl Restore {
     ) -> Result<Self> {
         let mut keys = archive.generations().await?;
         let begun = Marker::of(target, &selection).load().await?;
-        let begun = begun.filter(|begun| at_ms.is_none() && keys.contains(&begun.generation));
+        let begun = begun.filter(|begun| keys.contains(&begun.generation));
         // Continue with the same generation. A newer one may be a backup of the partly restored store.
         let continued = begun.as_ref().filter(|begun| begun.may_continue);
-        if let Some(continued) = continued {
+        if let Some(continued) = continued.filter(|_| at_ms.is_none()) {
             keys.retain(|key| *key == continued.generation);
         }
-        let is_continued = continued.is_some();
         let generation = newest(archive, &keys, &selection, at_ms).await?;
+        let is_continued = continued.is_some_and(|begun| begun.generation == generation.key());
+        check_not_mixed(archive, continued, &generation).await?;
+        if let Selection::Container(_) = selection {
+            let of_store = Marker::of(target, &Selection::Store).load().await?;
+            let of_store = of_store.filter(|begun| begun.may_continue);
+            check_not_mixed(archive, of_store.as_ref(), &generation).await?;
+        }
         if let Some(begun) = begun
+            && at_ms.is_none()
             && begun.generation != generation.key()
             && selection != Selection::Store
             && let Some(earlier) = archive.load_readable(&begun.generation).await?
@@ -328,6 +335,26 @@ impl Restore {
             pass.problem(&self.selection.key(), why);
         }
     }
+}
+
+/// Fails if an unfinished restore can continue with another generation than the `chosen` one. Its streams would stay.
+async fn check_not_mixed(
+    archive: &Archive,
+    unfinished: Option<&UnfinishedRestore>,
+    chosen: &Generation,
+) -> Result<()> {
+    let Some(unfinished) = unfinished.filter(|it| it.generation != chosen.key()) else {
+        return Ok(());
+    };
+    let Some(begun) = archive.load_readable(&unfinished.generation).await? else {
+        return Ok(());
+    };
+    let begun = rfc3339(begun.doc.began_ms());
+    Err(Error::Refused(format!(
+        "a restore from generation {begun} is unfinished, and the streams that it has restored would stay as they are: \
+         restore into another, empty store, or complete that restore with --at {begun}, and then follow \
+         \"Replace a stream\" in docs/operate/repair.md"
+    )))
 }
 
 /// The newest of the generations with these keys that has the selection, and was complete at `at_ms` or began exactly then.

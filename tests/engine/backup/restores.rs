@@ -426,3 +426,58 @@ async fn restored_basins_and_buckets_are_still_protected() {
         Err(Error::Other(error)) if error.is_protected()
     );
 }
+
+#[apply(simulated_test!)]
+async fn an_unfinished_restore_refuses_another_generation_while_its_own_exists() {
+    for (first, second) in [
+        (Selection::Store, Selection::Store),
+        (Selection::Store, whole_basin()),
+        (whole_basin(), whole_basin()),
+    ] {
+        let cluster = small();
+        let source = keeping(&cluster).await;
+        let mut names = Vec::new();
+        for body in ["good", "faulty"] {
+            source.append("s", &[body]).await.expect("appended");
+            names.push(source.save().await.generation.started_at);
+        }
+        let mut new = small();
+        new.clock = cluster.clock.clone();
+        let target = new.process();
+        let backup = source.backup();
+        let find = async |selection: &Selection, name: &str| {
+            backup
+                .restore(&target.service, selection.clone(), rfc3339_ms(name))
+                .await
+        };
+        target.faults.inject(
+            Operation::Delete,
+            "meta/restore",
+            usize::MAX,
+            Fault::Unavailable,
+        );
+        let begun = find(&first, &names[1]).await.expect("found");
+        let error = begun
+            .run(Expired::Remove, Mode::Apply)
+            .await
+            .expect_err("the marker stays");
+        assert!(
+            error.to_string().contains("Restored from generation"),
+            "{error}"
+        );
+
+        let refusal = find(&second, &names[0])
+            .await
+            .expect_err("refused")
+            .to_string();
+        assert!(refusal.contains(&format!("--at {}", names[1])), "{refusal}");
+        find(&second, &names[1]).await.expect("the same generation");
+        let one_stream = Selection::Stream((&basin()).into(), name("s"));
+        find(&one_stream, &names[0]).await.expect("a replacement");
+        let unfinished = source.service_list("generations/").await.remove(1).key;
+        cluster.store.delete(&unfinished).await.expect("deleted");
+        find(&second, &names[0])
+            .await
+            .expect("nothing can continue");
+    }
+}
