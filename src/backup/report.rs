@@ -331,6 +331,10 @@ pub struct Restored {
     pub(crate) may_lack_effects: bool,
     /// If one stream was selected, the positions of its saved records.
     pub saved_records: Option<Range<u64>>,
+    /// Number of the restored streams for which no feed supplies the records after the backup.
+    pub(crate) without_later_records: u64,
+    /// Whether the target is not the saved store, and so knows no erasure or revocation that the backup lacks.
+    pub(crate) is_new_store: bool,
     /// What streams have got from their feeds, and how they differ from those.
     pub(crate) after_backup: Findings,
     /// Streams whose names an earlier stream has in an earlier generation.
@@ -445,6 +449,20 @@ impl fmt::Display for Restored {
 
 impl Restored {
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.without_later_records > 0 {
+            writeln!(
+                f,
+                "Any records that were appended after {} are lost in {}, because no feed supplies them.",
+                self.generation,
+                count(self.without_later_records, "stream")
+            )?;
+        }
+        if self.is_new_store && !self.is_empty() {
+            writeln!(
+                f,
+                "This store knows no erasure and no revocation of a token after the last backup, so repeat those."
+            )?;
+        }
         if self.may_lack_effects {
             writeln!(
                 f,

@@ -262,6 +262,7 @@ impl Restore {
             takeover: Default::default(),
             progress: archive.progress(|| Progress::show(activity, "streams")),
         };
+        report.is_new_store = *selection == Selection::Store || !restorer.is_saved_store;
         let mut pass = Pass::new(restorer, report);
         let mut marker = Marker::of(target, selection);
         self.report_saved_damage(&mut pass);

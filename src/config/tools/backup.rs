@@ -38,7 +38,7 @@ Examples:
   leat restore --from ./leat-backup demo-basin                      what a basin has lost
   leat restore --from ./leat-backup --at 2026-11-30 demo-basin a    a stream from an earlier day
 
-If the basin still has its feed, a stream also gets its records after the backup from there.
+If the basin still has its feed, a stream also gets its records after the backup from there. Otherwise they are lost.
 Streams that exist are never changed, so the command is safe to run again.
 Exit codes: 0 success, 1 something was not restored or not confirmed, 2 wrong usage.";
 

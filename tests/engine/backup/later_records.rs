@@ -534,3 +534,29 @@ async fn a_durable_stream_is_skipped_if_the_feed_of_its_bucket_has_later_message
         }
     }
 }
+
+#[apply(simulated_test!)]
+async fn the_plan_and_the_report_say_what_a_restore_loses() {
+    for has_feed in [false, true] {
+        let process = keeping(&small()).await;
+        if has_feed {
+            enable(&process).await;
+        }
+        pay(&process, 0..2).await;
+        let saved = process.save().await.generation.started_at;
+        let loss = format!("appended after {saved} are lost in 1 stream");
+        delete(&process).await;
+        for mode in [Mode::DryRun, Mode::Apply] {
+            let said = run(&process, one_stream(), FeedUse::Complete, mode)
+                .await
+                .to_string();
+            assert_eq!(said.contains(&loss), !has_feed, "{said}");
+            assert!(!said.contains("revocation"), "{said}");
+        }
+        let said = process.copy(None).await.1.to_string();
+        assert!(
+            said.contains(&loss) && said.contains("revocation"),
+            "{said}"
+        );
+    }
+}
