@@ -9,7 +9,7 @@ use futures::FutureExt;
 use leat::storage::key;
 use leat::store::Operation;
 use leat::types::record::AppendInput;
-use leat::{Erase, Query, Record};
+use leat::{Erase, Query, Record, SequencedRecord};
 
 use crate::helpers::backups::{keeping, small};
 use crate::helpers::cluster::{Cluster, Process};
@@ -24,6 +24,7 @@ use crate::helpers::seeds::seeds_or;
 
 const LARGE: usize = 1_100;
 const TAGS: usize = 7;
+const ANY_OBJECT: [&str; 5] = ["data/", "data/", "index/", "index/", "manifest/"];
 
 /// A stream with two writers, and what its clients know of it.
 struct Scene {
@@ -35,6 +36,10 @@ struct Scene {
     bodies: BTreeMap<u64, Bytes>,
     /// The number of each erased record, and the words by which a plan would name its erasure.
     erased: BTreeMap<usize, String>,
+    /// The positions at which an earlier repair has left placeholders, which a later one may replace.
+    placeholders: BTreeSet<u64>,
+    /// The first position that was readable after that repair.
+    known_from: u64,
     trim_point: u64,
 }
 
@@ -75,6 +80,8 @@ impl Scene {
             sent: 0,
             bodies: BTreeMap::new(),
             erased: BTreeMap::new(),
+            placeholders: BTreeSet::new(),
+            known_from: 0,
             trim_point: 0,
         };
         scene.append(LARGE).await;
@@ -195,15 +202,39 @@ impl Scene {
         }
     }
 
-    /// A copy of the store that has lost one or two objects of the stream, and their keys.
-    async fn damaged(&mut self) -> (Cluster, Vec<String>) {
+    /// Goes on in a repaired store, whose clients take what it serves for the truth.
+    async fn continue_in(&mut self, repaired: Cluster, shown: &str) {
+        self.writers = [repaired.process(), repaired.process()];
+        self.cluster = repaired;
+        let records = self.writers[0].read_all("s", 0).await.expect(shown);
+        let tail = self.writers[0].tail("s").await.expect(shown);
+        self.trim_point = records.first().map_or(tail, |first| first.seq_num);
+        self.known_from = self.trim_point;
+        let is_lost =
+            |record: &&SequencedRecord| record.headers.iter().any(|it| it.name == "leat-lost");
+        self.placeholders = records
+            .iter()
+            .filter(is_lost)
+            .map(|it| it.seq_num)
+            .collect();
+        let trimmed = (0..self.trim_point).map(|position| (position, Bytes::new()));
+        let served = records
+            .into_iter()
+            .map(|record| (record.seq_num, record.body));
+        self.bodies = trimmed.chain(served).collect();
+        self.erased.retain(|_, erasure| !shown.contains(&*erasure));
+        self.cluster.clock.advance_ms(1);
+        self.append(LARGE).await;
+    }
+
+    /// A copy of the store that has lost one or two objects of the stream with these prefixes, and their keys.
+    async fn damaged(&mut self, prefixes: &[&str]) -> (Cluster, Vec<String>) {
         let damaged = copy(&self.cluster).await;
         let stream = manifest(&damaged).await;
         let incarnation = stream.header.incarnation.to_string();
         let mut lost = Vec::new();
         for _ in 0..self.random.u8(1..=2) {
-            let prefix =
-                ["data/", "data/", "index/", "index/", "manifest/"][self.random.usize(..5)];
+            let prefix = prefixes[self.random.usize(..prefixes.len())];
             let mut all = keys(&damaged, prefix).await;
             all.retain(|key| {
                 key.contains(&incarnation) && !key.contains("events")
@@ -214,7 +245,13 @@ impl Scene {
             };
             match self.random.u8(..4) {
                 0 => harm(&damaged, &key, Harm::Overwritten).await,
-                1 => edit(&damaged, &key, |bytes| bytes[14..40].fill(0xff)).await,
+                1 => {
+                    let smudge = |bytes: &mut Vec<u8>| {
+                        let end = bytes.len().min(40);
+                        bytes[14..end].fill(0xff);
+                    };
+                    edit(&damaged, &key, smudge).await;
+                }
                 _ => harm(&damaged, &key, Harm::Removed).await,
             }
             lost.push(key);
@@ -224,18 +261,25 @@ impl Scene {
 
     /// Compares a repaired store with its plan. `survivors` are the records that were in intact chunks.
     async fn check(&self, repaired: &Cluster, survivors: &BTreeSet<usize>, shown: &str) {
+        // No record of an erasure is ever lost here, so a repair must not erase a record on that suspicion.
+        assert!(!shown.contains("the saved content stays out"), "{shown}");
         let named = named_positions(shown);
         let records = repaired.process().read_all("s", 0).await.expect(shown);
         let served: BTreeMap<_, _> = records
             .into_iter()
             .map(|record| (record.seq_num, record.body))
             .collect();
-        for position in (self.trim_point..self.tail()).chain(served.keys().copied()) {
+        let is_known = |position: &u64| *position >= self.known_from;
+        for position in
+            (self.trim_point..self.tail()).chain(served.keys().copied().filter(is_known))
+        {
             assert!(
                 served.get(&position) == self.bodies.get(&position)
-                    || named.iter().any(|range| range.contains(&position)),
-                "position {position} has {:?}: {shown}",
-                served.get(&position).map(|body| number_of(body))
+                    || named.iter().any(|range| range.contains(&position))
+                    || self.placeholders.contains(&position),
+                "position {position} has {:?} instead of {:?}: {shown}",
+                served.get(&position).map(|body| number_of(body)),
+                self.bodies.get(&position).map(|body| number_of(body))
             );
         }
         let served: BTreeSet<_> = served.values().filter_map(|body| number_of(body)).collect();
@@ -279,6 +323,13 @@ async fn secrets_under(cluster: &Cluster, keys: &[String]) -> BTreeSet<usize> {
     secrets_in(&*part.store).await.into_keys().collect()
 }
 
+/// The records in the chunks that were not `lost`.
+async fn survivors(damaged: &Cluster, lost: &[String]) -> BTreeSet<usize> {
+    let mut intact = keys(damaged, "data/").await;
+    intact.retain(|key| !lost.contains(key));
+    secrets_under(damaged, &intact).await
+}
+
 /// The positions that a plan calls lost or guessed.
 fn named_positions(shown: &str) -> Vec<Range<u64>> {
     let range = |line: &str| {
@@ -307,10 +358,8 @@ async fn run(seed: u64) {
     let saved_tail = scene.tail();
     Box::pin(scene.work(0..25)).await;
     for _ in 0..3 {
-        let (damaged, lost) = scene.damaged().await;
-        let mut intact = keys(&damaged, "data/").await;
-        intact.retain(|key| !lost.contains(key));
-        let survivors = secrets_under(&damaged, &intact).await;
+        let (damaged, lost) = scene.damaged(&ANY_OBJECT).await;
+        let survivors = survivors(&damaged, &lost).await;
         let healed = copy(&damaged).await;
         let shown = format!(
             "seed {seed} with its backup, {lost:?}\n{}",
@@ -330,5 +379,38 @@ async fn run(seed: u64) {
 async fn a_repair_changes_only_the_positions_that_its_plan_names() {
     for seed in seeds_or("1-12") {
         Box::pin(run(seed)).await;
+    }
+}
+
+/// A stream is repaired, used further, and repaired again after the loss of its manifest or a page.
+async fn run_twice(seed: u64) {
+    let mut scene = Box::pin(Scene::new(seed)).await;
+    Box::pin(scene.work(5..30)).await;
+    scene.writers[0].save().await;
+    Box::pin(scene.work(0..15)).await;
+    let (damaged, first_lost) = scene.damaged(&ANY_OBJECT).await;
+    let first = match scene.random.bool() {
+        true => heal(&damaged).await,
+        false => repair(&damaged).await,
+    };
+    Box::pin(scene.continue_in(damaged, &first)).await;
+    Box::pin(scene.work(0..10)).await;
+    if scene.random.bool() {
+        scene.writers[0].save().await;
+    }
+    Box::pin(scene.work(0..10)).await;
+    let (damaged, lost) = scene.damaged(&["index/", "manifest/"]).await;
+    let survivors = survivors(&damaged, &lost).await;
+    let shown = format!(
+        "seed {seed}, {first_lost:?} and then {lost:?}\n{}",
+        heal(&damaged).await
+    );
+    Box::pin(scene.check(&damaged, &survivors, &shown)).await;
+}
+
+#[apply(simulated_test!)]
+async fn a_second_repair_changes_only_the_positions_that_its_plan_names() {
+    for seed in seeds_or("1-6") {
+        Box::pin(run_twice(seed)).await;
     }
 }
