@@ -118,7 +118,7 @@ class Publisher(Protocol):
     async def check_dependents(self, name: str, *, prefix: str, owner: str, view_id: str) -> list[str]:
         """Looks at other people's objects after an erasure.
 
-        It fails if one keeps data of former tables, and returns warnings about those on the current tables.
+        It fails if one keeps erased data, and returns warnings about published schemas that have lost their tables.
         """
 
 

@@ -8,6 +8,10 @@ class Texts(Protocol):
         """Runs a statement with the values `$1`, `$2` and so on, and returns its only column."""
 
 
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
 # A transaction keeps a stronger lock on each relation that it has created, changed, or tied to a foreign key.
 SELECT_WRITTEN_OUTSIDE = """
 SELECT DISTINCT relation::regclass::text FROM pg_locks JOIN pg_class ON pg_class.oid = relation

@@ -8,12 +8,14 @@ another name. Both happen in the caller's transaction. See docs/design/views.md.
 import os
 
 from . import postgres_dependents_sql as sql
-from .postgres_catalog import Texts
+from .postgres_catalog import Texts, quoted
 
 # No release looks for tables under this prefix, so none drops a retired schema with `CASCADE`.
 RETIRED = "retired_"
 # A retired schema has this much of its former name, which leaves room for a random end.
 KEPT_CHARACTERS = 52
+# No transaction is older.
+AGE_MAX = str(2**32)
 
 
 class Dependents:
@@ -25,6 +27,10 @@ class Dependents:
         """Notes which objects the view has created."""
         await self._run_result_of(sql.LISTING)
 
+    async def extend_list(self) -> None:
+        """Notes the tables that `apply` has created."""
+        await self._run_result_of(sql.EXTENDING_LIST)
+
     async def drop_or_retire(self) -> str | None:
         """Drops the schema, or retires it and returns a warning."""
         foreign = await self._drop_or_empty()
@@ -32,26 +38,30 @@ class Dependents:
             return None
         has_rows = await self._ask(sql.FILLED_TABLES)
         retired = retired_name(self._schema[:KEPT_CHARACTERS]) + os.urandom(4).hex()
-        await self._texts(f"ALTER SCHEMA {self._schema} RENAME TO {retired}")
+        await self._texts(f"ALTER SCHEMA {quoted(self._schema)} RENAME TO {quoted(retired)}")
         fact = f"The schema {self._schema} of a view was not dropped, because of: {', '.join(foreign)}"
-        rows = "a foreign key keeps its rows, also erased ones" if has_rows else "its tables stay empty"
-        remedy = "Move those objects to a schema from publish_view, and drop this one"
+        rows = "a foreign key keeps its rows, also erased ones" if has_rows else "the view's tables stay empty"
+        remedy = "Let those objects read a schema from publish_view instead, and then drop this one"
         return f"{fact}. It is now called {retired}, and {rows}. {remedy}"
 
     async def clear_retired(self) -> None:
-        """Drops a retired schema that nobody needs any more. It fails if data of the view is left."""
+        """Drops a retired schema that nobody needs any more. It fails if its tables keep their rows."""
         is_needed = await self._ask(sql.FOREIGN_OBJECTS)
         has_rows = await self._ask(sql.FILLED_TABLES)
         foreign = [] if is_needed and not has_rows else await self._drop_or_empty()
         if await self._ask(sql.FILLED_TABLES):
             fact = f"The former tables in the schema {self._schema} cannot be emptied"
             raise RuntimeError(f"{fact} until you drop the foreign key among these: {', '.join(foreign)}")
-        for copy in await self.materialized_views():
-            fact = f"The materialized view {copy} keeps data of the former tables in the schema {self._schema}"
-            raise RuntimeError(f"{fact} until you drop it, or refresh it WITH NO DATA")
 
-    async def materialized_views(self) -> list[str]:
-        return await self._ask(sql.MATERIALIZED_VIEWS)
+    async def check_copies(self) -> None:
+        """Fails if a materialized view can have erased data. Only a read-only transaction has no negative ages."""
+        if not await self._texts(sql.STALE_COPIES, self._schema, "0"):
+            return
+        has_erasures = "leat_erased" in await self._ask(sql.FILLED_TABLES)
+        ages = await self._texts(sql.ERASURE_AGE) if has_erasures else []
+        if copies := await self._texts(sql.STALE_COPIES, self._schema, ages[0] if ages else AGE_MAX):
+            names = ", ".join(f"materialized view {copy}" for copy in copies)
+            raise RuntimeError(f"Refresh or drop these, which keep its former rows: {names}")
 
     async def _drop_or_empty(self) -> list[str]:
         """Returns the objects because of which the schema was only emptied."""
@@ -59,7 +69,7 @@ class Dependents:
         await self._run_result_of(sql.LOCKING)
         foreign = await self._ask(sql.FOREIGN_OBJECTS)
         if not foreign:
-            await self._texts(f"DROP SCHEMA IF EXISTS {self._schema} CASCADE")
+            await self._texts(f"DROP SCHEMA IF EXISTS {quoted(self._schema)} CASCADE")
             return []
         if "leat_view" in await self._ask(sql.FILLED_TABLES):
             await self._run_result_of(sql.NOTING_OWNER)

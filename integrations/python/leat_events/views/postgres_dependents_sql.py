@@ -3,10 +3,15 @@
 Each returns one column of text. The client for TypeScript has the same queries.
 """
 
-# `inside` has the schema, its objects, and their parts, such as indexes. `listed` has those that could be somebody
-# else's, and `added` those that are: the comment on `leat_view` does not list them. `apply` may create tables, so
-# a table is somebody else's only if it also has another owner.
-INSIDE = """
+# The comment on `leat_view` has a line for each object of the view. Schemas from 0.2.0 have no such list.
+LIST = "obj_description(to_regclass('leat_view'), 'pg_class')"
+
+# The line for a row of `pg_identify_object`. It stays the same if the schema is renamed.
+LINE = "type || ' ' || replace(identity, quote_ident($1), '') || chr(10)"
+
+# `inside` has the schema, its objects, and their parts, such as columns. `listed` has those that could be somebody
+# else's, and `added` those that are: the list lacks them, or there is no list and they have another owner.
+INSIDE = f"""
 WITH RECURSIVE inside (classid, objid) AS (
   SELECT tableoid, oid FROM pg_namespace WHERE nspname = $1::text
   UNION
@@ -18,19 +23,25 @@ WITH RECURSIVE inside (classid, objid) AS (
       WHERE (home.classid, home.objid) = (d.classid, d.objid) AND nspname != $1
     )
 ), listed AS (
-  SELECT classid, objid, type, type || ' ' || replace(identity, $1, '') || chr(10) AS line
+  SELECT classid, objid, {LINE} AS line
   FROM inside i, pg_identify_object(classid, objid, 0)
-  WHERE type IN ('table', 'view', 'materialized view', 'function', 'procedure', 'aggregate', 'trigger')
+  WHERE type IN (
+      'table', 'foreign table', 'view', 'materialized view', 'sequence', 'index', 'statistics object',
+      'type', 'function', 'procedure', 'aggregate', 'trigger', 'rule', 'policy'
+    )
+    AND schema IS DISTINCT FROM 'pg_toast' AND name IS DISTINCT FROM 'leat_caught_up'
     AND NOT EXISTS (
       SELECT FROM pg_depend d WHERE (d.classid, d.objid) = (i.classid, i.objid) AND d.deptype IN ('i', 'e', 'P')
         AND d.refobjid != i.objid
     )
 ), added AS (
   SELECT classid, objid FROM listed
-  WHERE strpos(obj_description(to_regclass('leat_view'), 'pg_class'), chr(10) || line) = 0
-    AND (type != 'table' OR (SELECT relowner FROM pg_class WHERE oid = objid) != (
-      SELECT nspowner FROM pg_namespace WHERE nspname = $1
-    ))
+    LEFT JOIN pg_class c ON (c.tableoid, c.oid) = (classid, objid)
+    LEFT JOIN pg_proc p ON (p.tableoid, p.oid) = (classid, objid)
+  WHERE coalesce(
+    strpos({LIST}, chr(10) || line) = 0,
+    coalesce(relowner, proowner) != (SELECT nspowner FROM pg_namespace WHERE nspname = $1)
+  )
 ), own_tables AS (
   SELECT oid, relkind, relname, CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass AS target
   FROM pg_class WHERE relkind IN ('r', 'p', 'm') AND (tableoid, oid) IN (TABLE inside EXCEPT TABLE added)
@@ -44,6 +55,17 @@ DESCRIPTION = "replace(pg_describe_object(d.classid, d.objid, d.objsubid), 'rule
 LISTING = f"""{INSIDE}
 SELECT format('COMMENT ON TABLE %I.leat_view IS %L', $1, 'Created with:' || chr(10) || string_agg(line, ''))
 FROM listed
+"""
+
+# The statement, if one is needed, that adds the relations which this transaction has created, and the tables to
+# which it has written. Its locks show them.
+EXTENDING_LIST = f"""
+SELECT format('COMMENT ON TABLE %I.leat_view IS %L', $1::text, {LIST} || string_agg(DISTINCT line, ''))
+FROM pg_locks l JOIN pg_class c ON c.oid = l.relation,
+  pg_identify_object(c.tableoid, c.oid, 0), concat({LINE}) AS line
+WHERE pid = pg_backend_pid() AND schema = $1 AND strpos({LIST}, chr(10) || line) = 0
+  AND (mode = 'AccessExclusiveLock' OR (mode = 'RowExclusiveLock' AND relkind = 'r'))
+HAVING count(*) > 0
 """
 
 # The statement that locks all tables. Every transaction begins with `leat_view`, so that order avoids deadlocks.
@@ -89,15 +111,23 @@ FILLED_TABLES = f"""{INSIDE}
 SELECT relname::text FROM own_tables WHERE pg_relation_size(oid) > 0 ORDER BY 1
 """
 
-# The materialized views of others that have data from the schema, also through SQL views.
-MATERIALIZED_VIEWS = f"""{INSIDE}, readers (oid) AS (
-  SELECT oid FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
+# How many transactions ago the tables have taken their last erasure. The mask keeps an age from turning negative.
+ERASURE_AGE = "SELECT age(xmin) & 4294967295 FROM leat_erased ORDER BY 1 LIMIT 1"
+
+# The materialized views of others that read the schema, also indirectly, and are older than the erasure with the
+# age `$2`, or than a relation or SQL view on the way. Each refresh, `TRUNCATE` and replacement rewrites a row of
+# the catalog.
+STALE_COPIES = f"""{INSIDE}, readers (oid, age_max) AS (
+  SELECT oid, $2::text::bigint FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
   UNION
-  SELECT r.ev_class FROM readers JOIN pg_depend d ON (d.refclassid, d.refobjid) = ('pg_class'::regclass, readers.oid)
+  SELECT r.ev_class, least(age_max, age(c.xmin) & 4294967295, age(r.xmin) & 4294967295)
+  FROM readers JOIN pg_class c USING (oid) JOIN pg_depend d ON (d.refclassid, d.refobjid) = (c.tableoid, c.oid)
     JOIN pg_rewrite r ON (r.tableoid, r.oid) = (d.classid, d.objid)
 )
-SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class
-WHERE oid IN (TABLE readers EXCEPT SELECT oid FROM own_tables) AND relkind = 'm' AND relispopulated ORDER BY 1
+SELECT DISTINCT format('%s.%I', relnamespace::regnamespace, relname) FROM readers JOIN pg_class c USING (oid)
+WHERE relkind = 'm' AND relispopulated AND age(c.xmin) & 4294967295 > age_max
+  AND (to_regclass('leat_view') IS NULL OR oid NOT IN (SELECT oid FROM own_tables))
+ORDER BY 1
 """
 
 # The objects that depend on the SQL view `$1`, or on the type of its rows.

@@ -32,11 +32,11 @@ from .database import (
     timed_out,
 )
 from .definition import hash_of
-from .postgres_catalog import SELECT_CREATED_OUTSIDE, SELECT_FOREIGN_STRINGS, SELECT_WRITTEN_OUTSIDE
+from .postgres_catalog import SELECT_CREATED_OUTSIDE, SELECT_FOREIGN_STRINGS, SELECT_WRITTEN_OUTSIDE, quoted
 from .postgres_connections import Pool, Watch, is_outage, settled, transaction_of
 from .postgres_dependents import Dependents, retired_schemas
 from .postgres_publications import IS_PUBLISHED, PostgresPublications, check_published_name
-from .postgres_publications_sql import DETACHED_NAMES, NAMES
+from .postgres_publications_sql import DETACHED_NAMES
 
 T = TypeVar("T")
 
@@ -122,20 +122,14 @@ class PostgresDatabase:
         return await self.run(name, "publish", lambda transaction: work(transaction, transaction.publications))
 
     async def check_dependents(self, name: str, *, prefix: str, owner: str, view_id: str) -> list[str]:
-        async def find_warnings(transaction: PostgresTransaction) -> list[str]:
-            copies: set[str] = set()
-            for schema in [name, *await transaction.texts(NAMES, view_id)]:
-                copies.update(await Dependents(transaction.texts, schema).materialized_views())
-            detached = await transaction.texts(DETACHED_NAMES, view_id)
-            return [
-                *(f"the schema {schema} fails all queries until you call publish_view again" for schema in detached),
-                *(f"the materialized view {copy} keeps their data until you refresh it" for copy in sorted(copies)),
-            ]
-
         retired = await self.run(name, "read", lambda transaction: retired_schemas(transaction.texts, prefix, owner))
         for schema in retired:
             await self.run(schema, "write", lambda transaction: transaction.dependents.clear_retired())
-        return await self.run(name, "read", find_warnings)
+        detached = await self.run(name, "read", lambda transaction: transaction.texts(DETACHED_NAMES, view_id))
+        # Other published schemas are reached through their tables.
+        for schema in [name, *retired, *detached]:
+            await self.run(schema, "read", lambda transaction: transaction.dependents.check_copies())
+        return [f"the schema {schema} fails all queries until you call publish_view again" for schema in detached]
 
     async def names(self, prefix: str) -> list[str]:
         return await self._select_names(SELECT_OWN_NAMES, prefix)
@@ -196,7 +190,7 @@ class PostgresTransaction:
         statements = [
             f"SET TRANSACTION ISOLATION LEVEL {'REPEATABLE READ, READ ONLY' if self._is_read else 'READ COMMITTED'}",
             # With `public` in the path, a missing table would silently be the application's table of the same name.
-            f"SET LOCAL search_path TO {self._schema}, pg_temp",
+            f"SET LOCAL search_path TO {quoted(self._schema)}, pg_temp",
             # A process that is frozen or cut off must lose its locks, also in a statement that it has given up.
             f"SET LOCAL idle_in_transaction_session_timeout = {limit_ms(seconds)}",
             unless_set("statement_timeout", seconds + 1),
@@ -228,11 +222,11 @@ class PostgresTransaction:
         if not await self.sql("SELECT 1 FROM pg_tables WHERE schemaname = ? AND tablename = 'leat_view'", self._schema):
             return False
         # The search path silently skips a schema that the role may not use. The full name makes that an error.
-        return bool(await self._execute(f"SELECT 1 FROM {self._schema}.leat_view"))
+        return bool(await self._execute(f"SELECT 1 FROM {quoted(self._schema)}.leat_view"))
 
     async def create(self, script: str) -> None:
         if not await self.sql("SELECT 1 FROM pg_namespace WHERE nspname = ?", self._schema):
-            await self._execute(f"CREATE SCHEMA {self._schema}; {GUARD_TABLE}")
+            await self._execute(f"CREATE SCHEMA {quoted(self._schema)}; {GUARD_TABLE}")
             await self.publications.prepare()
         await self._execute(script)
 
@@ -264,11 +258,12 @@ class PostgresTransaction:
                 yield lent
         finally:
             lent.take_back()
-        if not await self._execute(f"DELETE FROM {self._schema}.leat_guard RETURNING 1"):
+        if not await self._execute(f"DELETE FROM {quoted(self._schema)}.leat_guard RETURNING 1"):
             raise RuleError(ENDED_TRANSACTION)
         for row in await self.sql(SELECT_WRITTEN_OUTSIDE, self._schema):
             if row not in self._changed_by_drop:
                 raise RuleError(f"{OUTSIDE}, but it creates, changes or refers to {row[0]}. Leave out that schema")
+        await self.dependents.extend_list()
 
     async def result(self, returned: object) -> Any:
         if isinstance(returned, Awaitable) != self._is_async:
@@ -295,8 +290,8 @@ class PostgresTransaction:
     async def dump(self) -> dict[str, list[str]]:
         self._watch.seconds = self._timeout * READ_TIMEOUTS
         tables = {}
-        for name, quoted in await self._execute(SELECT_TABLES):
-            rows = await self._execute(f"SELECT ROW(leat_row.*)::text FROM {quoted} leat_row")
+        for name, table in await self._execute(SELECT_TABLES):
+            rows = await self._execute(f"SELECT ROW(leat_row.*)::text FROM {table} leat_row")
             tables[name] = [text for (text,) in rows]
         return tables
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ..errors import LeatError
 from . import postgres_publications_sql as sql
 from .database import Publication
-from .postgres_catalog import Texts
+from .postgres_catalog import Texts, quoted
 from .postgres_dependents_sql import USERS_OF_VIEW
 
 STATUS = "leat_status"
@@ -131,7 +131,7 @@ class PostgresPublications:
         async def define(create: str, shown: list[Column]) -> None:
             listed = ", ".join(f"{quoted(column.name)}::{column.type} AS {quoted(column.name)}" for column in shown)
             # The subquery keeps PostgreSQL from passing writes on to the table.
-            rows = f"(TABLE {self._source}.{quoted(table)}) AS leat_rows"
+            rows = f"(TABLE {quoted(self._source)}.{quoted(table)}) AS leat_rows"
             await self._texts(f"{create} VIEW {view} AS SELECT {listed} FROM {rows} WHERE {gate(name, IS_BUILT)}")
 
         if former is None:
@@ -179,10 +179,6 @@ def check_published_name(name: str) -> None:
 def gate(name: str, condition: str) -> str:
     """A filter that PostgreSQL evaluates once for each query. It fails the query unless the condition holds."""
     return f"{quoted(name)}.leat_require_tables({condition})"
-
-
-def quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
 
 
 def refusal(name: str, reason: str, remedy: str) -> LeatError:

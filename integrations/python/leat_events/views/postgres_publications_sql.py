@@ -18,9 +18,9 @@ WITH publications AS (
 )
 """
 
-# The names under which the schema `$1` is published, or any version of the view with the id `$1`.
+# The names under which the schema `$1` is published.
 NAMES = f"""{PUBLICATIONS}
-SELECT name FROM publications WHERE $1 IN (source, view_id) ORDER BY name
+SELECT name FROM publications WHERE source = $1 ORDER BY name
 """
 
 # The names of the view with the id `$1` whose SQL views have no tables behind them.

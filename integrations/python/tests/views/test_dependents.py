@@ -17,7 +17,9 @@ class Dependents(AnalystCase):
             "column felt of table %.days": "CREATE TABLE %.days (felt @.mood)",
             "function %.total": "CREATE FUNCTION %.total() RETURNS bigint RETURN (SELECT count(*) FROM @.people)",
             "view inner_one": "CREATE VIEW @.inner_one AS TABLE @.people",
-            "table notes": "CREATE TABLE @.notes (); ALTER TABLE @.notes OWNER TO %",
+            "table notes": "CREATE TABLE @.notes ()",
+            "index by_name": "CREATE INDEX by_name ON @.people (name)",
+            "policy nobody": "CREATE POLICY nobody ON @.people USING (false)",
         }
         view = self.view(schema=f"{SCHEMA}; CREATE TYPE mood AS ENUM ('glad')")
         for name, statement in objects.items():
@@ -33,6 +35,8 @@ class Dependents(AnalystCase):
     def test_the_own_objects_of_a_view_are_dropped_without_a_warning(self):
         def apply(db, event):
             db.execute(f"CREATE TABLE part_{event.position} PARTITION OF parts FOR VALUES IN ({event.position})")
+            db.execute("CREATE TABLE IF NOT EXISTS later (id SERIAL PRIMARY KEY, name TEXT)")
+            db.execute("CREATE INDEX IF NOT EXISTS later_by_name ON later (name)")
             join(db, event)
 
         schema = f"""{SCHEMA}; CREATE VIEW named AS TABLE people; CREATE MATERIALIZED VIEW kept AS TABLE named;
@@ -52,7 +56,7 @@ class Dependents(AnalystCase):
         self.assertEqual(self.ask(f"TABLE {self.analyst}.unused"), [])
         self.assertRegex(self.warnings(), r"analyst_\w+\.people.*\n.*analyst_\w+\.unused")
 
-    def test_a_materialized_view_fails_each_erasure_of_its_view_until_it_has_no_data(self):
+    def test_a_materialized_view_fails_each_erasure_of_its_view_until_it_is_refreshed(self):
         view = self.view(erase=None)
         self.ask(f"CREATE MATERIALIZED VIEW {self.analyst}.yesterday AS TABLE {self.schema_of(view)}.people")
         for named in [view, self.view(version=2)]:
@@ -60,11 +64,39 @@ class Dependents(AnalystCase):
             self.assertIn(f"materialized view {self.analyst}.yesterday", str(error))
         self.assertEqual(self.names(view), ["bob"])
         self.stream.erase(ANN, views=[self.view("people_by_day")])
-        self.ask(f"REFRESH MATERIALIZED VIEW {self.analyst}.yesterday WITH NO DATA")
+        self.ask(f"REFRESH MATERIALIZED VIEW {self.analyst}.yesterday")
         self.stream.erase(ANN, views=[view])
         self.ask(f"DROP SCHEMA {self.analyst} CASCADE")
         self.stream.erase(ANN, views=[view])
         self.assertEqual(self.ask(f"SELECT to_regnamespace('{self.retired()}')"), [None])
+
+    def test_a_materialized_view_on_published_tables_fails_an_erasure_until_it_is_refreshed(self):
+        view, name = self.view(), f"Reports; of {self.analyst}"
+        self.stream.publish_view(view, name)
+        self.ask(f'CREATE MATERIALIZED VIEW {self.analyst}.yesterday AS SELECT name FROM "{name}".people')
+        for named in [view, self.view(version=2)]:
+            error = self.assert_fails("erasure_incomplete", self.stream.erase, ANN, views=[named])
+            self.assertIn(f"materialized view {self.analyst}.yesterday", str(error))
+            self.stream.publish_view(named, name)
+            self.ask(f"REFRESH MATERIALIZED VIEW {self.analyst}.yesterday")
+            self.stream.erase(ANN, views=[named])
+        self.assertEqual(self.ask(f"TABLE {self.analyst}.yesterday"), ["bob"])
+
+    def test_a_schema_without_a_list_of_its_objects_keeps_those_of_another_role(self):
+        schema = self.schema_of(self.view())
+        self.ask(f"COMMENT ON TABLE {schema}.leat_view IS NULL; CREATE TABLE {schema}.notes AS SELECT 'mine'")
+        self.ask(f"ALTER TABLE {schema}.notes OWNER TO {self.analyst}")
+        self.stream.rebuild(self.view())
+        self.assertEqual([self.ask(f"TABLE {self.retired()}.{table}") for table in ["notes", "people"]], [["mine"], []])
+
+    def test_the_name_of_a_retired_schema_stays_text(self):
+        view = self.view(erase=None)
+        self.ask(f"CREATE VIEW {self.analyst}.everybody AS TABLE {self.schema_of(view)}.people")
+        self.stream.rebuild(view)
+        name = f"{self.retired()[:45]}; Old copy"
+        self.ask(f'ALTER SCHEMA {self.retired()} RENAME TO "{name}"; DROP VIEW {self.analyst}.everybody')
+        self.stream.erase(ANN, views=[view])
+        self.assertEqual(self.ask(f"SELECT nspname FROM pg_namespace WHERE nspname = '{name}'"), [])
 
     def test_a_foreign_key_keeps_its_definition_and_its_rows_but_no_erased_row(self):
         view, notes = self.view(erase=None), f"{self.analyst}.notes"

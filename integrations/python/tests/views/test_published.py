@@ -105,10 +105,9 @@ class Published(AnalystCase):
 
     def test_an_erasure_drops_a_published_former_version_and_warns_and_any_process_restores_it(self):
         view = self.published(self.view())
-        self.ask(f"CREATE MATERIALIZED VIEW {self.analyst}.yesterday AS TABLE {self.reports}.people")
         self.stream.erase(ANN, views=[self.view(version=2)])
         self.assert_unbuilt()
-        self.assertRegex(self.warnings(), r"schema Reports.* fails all queries.*\n.*materialized view .*yesterday")
+        self.assertRegex(self.warnings(), "schema Reports.* fails all queries")
         self.names(view, self.new_stream())
         self.assertEqual(self.read(), ["bob"])
 

@@ -36,8 +36,8 @@ export type Place<Db> = {
   /** Removes erased bytes from the files, if that is due. The result says whether some are left. */
   scrub?(): Promise<"done" | "postponed">;
   /**
-   * Looks at other people's objects after an erasure. It fails if one keeps data of former tables, and returns warnings
-   * about those on the current tables.
+   * Looks at other people's objects after an erasure. It fails if one keeps erased data, and returns warnings about
+   * published schemas that have lost their tables.
    */
   checkDependents?(identity: Identity): Promise<string[]>;
   /** Removes the file if it has no tables, and nobody else has it open. */
@@ -64,7 +64,7 @@ export type Session<Db> = {
   lend(lease: Lease, build: string): Db;
   /** Waits for the statements of the user, and fails if they have spoilt the transaction. */
   settle(): Promise<void> | undefined;
-  /** Fails if the transaction has written outside the place. */
+  /** Fails if the transaction has written outside the place, and notes which tables in it are the view's. */
   checkConfined?(): Promise<void>;
   /** Notes that the files have erased bytes. */
   noteErasure?(): void;

@@ -14,6 +14,8 @@ import * as sql from "./postgres-dependents-sql.js";
 const RETIRED = "retired_";
 /** A retired schema has this much of its former name, which leaves room for a random end. */
 const KEPT_CHARACTERS = 52;
+/** No transaction is older. */
+const AGE_MAX = String(2 ** 32);
 
 export class Dependents {
   readonly #session: Queries;
@@ -29,6 +31,11 @@ export class Dependents {
     return this.#runResultOf(sql.LISTING);
   }
 
+  /** Notes the tables that `apply` has created. */
+  extendList(): Promise<void> {
+    return this.#runResultOf(sql.EXTENDING_LIST);
+  }
+
   /** Drops the schema, or retires it and returns a warning. */
   async dropOrRetire(): Promise<string | undefined> {
     const foreign = await this.#dropOrEmpty();
@@ -37,12 +44,12 @@ export class Dependents {
     const retired = retiredName(this.#schema.slice(0, KEPT_CHARACTERS)) + randomBytes(4).toString("hex");
     await this.#session.query(`ALTER SCHEMA ${quoted(this.#schema)} RENAME TO ${quoted(retired)}`);
     const fact = `The schema ${this.#schema} of a view was not dropped, because of: ${foreign.join(", ")}.`;
-    const rows = isEmptied ? "its tables stay empty" : "a foreign key keeps its rows, also erased ones";
-    const remedy = "Move those objects to a schema from publishView, and drop this one.";
+    const rows = isEmptied ? "the view's tables stay empty" : "a foreign key keeps its rows, also erased ones";
+    const remedy = "Let those objects read a schema from publishView instead, and then drop this one.";
     return `${fact} It is now called ${retired}, and ${rows}. ${remedy}`;
   }
 
-  /** Drops a retired schema that nobody needs any more. It fails if data of the view is left. */
+  /** Drops a retired schema that nobody needs any more. It fails if its tables keep their rows. */
   async clearRetired(): Promise<void> {
     const isNeeded = (await this.#ask(sql.FOREIGN_OBJECTS)).length > 0;
     const hasRows = (await this.#ask(sql.FILLED_TABLES)).length > 0;
@@ -51,14 +58,16 @@ export class Dependents {
       const fact = `The former tables in the schema ${this.#schema} cannot be emptied`;
       throw new Error(`${fact} until you drop the foreign key among these: ${foreign.join(", ")}.`);
     }
-    const [copy] = await this.materializedViews();
-    if (copy === undefined) return;
-    const fact = `The materialized view ${copy} keeps data of the former tables in the schema ${this.#schema}`;
-    throw new Error(`${fact} until you drop it, or refresh it WITH NO DATA.`);
   }
 
-  materializedViews(): Promise<string[]> {
-    return this.#ask(sql.MATERIALIZED_VIEWS);
+  /** Fails if a materialized view can have erased data. Only a read-only transaction has no negative ages. */
+  async checkCopies(): Promise<void> {
+    const olderThan = (age: string) => textsOf(this.#session, sql.STALE_COPIES, this.#schema, age);
+    if ((await olderThan("0")).length === 0) return;
+    const hasErasures = (await this.#ask(sql.FILLED_TABLES)).includes("leat_erased");
+    const [age = AGE_MAX] = hasErasures ? await textsOf(this.#session, sql.ERASURE_AGE) : [];
+    const copies = (await olderThan(age)).map((copy) => `materialized view ${copy}`);
+    if (copies.length > 0) throw new Error(`Refresh or drop these, which keep its former rows: ${copies.join(", ")}.`);
   }
 
   /** Returns the objects because of which the schema was only emptied. */

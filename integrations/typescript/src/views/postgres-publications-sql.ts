@@ -15,9 +15,9 @@ const PUBLICATIONS = `
     WHERE c.relkind = 'v' AND c.relnamespace = quote_ident(p.name)::regnamespace
   )`;
 
-/** The names under which the schema `$1` is published, or any version of the view with the id `$1`. */
+/** The names under which the schema `$1` is published. */
 export const NAMES = `${PUBLICATIONS}
-  SELECT name FROM publications WHERE $1 IN (source, view_id) ORDER BY name`;
+  SELECT name FROM publications WHERE source = $1 ORDER BY name`;
 
 /** The names of the view with the id `$1` whose SQL views have no tables behind them. */
 export const DETACHED_NAMES = `${PUBLICATIONS}

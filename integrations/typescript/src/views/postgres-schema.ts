@@ -7,8 +7,8 @@ import { NEIGHBOUR_LOCK_MS, quoted } from "./driver.js";
 import type { Mode, Place } from "./driver.js";
 import { isPassing, judged, Repeatable, within } from "./failures.js";
 import { textsOf } from "./postgres-catalog.js";
-import { Dependents, retiredSchemas } from "./postgres-dependents.js";
-import { DETACHED_NAMES, NAMES } from "./postgres-publications-sql.js";
+import { retiredSchemas } from "./postgres-dependents.js";
+import { DETACHED_NAMES } from "./postgres-publications-sql.js";
 import { checkPublishedName, IS_PUBLISHED } from "./postgres-publications.js";
 import { isFromServer, PostgresSession, stateOf } from "./postgres-session.js";
 import type { Connection, Db, Pool } from "./postgres-session.js";
@@ -66,22 +66,15 @@ export class PostgresSchema implements Place<Db> {
   }
 
   async checkDependents({ viewPrefix, owner, viewId }: Identity): Promise<string[]> {
+    const other = (name: string) => new PostgresSchema(this.#pool, name, this.#timeoutMs);
     const retired = await this.transaction("read", (session) => retiredSchemas(session, viewPrefix, owner));
-    for (const name of retired) {
-      const schema = new PostgresSchema(this.#pool, name, this.#timeoutMs);
-      await schema.transaction("schema", (session) => session.dependents.clearRetired());
+    for (const name of retired) await other(name).transaction("schema", (session) => session.dependents.clearRetired());
+    const detached = await this.transaction("read", (session) => textsOf(session, DETACHED_NAMES, viewId));
+    // Other published schemas are reached through their tables.
+    for (const name of [this.#name, ...retired, ...detached]) {
+      await other(name).transaction("read", (session) => session.dependents.checkCopies());
     }
-    return this.transaction("read", async (session) => {
-      const copies = new Set(await session.dependents.materializedViews());
-      for (const name of await textsOf(session, NAMES, viewId)) {
-        for (const copy of await new Dependents(session, name).materializedViews()) copies.add(copy);
-      }
-      const detached = await textsOf(session, DETACHED_NAMES, viewId);
-      return [
-        ...detached.map((name) => `the schema ${name} fails all queries until you call publishView again`),
-        ...[...copies].map((copy) => `the materialized view ${copy} keeps their data until you refresh it`),
-      ];
-    });
+    return detached.map((name) => `the schema ${name} fails all queries until you call publishView again`);
   }
 
   isMissingTable(error: unknown): boolean {

@@ -132,6 +132,7 @@ export class PostgresSession implements Session<Db> {
 
   async checkConfined(): Promise<void> {
     refuseOutside(await this.#ask(WRITTEN_OUTSIDE));
+    await this.dependents.extendList();
   }
 
   async drop(): Promise<void> {

@@ -22,7 +22,11 @@ test("a rebuild keeps each kind of object, empties the former tables, and warns"
     "view inner_one": "CREATE VIEW @.inner_one AS TABLE @.people",
     "trigger audit": `CREATE TRIGGER audit BEFORE UPDATE ON @.people
       FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
-    "table notes": "CREATE TABLE @.notes (); ALTER TABLE @.notes OWNER TO %",
+    "table notes": "CREATE TABLE @.notes ()",
+    "index by_name": "CREATE INDEX by_name ON @.people (name)",
+    "policy nobody": "CREATE POLICY nobody ON @.people USING (false)",
+    "sequence tickets": "CREATE SEQUENCE @.tickets",
+    "type size": "CREATE TYPE @.size AS ENUM ()",
   };
   await names(client, view);
   const schema = await schemaOf(client, view);
@@ -38,7 +42,7 @@ test("a rebuild keeps each kind of object, empties the former tables, and warns"
   assert.deepEqual(await ask(`SELECT ${analyst}.total() FROM ${analyst}.by_name, ${analyst}.days`), []);
 });
 
-test("the view's own objects, and an index, are dropped without a warning", async (context) => {
+test("the view's own objects, also those from apply, are dropped without a warning", async (context) => {
   const schema = `${KEYED}; CREATE VIEW named AS TABLE people; CREATE MATERIALIZED VIEW kept AS TABLE named;
     CREATE TABLE parts (id SERIAL PRIMARY KEY, at INTEGER REFERENCES people, felt mood[]) PARTITION BY LIST (id);
     CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
@@ -48,14 +52,56 @@ test("the view's own objects, and an index, are dropped without a warning", asyn
     schema,
     async apply(db, event) {
       await sql(db, `CREATE TABLE part_${event.position} PARTITION OF parts FOR VALUES IN (${event.position})`);
+      await sql(db, `CREATE TABLE IF NOT EXISTS later (id SERIAL PRIMARY KEY, name TEXT)`);
+      await sql(db, `CREATE INDEX IF NOT EXISTS later_by_name ON later (name)`);
       await PEOPLE.apply(db, event);
     },
     erase: undefined,
   });
   await names(client, view);
-  await ask(`CREATE INDEX ON ${await schemaOf(client, view)}.people (name)`);
   await client.erase(ANN, { views: [view] });
   assert.deepEqual([await names(client, view), warnings()], [["bob"], ""]);
+});
+
+test("a table in the schema keeps its rows, unless the view writes to it", async (context) => {
+  const { client, view, add, warnings } = await setUpAnalyst(context, {
+    apply: (db, event) => (event.data === "cy" ? sql(db, "INSERT INTO later VALUES ('cy')") : PEOPLE.apply(db, event)),
+  });
+  await names(client, view);
+  const schema = await schemaOf(client, view);
+  await ask(`CREATE TABLE ${schema}.notes AS SELECT 'mine'; CREATE TABLE ${schema}.later (name TEXT)`);
+  await add("cy");
+  await names(client, view);
+  await assert.rejects(client.rebuild(view), { code: "view_stopped" });
+  const retired = retiredIn(warnings());
+  assert.deepEqual([await ask(`TABLE ${retired}.notes`), await ask(`TABLE ${retired}.later`)], [["mine"], []]);
+});
+
+test("a schema without a list of its objects keeps those of another role", async (context) => {
+  const { client, view, analyst, warnings } = await setUpAnalyst(context);
+  await names(client, view);
+  const schema = await schemaOf(client, view);
+  await ask(`COMMENT ON TABLE ${schema}.leat_view IS NULL;
+    CREATE TABLE ${schema}.notes AS SELECT 'mine'; ALTER TABLE ${schema}.notes OWNER TO ${analyst}`);
+  await client.rebuild(view);
+  const retired = retiredIn(warnings());
+  assert.deepEqual([await ask(`TABLE ${retired}.notes`), await ask(`TABLE ${retired}.people`)], [["mine"], []]);
+});
+
+test("materialized views on current tables fail an erasure until each is refreshed in turn", async (context) => {
+  const { client, view, add, analyst } = await setUpAnalyst(context);
+  await names(client, view);
+  await ask(`CREATE MATERIALIZED VIEW ${analyst}.one AS TABLE ${await schemaOf(client, view)}.people;
+    CREATE UNIQUE INDEX ON ${analyst}.one (at); CREATE MATERIALIZED VIEW ${analyst}.two AS TABLE ${analyst}.one`);
+  const erase = () => client.erase(ANN, { views: [view] });
+  await assert.rejects(erase(), { code: "erasure_incomplete", message: /materialized view analyst_\w+\.one/ });
+  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.two`);
+  await ask(`REFRESH MATERIALIZED VIEW CONCURRENTLY ${analyst}.one`);
+  await assert.rejects(erase(), { code: "erasure_incomplete", message: /materialized view analyst_\w+\.two/ });
+  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.two`);
+  await add("cy");
+  await erase();
+  assert.deepEqual(await ask(`SELECT name FROM ${analyst}.two`), ["bob"]);
 });
 
 test("an erasure and the cleanup keep an SQL view on a former version", async (context) => {
@@ -73,7 +119,7 @@ test("an erasure and the cleanup keep an SQL view on a former version", async (c
   assert.match(warnings(), /analyst_\w+\.people.*\n.*analyst_\w+\.unused/);
 });
 
-test("a materialized view fails each erasure of its view until it has no data", async (context) => {
+test("a materialized view fails each erasure of its view until it is refreshed", async (context) => {
   const { client, view, define, analyst, warnings } = await setUpAnalyst(context, { erase: undefined });
   await names(client, view);
   await ask(`CREATE VIEW ${analyst}.between AS TABLE ${await schemaOf(client, view)}.people;
@@ -83,7 +129,7 @@ test("a materialized view fails each erasure of its view until it has no data", 
   await assert.rejects(client.erase(ANN, { views: [define({ version: 2 })] }), refusal);
   assert.deepEqual(await names(client, view), ["bob"]);
   await client.erase(ANN, { views: [define({ name: "people_by_day" })] });
-  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.yesterday WITH NO DATA`);
+  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.yesterday`);
   await client.erase(ANN, { views: [view] });
   await ask(`DROP SCHEMA ${analyst} CASCADE`);
   await client.erase(ANN, { views: [view] });

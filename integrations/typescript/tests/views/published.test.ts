@@ -136,17 +136,28 @@ test("an erasure drops a published former version and warns, and any process res
   assert.deepEqual(await read(), ["bob"]);
 });
 
-test("an erasure warns if its rebuild stops, and about a materialized view", async (context) => {
+test("an erasure warns if its rebuild stops", async (context) => {
   const apply: Definition["apply"] = (db, event) => (event.data === "bad" ? assert.fail() : PEOPLE.apply(db, event));
-  const { client, view, add, analyst, reports, read, warnings } = await setUpReports(context, {
-    apply,
-    erase: undefined,
-  });
-  await ask(`CREATE MATERIALIZED VIEW ${analyst}.yesterday AS TABLE ${reports}.people`);
+  const { client, view, add, read, warnings } = await setUpReports(context, { apply, erase: undefined });
   await add("bad");
   await client.erase(ANN, { views: [view] });
   await assert.rejects(read(), UNBUILT);
-  assert.match(warnings(), /fails all queries.*\n.*materialized view analyst_\w+\.yesterday/);
+  assert.match(warnings(), /fails all queries/);
+});
+
+test("a materialized view on published tables fails an erasure until it is refreshed", async (context) => {
+  for (const changes of [{}, { erase: undefined }, { version: 2 }]) {
+    const { client, view: published, define, analyst, name, reports } = await setUpReports(context, changes);
+    const view = "version" in changes ? define({ version: 3 }) : published;
+    await ask(`CREATE MATERIALIZED VIEW ${analyst}.yesterday AS SELECT name FROM ${reports}.people`);
+    const refusal = { code: "erasure_incomplete", message: /materialized view analyst_\w+\.yesterday/ };
+    await assert.rejects(client.erase(ANN, { views: [view] }), refusal);
+    await assert.rejects(client.erase(ANN, { views: [view] }), refusal);
+    await client.publishView(view, name);
+    await ask(`REFRESH MATERIALIZED VIEW ${analyst}.yesterday`);
+    await client.erase(ANN, { views: [view] });
+    assert.deepEqual(await ask(`TABLE ${analyst}.yesterday`), ["bob"]);
+  }
 });
 
 test("the cleanup spares published tables, unless they have missed an erasure", async (context) => {
