@@ -1,4 +1,4 @@
-//! Notices an input that lists the newest line first, as many APIs do (*pure*).
+//! Notices an input that lists the newest line first, as many APIs do.
 //!
 //! The timestamps of a stream never decrease, so such an input would be stored backwards, with its newest timestamp on
 //! every record. A timestamp *falls* if it is earlier than the previous one of its stream, and *rises* if it is later
