@@ -277,17 +277,13 @@ impl RemoteStream {
             Selector::Positions(positions) => ("positions", json!(positions)),
             Selector::Query(query) => ("query", json!(query)),
         };
-        let mut json = json!({
+        let json = json!({
             field: selector,
+            "copies_only": erase.is_copies_only,
             "dry_run": erase.is_dry_run,
             "confirm_all": erase.confirms_all,
             "history": erase.history.map(|history| history.to_string()),
         });
-        if erase.is_copies_only
-            && let Some(fields) = json.as_object_mut()
-        {
-            fields.insert("copies_only".to_owned(), true.into());
-        }
         let request =
             Request::new(self.path("erase"), Some(json.to_string())).with_timeout(ERASE_TIMEOUT);
         let body: Body = if erase.is_dry_run {
