@@ -25,7 +25,7 @@ quick_rows: [
     appendEvents/delivered, appendToDurableStream/producer, checkTail, checkTail/feed, checkTail/token, claimWake,
     command/serve,
     createBasin, createBasinSubscription, createDurableStream, createStream, deleteBasin, deleteStream,
-    enableActiveFeed, eraseRecords, getBasinSubscription, issueAccessToken, listAccessTokens, listBasins, listStreams,
+    enableBasinFeed, eraseRecords, getBasinSubscription, issueAccessToken, listAccessTokens, listBasins, listStreams,
     putSnapshot, read, read/feed_long_poll, read/foreign_journal, read/session, readDurableStream/sse, readEvents,
     readEvents/state, ready, reconfigureStream, revokeAccessToken, saveState,
   ]
@@ -327,9 +327,9 @@ rows:
     next: *append_message
 
   # Feeds. Enabling or removing one can have begun despite a definite error.
-  getActiveFeed: { given: [stream, enable_feed], request: GET /v1/basins/recovery/feed }
-  enableActiveFeed: { given: [stream], request: *enable_feed, after_success: [feed], next: *append }
-  removeActiveFeed:
+  getBasinFeed: { given: [stream, enable_feed], request: GET /v1/basins/recovery/feed }
+  enableBasinFeed: { given: [stream], request: *enable_feed, after_success: [feed], next: *append }
+  removeBasinFeed:
     given: [stream, enable_feed, subscribe_to_feed]
     request: DELETE /v1/basins/recovery/feed
     after_success: [GET /v1/basins/recovery/feed, subscription]
