@@ -122,6 +122,27 @@ async fn a_bucket_with_versioning_can_be_read_and_can_hold_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_fails_if_the_question_about_versioning_fails_but_not_if_it_is_denied() {
+    let s3_server = new_server();
+    let proxy = FaultProxy::before(&s3_server.address).await;
+    let aws = with_header(&proxy.address, VERSION_ID).await;
+    let start = move || ServerOptions::on("s3://leat/p").variables(&aws).start();
+    let server = tokio::task::spawn_blocking(start).await.unwrap();
+    let client = Client::with_basin_on(&server, "test-basin").await;
+    client.stream("s").await;
+    client.append_bodies("s", &["her address"]).await;
+    let request = json!({"positions": [0]});
+    let erase = || client.post("/streams/s/erase").json(&request).send();
+
+    proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(500));
+    let failed = erase().await;
+    failed.refused(500, "storage", "check for versioning");
+    proxy.heal();
+    proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(403));
+    erase().await.is(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_removes_the_records_and_then_fails_while_a_bucket_keeps_versions() {
     let s3_server = new_server();
     s3(&s3_server, "PUT", "fast", "").await;

@@ -30,7 +30,8 @@ pub(crate) enum UnsafeBucket {
     #[error(
         "the bucket `{bucket}` has versioning, so old versions would keep erased and deleted records, and S3 answers 503 \
          for objects with very many versions: use another bucket, or run `aws s3api put-bucket-versioning \
-         {cli_options} --versioning-configuration Status=Suspended` and delete the old versions of Leat's objects"
+         {cli_options} --versioning-configuration Status=Suspended` and add a lifecycle rule that expires the noncurrent \
+         versions of Leat's objects"
     )]
     Versioning { bucket: String, cli_options: String },
     #[error(
@@ -83,42 +84,36 @@ impl Hazards {
             let bucket = bucket.to_owned();
             return Err(UnsafeBucket::Expiration { bucket, rule });
         }
-        if !self.has_version_id {
-            return Ok(());
-        }
-        check_keeps_no_versions(bucket, options).await
+        // A store that fails now must not stop the start, because each erasure checks again.
+        let found = self.find_versioning(bucket, options).await;
+        found.ok().flatten().map_or(Ok(()), Err)
     }
 
-    /// Fails if the bucket of this URL, which has sent the responses, keeps old versions of Leat's objects.
-    pub(crate) async fn check_versioning_at(self, url: &StoreUrl) -> Result<(), UnsafeBucket> {
+    /// Finds out whether the bucket of this URL, which has sent the responses, keeps old versions of Leat's objects.
+    pub(crate) async fn find_versioning_at(
+        self,
+        url: &StoreUrl,
+    ) -> Result<Option<UnsafeBucket>, BoxedError> {
         let Some((bucket, _prefix)) = url.bucket().filter(|_| self.has_version_id) else {
-            return Ok(());
+            return Ok(None);
         };
         let options = url.options(&S3Options::new(&sdk_config().await));
-        check_keeps_no_versions(bucket, &options).await
+        self.find_versioning(bucket, &options).await
     }
-}
 
-/// Fails if a bucket that has named the version of an object keeps old versions.
-async fn check_keeps_no_versions(bucket: &str, options: &S3Options) -> Result<(), UnsafeBucket> {
-    let versioning = UnsafeBucket::Versioning {
-        cli_options: bucket_options(bucket, options.endpoint.as_deref()),
-        bucket: bucket.to_owned(),
-    };
-    if options.is_aws() {
-        return Err(versioning);
+    async fn find_versioning(
+        self,
+        bucket: &str,
+        options: &S3Options,
+    ) -> Result<Option<UnsafeBucket>, BoxedError> {
+        // Other stores than AWS may name a version without keeping any.
+        let keeps_versions = self.has_version_id
+            && (options.is_aws() || Box::pin(has_versioning(bucket, options)).await?);
+        Ok(keeps_versions.then(|| UnsafeBucket::Versioning {
+            cli_options: bucket_options(bucket, options.endpoint.as_deref()),
+            bucket: bucket.to_owned(),
+        }))
     }
-    // Other stores may name a version without keeping any.
-    match Box::pin(has_versioning(bucket, options)).await {
-        Ok(true) => return Err(versioning),
-        Ok(false) => {}
-        Err(error) => tracing::info!(
-            bucket,
-            error = describe(&*error),
-            "the bucket names versions of objects, but does not say whether it keeps them"
-        ),
-    }
-    Ok(())
 }
 
 /// The rule in a header such as `expiry-date="Fri, 23 Dec 2012 00:00:00 GMT", rule-id="old"`. A directory bucket sends
@@ -132,12 +127,25 @@ fn expiring_rule(header: &str) -> Option<String> {
     Some(percent_decode_str(id).decode_utf8_lossy().into_owned())
 }
 
+/// Asks the bucket for its setting. A store that denies this request, or lacks it, counts as keeping no versions.
 async fn has_versioning(bucket: &str, options: &S3Options) -> Result<bool, BoxedError> {
     let endpoint = options.endpoint.as_deref();
     let config = settings_config(bucket, options.region(), endpoint, None).await?;
     let client = aws_sdk_s3::Client::from_conf(config.build());
-    let versioning = client.get_bucket_versioning().bucket(bucket).send().await?;
-    Ok(versioning.status == Some(BucketVersioningStatus::Enabled))
+    let error = match client.get_bucket_versioning().bucket(bucket).send().await {
+        Ok(versioning) => return Ok(versioning.status == Some(BucketVersioningStatus::Enabled)),
+        Err(error) => error,
+    };
+    let status = error.raw_response().map(|raw| raw.status().as_u16());
+    if !matches!(status, Some(400..=405 | 501)) {
+        return Err(error.into());
+    }
+    tracing::info!(
+        bucket,
+        error = describe(&error),
+        "the bucket names versions of objects, but does not say whether it keeps them"
+    );
+    Ok(false)
 }
 
 #[cfg(test)]

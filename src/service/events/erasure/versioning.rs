@@ -32,19 +32,27 @@ impl VersioningCheck {
     pub(super) async fn run(&self, store: &dyn Store) -> Result<()> {
         for (url, key) in self.0.get().into_iter().flatten() {
             let (written, hazards) = Hazards::observe(store.put(key, Bytes::new())).await;
-            written.map_err(|error| Error::Indefinite {
-                message: "the records are erased, but the check for versioning of the bucket has failed: repeat the request"
-                    .to_owned(),
-                source: Arc::new(error),
-            })?;
-            let checked = Box::pin(hazards.check_versioning_at(url)).await;
-            checked.map_err(|setting| Error::Indefinite {
-                message: "the records can no longer be read, but the bucket has versioning, so old versions of its objects keep \
-                          their content: suspend versioning, delete the old versions of Leat's objects, and repeat the request"
-                    .to_owned(),
-                source: Arc::new(setting),
-            })?;
+            written.map_err(|error| unchecked(Arc::new(error)))?;
+            let found = Box::pin(hazards.find_versioning_at(url)).await;
+            if let Some(setting) = found.map_err(|error| unchecked(error.into()))? {
+                // Deleting the old versions once is not enough: each current version becomes one when Leat deletes it.
+                let message = "the records can no longer be read, but the bucket has versioning, so old versions of its objects \
+                    keep their content: suspend versioning, and add a lifecycle rule that expires the noncurrent versions of \
+                    Leat's objects";
+                return Err(Error::Indefinite {
+                    message: message.to_owned(),
+                    source: Arc::new(setting),
+                });
+            }
         }
         Ok(())
+    }
+}
+
+fn unchecked(source: Arc<dyn std::error::Error + Send + Sync>) -> Error {
+    let message = "the records are erased, but the check for versioning of the bucket has failed: repeat the request";
+    Error::Indefinite {
+        message: message.to_owned(),
+        source,
     }
 }
