@@ -340,6 +340,23 @@ async fn a_trim_by_another_process_cures_a_wrong_first_append() {
 }
 
 #[apply(simulated_test!)]
+async fn a_process_forgets_the_key_of_trimmed_records_when_a_session_brings_another() {
+    let cluster = Cluster::new();
+    let process = with_empty_stream(&cluster).await;
+    let first = append_with_other_key(&process, record(b"wrong")).await;
+    first.expect("any key begins a stream");
+    let trim = batch(vec![command("trim", &1_u64.to_be_bytes())]);
+    append(&process, trim).await.expect("a command");
+
+    let records = process.service.records();
+    let session = records.append_session(&with_key("s")).await.expect("open");
+    let right = session.prepare(batch(vec![record(b"right")])).await;
+    session.submit(right, None).await.expect("appended");
+    let refused = append_with_other_key(&process, record(b"wrong")).await;
+    assert_matches!(refused, Err(Error::InvalidKey { .. }));
+}
+
+#[apply(simulated_test!)]
 async fn the_key_of_the_oldest_record_passes_behind_a_record_with_another_key() {
     let cluster = Cluster::new();
     let process = with_empty_stream(&cluster).await;

@@ -82,7 +82,11 @@ impl<'a> KeyCheck<'a> {
                       or use a new stream for a new key; if those records have the wrong key, trim them first"
                     .to_owned(),
             }),
-            (Verdict::Unknown, _) | (_, None) => Ok(()),
+            (Verdict::Unknown, _) | (_, None) => {
+                // The records of a known key are gone, so this append chooses the key anew.
+                *self.stream.known_key.lock() = None;
+                Ok(())
+            }
         })
     }
 
