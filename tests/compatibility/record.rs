@@ -47,6 +47,7 @@ const WITHOUT_NOTES: [&str; 2] = ["a63531e8", "5e423c38"];
 /// The releases with notes whose feeds have no timers.
 const WITHOUT_FEED_TIMERS: [&str; 2] = ["38848ca3", "d72cf235"];
 /// A store keeps its URL. In this form, the URL of the working directory names nothing of the machine.
+/// Only `meta/place` gets the path of the temporary folder.
 const FOLDER_URL: &str = "file:///proc/self/cwd/store";
 
 /// Kind of the main store and of its backup.
