@@ -140,7 +140,7 @@ fn status(address: &str, headers: &str) -> u16 {
 #[test]
 fn a_proxy_may_forward_only_clients_of_the_machine_unless_the_operator_has_published_the_server() {
     let options = ServerOptions::on("memory:");
-    let by_default = options.clone().start();
+    let by_default = options.start();
     let token = [("LEAT_ROOT_TOKEN".to_owned(), "0123456789abcdef".to_owned())];
     let published = [
         options.clone().flag("--host", "leat.test").start(),
