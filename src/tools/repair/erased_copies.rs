@@ -1,7 +1,7 @@
 //! Finds the saved records of which the store has an erased copy, although no known erasure selects them.
 //!
-//! The record of that erasure is then lost, and the copy is its only trace. An erased record keeps little but its times.
-//! If several saved records fit those, all count as erased: the plan names them, and the backup still has them.
+//! The record of that erasure may be lost, and the copy is then its only trace. An erased record keeps its times, type, tags
+//! and id. If several saved records fit those, all count as erased: the plan names them, and the backup still has them.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -41,7 +41,8 @@ pub(super) async fn find(
         // How often each record of the copy is missing from the layout.
         let mut unmatched = HashMap::<_, u64>::new();
         let records = writer.remains(copy).await?;
-        for key in records.iter().filter_map(|slot| key_of(stream, slot)) {
+        for digest in records.iter().filter_map(|slot| digest_of(stream, slot)) {
+            let key = (digest.timestamp, digest.content);
             *unmatched.entry(key).or_default() += 1;
         }
         let arrivals = copy.first_arrival_ms..=copy.last_arrival_ms;
@@ -49,21 +50,18 @@ pub(super) async fn find(
         for piece in rivals {
             let slots = saved.erase(piece.span.base_seq, Box::pin(piece.read(writer)).await?);
             for (seq_num, slot) in piece.span.seq_nums().zip(slots) {
-                let (Some(key), Some((at_ms, record))) = (key_of(stream, &slot), &slot) else {
+                let Some(digest) = digest_of(stream, &slot) else {
                     continue;
                 };
+                let key = (digest.timestamp, digest.content);
                 if let Some(count) = unmatched.get_mut(&key).filter(|count| **count > 0) {
                     *count -= 1;
-                } else if is_saved(piece) && arrivals.contains(at_ms) {
-                    suspects.push((seq_num, record.timestamp));
+                } else if is_saved(piece) && arrivals.contains(&digest.arrival_ms) {
+                    suspects.push((seq_num, (digest.timestamp, digest.content_if_erased)));
                 }
             }
         }
-        suspects.retain(|(_, timestamp)| {
-            unmatched
-                .get(&(*timestamp, None))
-                .is_some_and(|count| *count > 0)
-        });
+        suspects.retain(|(_, erased)| unmatched.get(erased).is_some_and(|count| *count > 0));
         positions.extend(suspects.into_iter().map(|(seq_num, _)| seq_num));
     }
     Ok(positions)
@@ -96,11 +94,13 @@ fn rivals_of<'a>(copy: &Ref, pieces: &'a [Piece]) -> Vec<&'a Piece> {
     if alike.is_empty() { others } else { alike }
 }
 
-/// The timestamp of a record that is not lost, and the hash of its content unless it is erased.
-fn key_of(stream: &Manifest, slot: &Slot) -> Option<(u64, Option<u64>)> {
-    let (_, record) = slot.as_ref()?;
+/// The digest of a record that is not lost. If it has the mark of an erasure, only what an erasure keeps counts.
+fn digest_of(stream: &Manifest, slot: &Slot) -> Option<Digest> {
+    let (arrival_ms, record) = slot.as_ref()?;
     if is_erased(stream, record) && !is_accepted_loss(&record.headers) {
-        return Some((record.timestamp, None));
+        let mut digest = Digest::of_record(stream, *arrival_ms, record);
+        digest.content = digest.content_if_erased;
+        return Some(digest);
     }
-    Some((record.timestamp, Some(Digest::of(stream, slot)?.content)))
+    Digest::of(stream, slot)
 }

@@ -92,7 +92,7 @@ fn declare_lost_erasures(
     for range in ranges {
         writer.work.loses_records(format!(
             "{}: the saved content stays out, because the store has an erased copy with the same times; \
-             the record of that erasure is lost, so request it again",
+             the record of that erasure may be lost, so request it again",
             records(&range)
         ));
     }

@@ -27,28 +27,31 @@ pub(super) struct Digest {
     /// The hash of the headers and the body.
     pub(super) content: u64,
     /// The hash that they have after an erasure.
-    content_if_erased: u64,
+    pub(super) content_if_erased: u64,
 }
 
 impl Digest {
     /// Returns `None` for a record that is damaged or a placeholder, and may therefore have been any record.
     pub(super) fn of(stream: &Manifest, slot: &Slot) -> Option<Self> {
         let (arrival_ms, record) = slot.as_ref()?;
-        if is_placeholder(stream, record) || is_accepted_loss(&record.headers) {
-            return None;
-        }
+        let is_lost = is_placeholder(stream, record) || is_accepted_loss(&record.headers);
+        (!is_lost).then(|| Self::of_record(stream, *arrival_ms, record))
+    }
+
+    /// Takes a record as it is, even if it looks like a placeholder.
+    pub(super) fn of_record(stream: &Manifest, arrival_ms: u64, record: &StampedRecord) -> Self {
         let form = Form::of(stream);
         let mut record = record.clone().at(0);
         if form == Form::Copies {
             record = without_answer(&record).unwrap_or(record);
         }
         let content = hash(&record);
-        Some(Self {
-            arrival_ms: *arrival_ms,
+        Self {
+            arrival_ms,
             timestamp: record.timestamp,
             content,
             content_if_erased: form.erase(&record).as_ref().map_or(content, hash),
-        })
+        }
     }
 
     /// Whether both are the same record, of which one copy may be erased.

@@ -17,7 +17,7 @@ use crate::helpers::cluster::ReadOnce;
 use crate::helpers::cluster::{Cluster, Process, basin, batch, from_seq, record, target};
 use crate::helpers::durable_streams::{at, fork_of, is_gone, new, post, text};
 use crate::helpers::erasure::{
-    clean_up, delete, erase, fill, lose_manifest, odd, secrets, with_feed,
+    clean_up, delete, erase, fill, lose_manifest, note, odd, secrets, with_feed,
 };
 use crate::helpers::fake_store::{Fault, Faulty};
 use crate::helpers::journals::{cluster_with_interval, function, streams, with_journal};
@@ -561,6 +561,27 @@ async fn an_erased_copy_wins_over_the_backup_if_the_record_of_its_erasure_is_los
             assert_loss(&shown, Some("record 1: the saved content stays out"));
         }
     }
+}
+
+#[apply(simulated_test!)]
+async fn an_erased_copy_spares_a_saved_record_with_the_same_times_but_another_tag() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    let notes = [note(0, 1_100), note(1, 1_100)];
+    for note in &notes {
+        let input = batch(vec![note.clone()]);
+        process.append_input("s", input).await.expect("appended");
+    }
+    process.save().await;
+    erase(&process, &odd()).await.expect("erased");
+    lose(&cluster, "meta/erasures/").await;
+    lose_manifest(&cluster, "s").await;
+    let shown = heal(&cluster).await;
+    let read = cluster.process().read_all("s", 0).await.expect("readable");
+    assert_eq!(read[0].timestamp, read[1].timestamp);
+    let bodies: Vec<_> = read.iter().map(|record| &record.body[..]).collect();
+    assert!(bodies == [&notes[0].body[..], &[]], "{shown}");
+    assert_loss(&shown, Some("record 1: the saved content stays out"));
 }
 
 #[apply(simulated_test!)]
