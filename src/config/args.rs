@@ -32,7 +32,7 @@ pub(crate) struct ServeArgs {
     pub(crate) tls_key: Option<String>,
 
     /// Comma-separated host names that a server accepts when it listens on a loopback address without a root token, in
-    /// addition to localhost and loopback addresses
+    /// addition to localhost and loopback addresses; it then also accepts requests that a proxy forwards from other machines
     #[arg(long, env = "LEAT_HOST", value_name = "NAMES", help_heading = "Access")]
     pub(crate) host: Option<String>,
 
