@@ -27,8 +27,9 @@ use crate::tools::inspect;
 use crate::tools::transfer::lines::{Failure, Lines, Summary, removed};
 use crate::tools::transfer::{BoxError, sorter::Sorter};
 use crate::types::name::{ContainerName, StreamName};
+use crate::types::query::{Query, RecordLayout};
 use crate::types::record::{BeyondTail, ReadLimits, ReadRequest, ReadStart, SequencedRecord};
-use crate::types::{encryption::EncryptionKey, feed::FeedConfig, query::Query};
+use crate::types::{encryption::EncryptionKey, feed::FeedConfig};
 
 /// Streams whose first batch is read ahead.
 const STREAMS_AHEAD: usize = 16;
@@ -387,6 +388,10 @@ async fn begin(
     let (records, rest) = match query {
         Some(_) if version.doc.cipher.is_some() => {
             let why = "it is encrypted, which hides its types and tags: export it without --tag, --type and --query";
+            return Err(Failure::Stream(why.to_owned()));
+        }
+        Some(query) if query.names_stream() && version.doc.source() == RecordLayout::Stream => {
+            let why = "it is no feed, so `stream` in --query would match nothing: name the stream in the command, or use --prefix";
             return Err(Failure::Stream(why.to_owned()));
         }
         Some(query) if after.is_none() => {

@@ -173,7 +173,8 @@ impl fmt::Display for Summary {
                 Note::FromLater => write!(
                     f,
                     "warning: began {streams} at a `seq_num` greater than 1, as if the records before were trimmed, so that \
-                     conditions and commands that need all events fail; if none is missing, as after a compaction, delete \
+                     conditions and commands that need all events fail; if this is a later part of a dump, delete these \
+                     streams and begin with the first part; if none is missing, as after a compaction, delete \
                      these streams and import with --start-at 0"
                 ),
                 Note::Backwards => write!(

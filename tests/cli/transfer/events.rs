@@ -508,6 +508,8 @@ fn a_query_selects_a_name_with_a_comma_or_one_of_several_items() {
     }
     let later = folder.column(&format!("export demo-basin s --after 0 {query}"), "seq_num");
     assert_eq!(later, json!([2]));
+    let of_stream = r#"export demo-basin --query [{"stream":"s"}]"#;
+    folder.fails(of_stream, "", "it is no feed");
     let refused = folder.run("export demo-basin --type Paid,Shop", "");
     assert!(stderr(&refused).contains("use --query"));
 }
