@@ -129,7 +129,7 @@ class PostgresDatabase:
         # Other published schemas are reached through their tables.
         for schema in [name, *retired, *detached]:
             await self.run(schema, "read", lambda transaction: transaction.dependents.check_copies())
-        return [f"the schema {schema} fails all queries until you call publish_view again" for schema in detached]
+        return [f"the schema {schema} fails all queries until its version is read or published" for schema in detached]
 
     async def names(self, prefix: str) -> list[str]:
         return await self._select_names(SELECT_OWN_NAMES, prefix)

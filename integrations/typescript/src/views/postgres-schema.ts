@@ -74,7 +74,7 @@ export class PostgresSchema implements Place<Db> {
     for (const name of [this.#name, ...retired, ...detached]) {
       await other(name).transaction("read", (session) => session.dependents.checkCopies());
     }
-    return detached.map((name) => `the schema ${name} fails all queries until you call publishView again`);
+    return detached.map((name) => `the schema ${name} fails all queries until its version is read or published`);
   }
 
   isMissingTable(error: unknown): boolean {

@@ -130,7 +130,7 @@ test("an erasure drops a published former version and warns, and any process res
   await assert.rejects(read(), UNBUILT);
   assert.equal(
     warnings(),
-    `The events are erased, but the schema ${name} fails all queries until you call publishView again.`,
+    `The events are erased, but the schema ${name} fails all queries until its version is read or published.`,
   );
   await names(open(), view);
   assert.deepEqual(await read(), ["bob"]);
