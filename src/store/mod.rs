@@ -423,6 +423,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// could remove the new object.
 pub(crate) const DELETED_ONCE: &str = "tokens/";
 
+/// Whether an object exists. Only its first byte is read.
+pub(crate) async fn exists(store: &dyn Store, key: &str) -> Result<bool> {
+    Ok(store.get_range(key, 0..1).await?.is_some())
+}
+
 /// Lists all keys with this prefix, page by page.
 pub async fn list_all(store: &dyn Store, prefix: String) -> Result<Vec<Listed>> {
     const PAGE_KEYS: usize = 1_000;

@@ -222,7 +222,7 @@ impl Archive {
 
     pub(super) async fn has_chunk(&self, key: &str) -> Result<bool> {
         let _connection = self.memory.acquire_many(CHUNK_BYTES_MIN).await;
-        Ok(self.store.get_range(key, 0..1).await?.is_some())
+        Ok(store::exists(&*self.store, key).await?)
     }
 
     /// Loads a chunk of an incarnation from the backup or from its store, and checks all its records.

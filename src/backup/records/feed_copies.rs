@@ -108,6 +108,17 @@ impl ActiveFeed {
         Ok(wanted.filter(|range| !range.is_empty()).collect())
     }
 
+    /// A reader for all events of a name in the current version.
+    pub(in crate::backup) async fn read_all(
+        &self,
+        name: &StreamName,
+        direction: Direction,
+    ) -> Result<CopyReader> {
+        let version = self.load().await?;
+        let all = std::iter::once(0..version.doc.log.next_seq_num).collect();
+        Ok(self.read(&version, name, all, direction))
+    }
+
     /// A reader for the events of a name in some ascending ranges.
     pub(in crate::backup) fn read(
         &self,

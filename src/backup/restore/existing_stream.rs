@@ -10,6 +10,7 @@ use crate::backup::{Error, Result};
 use crate::engine::Stream;
 use crate::storage::format::expiry::Removable;
 use crate::storage::format::{backup, index::Ref, manifest::Manifest};
+use crate::store::exists;
 use crate::types::{error::describe, time::rfc3339};
 
 /// Chunks of one existing stream that are checked at the same time.
@@ -108,8 +109,8 @@ impl Restorer {
             return loaded.await.map(drop);
         }
         // An interrupted restore into a new store must not download all that it has uploaded.
-        let found = store.get_range(&key, 0..1).await?;
-        found.map(drop).ok_or_else(|| missing(&key))
+        let is_there = exists(store, &key).await?;
+        is_there.then_some(()).ok_or_else(|| missing(&key))
     }
 }
 

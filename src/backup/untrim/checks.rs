@@ -17,6 +17,7 @@ use crate::service::walk::Container;
 use crate::storage::format::placeholder::add_range;
 use crate::storage::format::{index::Ref, manifest::Manifest};
 use crate::storage::index_page::IndexWalk;
+use crate::store::exists;
 use crate::types::error::describe;
 use crate::types::event::Direction;
 
@@ -38,11 +39,7 @@ pub(super) async fn missing_chunks(
         Ok::<_, Error>(next.map(|object| (object, walk)))
     });
     let checks = objects.map_ok(move |object: Ref| async move {
-        let is_missing = !object.is_page()
-            && store
-                .get_range(&version.key_of(&object), 0..1)
-                .await?
-                .is_none();
+        let is_missing = !object.is_page() && !exists(store, &version.key_of(&object)).await?;
         Ok::<_, Error>(is_missing.then_some(object))
     });
     let checks = checks.try_buffered(ITEMS_AT_ONCE).boxed();
@@ -113,9 +110,9 @@ pub(super) async fn find_absent_from_feed(
     let mut end = member.first_seq_num;
     // After a restore or repair, the feed may have the records under an earlier incarnation.
     if let Some(feed) = ActiveFeed::of(run.engine, &basin) {
-        let version = feed.load().await?;
-        let all = std::iter::once(0..version.doc.log.next_seq_num).collect();
-        let mut reader = feed.read(&version, &run.request.stream, all, Direction::Forwards);
+        let mut reader = feed
+            .read_all(&run.request.stream, Direction::Forwards)
+            .await?;
         while let Some(copy) = reader.next().await? {
             if copy.event.incarnation.is_related_to(member.shown_as) {
                 end = end.min(copy.event.seq_num);

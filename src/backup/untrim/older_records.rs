@@ -63,11 +63,9 @@ impl CopiedRecords {
         if member.feed != feed.link.feed || !feed.link.config.bodies || run.first.cipher.is_some() {
             return Ok(None);
         }
-        let version = feed.load().await?;
-        let all = std::iter::once(0..version.doc.log.next_seq_num).collect();
-        let name = &run.request.stream;
+        let reader = feed.read_all(&run.request.stream, Direction::Backwards);
         Ok(Some(Self {
-            reader: Some(feed.read(&version, name, all, Direction::Backwards)),
+            reader: Some(reader.await?),
             shown_as: member.shown_as,
             current: None,
             has_earlier_incarnation: false,
