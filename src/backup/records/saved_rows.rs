@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{Mutex, OnceCell};
 
@@ -24,6 +25,7 @@ pub(in crate::backup) struct SavedRows {
     pub(in crate::backup) generation: Generation,
     /// The sections with their indexes. The one that was loaded last comes first.
     sections: Mutex<VecDeque<(usize, Arc<Rows>)>>,
+    has_damage: AtomicBool,
     later_erasures: OnceCell<Vec<(ContainerName, Erasures)>>,
     container_names: OnceCell<HashMap<Incarnation, ContainerName>>,
 }
@@ -34,6 +36,7 @@ impl SavedRows {
             archive: archive.clone(),
             generation,
             sections: Mutex::default(),
+            has_damage: AtomicBool::new(false),
             later_erasures: OnceCell::new(),
             container_names: OnceCell::new(),
         }
@@ -43,6 +46,11 @@ impl SavedRows {
     pub(in crate::backup) async fn row(&self, key: &str) -> Result<Option<Row>> {
         let index = section_of(&self.generation.sections, key);
         Ok(self.section(index).await?.get(key).cloned())
+    }
+
+    /// Whether a section that was needed so far could not be read.
+    pub(in crate::backup) fn has_damage(&self) -> bool {
+        self.has_damage.load(Ordering::Relaxed)
     }
 
     /// The name under which this generation has saved an incarnation of a basin or bucket.
@@ -118,7 +126,10 @@ impl SavedRows {
             return Ok(Arc::default());
         };
         let rows = match load_section(&self.archive, section).await {
-            Err(error) if error.is_damage() => Arc::default(),
+            Err(error) if error.is_damage() => {
+                self.has_damage.store(true, Ordering::Relaxed);
+                Arc::default()
+            }
             rows => Arc::new(rows?),
         };
         loaded.truncate(SECTIONS_MAX - 1);

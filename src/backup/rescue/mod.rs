@@ -1,7 +1,8 @@
 //! Finds in a backup what a repair needs: the saved versions of a stream, and the erasures that came after them.
 //!
-//! It looks at the newest generations, and at those that they keep for records which the store has lost (I-29). A
-//! stream that a repair has renamed is found by its incarnation, and gets the erasures of both names.
+//! It looks at the newest generations, and at those that they keep for records which the store has lost (I-29). It
+//! searches the others only while a record is lacking. A stream that a repair has renamed is found by its incarnation,
+//! and gets the erasures of both names.
 //!
 //! Like a restore, a repair applies only the erasures that it has loaded. So it first writes the marker that keeps
 //! further ones from beginning (I-38). The next repair from a backup removes the marker of an interrupted one, which
@@ -10,12 +11,14 @@
 //! | file | content |
 //! |---|---|
 //! | `saved_stream` | reads the saved records of a stream, from older generations where a newer one is damaged |
+//! | `search` | goes back through the generations, for a repair or an untrim |
 //! | `ownership` | whether a backup belongs to the store that is repaired |
 //! | `comparison` | what a store still lacks after its repair |
 
 pub(super) mod comparison;
 pub(super) mod ownership;
 pub(super) mod saved_stream;
+pub(super) mod search;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -30,6 +33,7 @@ use crate::backup::erasures::guard::ErasureGuard;
 use crate::backup::erasures::marker::RENEWED_MS;
 use crate::backup::records::saved_rows::SavedRows;
 use crate::backup::rescue::saved_stream::{SavedStream, SavedVersion};
+use crate::backup::rescue::search::VersionSearch;
 use crate::backup::{Backup, Mode, Result};
 use crate::engine::Engine;
 use crate::service::walk::Container;
@@ -44,7 +48,7 @@ use crate::storage::key;
 use crate::types::name::{ContainerName, StreamName};
 use crate::types::{event::History, id::Incarnation, time::rfc3339};
 
-/// How many of the newest generations are searched. Earlier ones help if the newest is damaged.
+/// How many of the newest generations are searched for every stream.
 const GENERATIONS_MAX: usize = 4;
 /// Basins and buckets whose erasures stay in memory although no step uses them.
 const CONTAINERS_MAX: usize = 256;
@@ -67,8 +71,8 @@ pub(crate) struct Rescue {
 /// A basin or bucket that a step has needed.
 struct OpenContainer {
     opened_ms: u64,
-    /// Newest first.
-    tables: OnceCell<Vec<Table>>,
+    /// Newest first, with the erasures of the store.
+    tables: OnceCell<(Vec<Table>, Arc<ErasureGuard>)>,
 }
 
 /// What one generation has of a basin or bucket.
@@ -115,7 +119,8 @@ impl Rescue {
         let open = self.open(container).await;
         let load = || Box::pin(self.load_tables(container));
         let mut versions = Vec::new();
-        for table in open.tables.get_or_try_init(load).await? {
+        let (tables, guard) = open.tables.get_or_try_init(load).await?;
+        for table in tables {
             versions.extend(table.find_version(container, stream).await?);
         }
         // An older note must not overrule the backup, because the note of a later history may be missing.
@@ -125,7 +130,20 @@ impl Rescue {
             None => noted_history(&**self.target.store(), stream, since_ms).await?,
             known => known,
         };
-        Ok(SavedStream::new(&self.archive, versions, history))
+        let searched: Vec<_> = tables
+            .iter()
+            .map(|table| table.generation().key())
+            .collect();
+        let mut others = self.keys.get().cloned().unwrap_or_default();
+        others.retain(|key| !searched.contains(key));
+        let search = VersionSearch::new(&self.archive, container, stream, others);
+        Ok(SavedStream::new(
+            &self.archive,
+            versions,
+            history,
+            search,
+            guard.clone(),
+        ))
     }
 
     /// The newest saved record of this incarnation of a basin or bucket.
@@ -175,7 +193,7 @@ impl Rescue {
         open.clone()
     }
 
-    async fn load_tables(&self, name: &ContainerName) -> Result<Vec<Table>> {
+    async fn load_tables(&self, name: &ContainerName) -> Result<(Vec<Table>, Arc<ErasureGuard>)> {
         let row_key = Subject::Container(name.clone()).key();
         let generations = Box::pin(self.searched_generations(Some(&row_key)));
         let in_store = Box::pin(ErasureGuard::begin(&self.target, name, self.mode));
@@ -185,7 +203,7 @@ impl Rescue {
             let later = Box::pin(rows.later_erasures(name, &self.containers)).await?;
             tables.push(Table::load(&rows, name, later, &stored).await?);
         }
-        Ok(tables)
+        Ok((tables, Arc::new(stored)))
     }
 
     /// The generations that are searched for the basin or bucket with this row key, or else for any, newest first.
@@ -228,16 +246,38 @@ impl Rescue {
     }
 }
 
-/// What one generation has of the incarnation that `stream` describes, with the erasures since then.
-pub(super) async fn saved_version(
-    rows: Arc<SavedRows>,
+/// The row under the name of a stream, or under the name that it had before a repair.
+async fn find_row(
+    rows: &SavedRows,
+    by_incarnation: &OnceCell<HashMap<Incarnation, String>>,
     container: &ContainerName,
-    stream: &Manifest,
-    later: &Erasures,
-    stored: &ErasureGuard,
-) -> Result<Option<SavedVersion>> {
-    let table = Table::load(&rows, container, later, stored).await?;
-    table.find_version(container, stream).await
+    name: &StreamName,
+    incarnation: Incarnation,
+) -> Result<Option<Row>> {
+    let key = Subject::Stream(container.clone(), name.clone()).key();
+    let row = rows.row(&key).await?;
+    if row.is_some() || !is_renamed(name, incarnation) {
+        return Ok(row);
+    }
+    let prefix = Subject::Container(container.clone()).key();
+    let load = || rows.keys_by_incarnation(&prefix);
+    let keys = by_incarnation.get_or_try_init(load).await?;
+    let Some(former) = keys.get(&incarnation) else {
+        return Ok(None);
+    };
+    // Under another name, no erasure would find the copies that a feed or the parked events have.
+    let has_originals = |row: &Row| {
+        row.manifest()
+            .is_ok_and(|saved| !Form::of(&saved).has_copies())
+    };
+    Ok(rows.row(former).await?.filter(has_originals))
+}
+
+/// Whether a saved manifest is of this stream. One that a repair has listed again has another time of creation, and may
+/// have been deleted.
+fn is_version_of(saved: &Manifest, stream: &Manifest) -> bool {
+    saved.header.incarnation == stream.header.incarnation
+        && saved.created_at_ms == stream.created_at_ms
 }
 
 impl Table {
@@ -272,12 +312,16 @@ impl Table {
             return Ok(None);
         };
         let incarnation = stream.header.incarnation;
-        let row = self.find_row(container, &identity.name, incarnation);
-        // A stream that a repair has listed again has another time of creation. It may have been deleted.
+        let row = find_row(
+            &self.rows,
+            &self.by_incarnation,
+            container,
+            &identity.name,
+            incarnation,
+        );
         if let Some(row) = Box::pin(row).await?
             && let Ok(saved) = row.manifest()
-            && saved.header.incarnation == incarnation
-            && saved.created_at_ms == stream.created_at_ms
+            && is_version_of(&saved, stream)
         {
             return Ok(Some(self.version(&row, saved, &identity.name)));
         }
@@ -286,32 +330,6 @@ impl Table {
 
     fn generation(&self) -> &Generation {
         &self.rows.generation
-    }
-
-    /// The row under the name of a stream, or under the name that it had before a repair.
-    async fn find_row(
-        &self,
-        container: &ContainerName,
-        name: &StreamName,
-        incarnation: Incarnation,
-    ) -> Result<Option<Row>> {
-        let key = Subject::Stream(container.clone(), name.clone()).key();
-        let row = self.rows.row(&key).await?;
-        if row.is_some() || !is_renamed(name, incarnation) {
-            return Ok(row);
-        }
-        let prefix = Subject::Container(container.clone()).key();
-        let load = || self.rows.keys_by_incarnation(&prefix);
-        let keys = self.by_incarnation.get_or_try_init(load).await?;
-        let Some(former) = keys.get(&incarnation) else {
-            return Ok(None);
-        };
-        // Under another name, no erasure would find the copies that a feed or the parked events have.
-        let has_originals = |row: &Row| {
-            row.manifest()
-                .is_ok_and(|saved| !Form::of(&saved).has_copies())
-        };
-        Ok(self.rows.row(former).await?.filter(has_originals))
     }
 
     /// The version in a row, for a stream that now has this name.

@@ -6,12 +6,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
+use tokio::sync::Mutex;
 
 use crate::backup::Result;
 use crate::backup::archive::Archive;
 use crate::backup::archive::part::Part;
+use crate::backup::erasures::guard::ErasureGuard;
+use crate::backup::rescue::search::{Offer, VersionSearch};
 use crate::runtime::concurrent::each;
 use crate::storage::format::backup;
 use crate::storage::format::erasures::rule::ChunkEraser;
@@ -45,7 +49,10 @@ impl SavedVersion {
 
     /// Forgets the chunks that are among the `known` ones, and adds the others to those. Generations share most chunks.
     pub(in crate::backup) fn drop_known_chunks(&mut self, known: &mut HashSet<(String, u64)>) {
-        let mut own = HashMap::new();
+        let sides = self.manifest.side_objects();
+        let mut own: HashMap<_, _> = sides
+            .filter_map(|side| Some((side.id, self.keys.get(&side.id)?.clone())))
+            .collect();
         for chunks in &mut self.manifest.levels {
             chunks.retain(|chunk| {
                 let key = self.keys.get(&chunk.id);
@@ -83,9 +90,20 @@ impl SavedVersion {
 /// The saved versions of one incarnation of a stream.
 pub(crate) struct SavedStream {
     archive: Archive,
-    /// Newest first.
+    /// Those of the newest generations, newest first.
     versions: Vec<SavedVersion>,
     history: History,
+    older: Box<Mutex<OlderVersions>>,
+    guard: Arc<ErasureGuard>,
+}
+
+/// The versions in the other generations, as far as a read has needed them.
+struct OlderVersions {
+    search: VersionSearch,
+    /// Newest first.
+    found: Vec<Arc<SavedVersion>>,
+    /// The key and the first position of each chunk that those versions have had.
+    known_chunks: HashSet<(String, u64)>,
 }
 
 impl SavedStream {
@@ -93,24 +111,50 @@ impl SavedStream {
         archive: &Archive,
         versions: Vec<SavedVersion>,
         history: Option<History>,
+        search: VersionSearch,
+        guard: Arc<ErasureGuard>,
     ) -> Option<Self> {
         let newest = versions.first()?.manifest.header.history();
         Some(Self {
             archive: archive.clone(),
             versions,
             history: history.unwrap_or(newest),
+            older: Box::new(Mutex::new(OlderVersions {
+                search,
+                found: Vec::new(),
+                known_chunks: HashSet::new(),
+            })),
+            guard,
         })
     }
 
-    fn of_history(&self) -> impl Iterator<Item = &SavedVersion> {
-        self.versions
-            .iter()
-            .filter(|version| version.manifest.header.history() == self.history)
+    /// The version with this index among the [`OlderVersions`]; `None` if the backup has no more.
+    async fn older_version(&self, index: usize) -> Result<Option<Arc<SavedVersion>>> {
+        let mut older = self.older.lock().await;
+        while older.found.len() <= index && !older.search.is_finished() {
+            let offers = Box::pin(older.search.older(u64::MAX, &self.guard)).await?;
+            for offer in offers {
+                if let Offer::Version(mut version) = offer {
+                    if self.has_numbers(&version) {
+                        version.drop_known_chunks(&mut older.known_chunks);
+                    }
+                    older.found.push(version.into());
+                }
+            }
+        }
+        Ok(older.found.get(index).cloned())
+    }
+
+    /// Whether records can be read from a version by their numbers.
+    fn has_numbers(&self, version: &SavedVersion) -> bool {
+        version.manifest.header.history() == self.history && version.obstacle.is_none()
     }
 
     /// The newest version whose numbers count.
     pub(crate) fn newest(&self) -> Option<&SavedVersion> {
-        self.of_history().next()
+        self.versions
+            .iter()
+            .find(|version| version.manifest.header.history() == self.history)
     }
 
     /// The newest manifest of any history. Its settings count, but its numbers may not.
@@ -139,44 +183,79 @@ impl SavedStream {
     /// Reads the saved copies of the very chunk, snapshot or producer page that a ref names.
     pub(crate) async fn read_copy(&self, lost: &Ref) -> Result<Vec<Slot>> {
         let mut slots = Vec::new();
+        let mut is_saved = false;
         for version in &self.versions {
-            let is_copy = |saved: &Ref| {
-                let has_place = (saved.base_seq, saved.last_arrival_ms)
-                    == (lost.base_seq, lost.last_arrival_ms);
-                has_place
-                    && (saved.id == lost.id
-                        || lost.content().is_some() && saved.content() == lost.content())
-            };
-            if !is_whole(&slots, lost)
-                && let Some(saved) = backup::chunks(&version.manifest).find(is_copy)
-                && let Some(key) = version.keys.get(&saved.id)
-            {
-                let copy = Ref {
-                    id: saved.id,
-                    ..*lost
-                };
-                let mut found = version.load(&self.archive, Part::Chunk(copy, key)).await?;
-                if version
-                    .manifest
-                    .side_objects()
-                    .all(|side| side.id != saved.id)
-                {
-                    found = version.erase(lost.base_seq, found);
-                }
-                fill_gaps(&mut slots, found);
-            }
+            is_saved |= self.fill_from_copy(version, lost, &mut slots).await?;
+        }
+        let mut tried = 0;
+        while is_saved
+            && !is_whole(&slots, lost)
+            && let Some(version) = self.older_version(tried).await?
+        {
+            self.fill_from_copy(&version, lost, &mut slots).await?;
+            tried += 1;
         }
         Ok(slots)
+    }
+
+    /// Fills the gaps in `slots` from the copy that a version has of a lost object. Returns whether it has tried one.
+    async fn fill_from_copy(
+        &self,
+        version: &SavedVersion,
+        lost: &Ref,
+        slots: &mut Vec<Slot>,
+    ) -> Result<bool> {
+        let is_copy = |saved: &Ref| {
+            let has_place =
+                (saved.base_seq, saved.last_arrival_ms) == (lost.base_seq, lost.last_arrival_ms);
+            has_place
+                && (saved.id == lost.id
+                    || lost.content().is_some() && saved.content() == lost.content())
+        };
+        if !is_whole(slots, lost)
+            && let Some(saved) = backup::chunks(&version.manifest).find(is_copy)
+            && let Some(key) = version.keys.get(&saved.id)
+        {
+            let copy = Ref {
+                id: saved.id,
+                ..*lost
+            };
+            let mut found = version.load(&self.archive, Part::Chunk(copy, key)).await?;
+            if version
+                .manifest
+                .side_objects()
+                .all(|side| side.id != saved.id)
+            {
+                found = version.erase(lost.base_seq, found);
+            }
+            fill_gaps(slots, found);
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     /// Reads records by their numbers. Where a version has damage or a placeholder, earlier ones are tried.
     pub(crate) async fn read(&self, seq_nums: Range<u64>) -> Result<Vec<Slot>> {
         let mut found = FoundRecords::new(seq_nums);
-        for version in self
-            .of_history()
-            .filter(|version| version.obstacle.is_none())
+        for version in &self.versions {
+            if self.has_numbers(version) {
+                found.fill_from(&self.archive, version).await?;
+            }
+        }
+        let Some(newest) = self.newest().filter(|newest| self.has_numbers(newest)) else {
+            return Ok(found.slots);
+        };
+        // No version has records beyond the tail of a later one.
+        let mut end = newest.manifest.log.next_seq_num;
+        let mut tried = 0;
+        while found.lacks_any(&newest.manifest, &(0..end))
+            && let Some(version) = self.older_version(tried).await?
         {
-            found.fill_from(&self.archive, version).await?;
+            if self.has_numbers(&version) {
+                found.fill_from(&self.archive, &version).await?;
+                end = version.manifest.log.next_seq_num;
+            }
+            tried += 1;
         }
         Ok(found.slots)
     }

@@ -166,7 +166,7 @@ impl<'a> OlderRecords<'a> {
             None => {
                 let gap = readers.gap(wanted, successor.position);
                 // A placeholder keeps the record out for good, so it must at least lead to others.
-                if self.run.request.gaps == Gaps::Stop || !gap.hides_records {
+                if self.run.request.gaps == Gaps::Stop || !gap.may_be_filled {
                     return Ok(Next::Stop(Stop::Gap(gap)));
                 }
                 origin.placeholders.push(position..successor.position);
@@ -245,9 +245,16 @@ impl<'a> Readers<'a> {
         let start = ends.fold(wanted.from, u64::max);
         let in_backup = self.saved.as_ref().and_then(|it| it.obstacle.clone());
         let in_feed = self.copied.as_ref().filter(|it| it.has_earlier_incarnation);
+        if let Some(saved) = self.saved.as_ref().filter(|it| !it.unreadable.is_empty()) {
+            return Gap {
+                positions: start..end,
+                may_be_filled: false,
+                obstacle: Some(Obstacle::Unreadable(saved.unreadable.clone())),
+            };
+        }
         Gap {
             positions: start..end,
-            hides_records: start > wanted.from || wanted.is_missing_chunk,
+            may_be_filled: start > wanted.from || wanted.is_missing_chunk,
             obstacle: in_backup.or(in_feed.map(|_| Obstacle::EarlierIncarnation)),
         }
     }

@@ -40,8 +40,8 @@ impl Origins {
 #[derive(Clone, Debug)]
 pub(super) struct Gap {
     pub(super) positions: Range<u64>,
-    /// Whether placeholders would let other records return.
-    pub(super) hides_records: bool,
+    /// Whether placeholders would let other records return, and take the place of none that the backup may have.
+    pub(super) may_be_filled: bool,
     pub(super) obstacle: Option<Obstacle>,
 }
 
@@ -52,6 +52,8 @@ pub(super) enum Obstacle {
     EarlierIncarnation,
     /// The text completes the sentence "The backup has older records, but cannot be used, because".
     InBackup(String),
+    /// The generations with these keys cannot be read.
+    Unreadable(Vec<String>),
 }
 
 impl Gap {
@@ -72,11 +74,18 @@ impl Gap {
                 "no usable source has {records}.\n\
                  The backup has older records, but cannot be used, because {why}. {replace}"
             ),
+            Some(Obstacle::Unreadable(keys)) => format!(
+                "no readable source has {records}.\n\
+                 These generations of the backup cannot be read, and may have them:\n  {}\n\
+                 Put their objects back, and run the command again. If they are gone for good, delete these documents \
+                 from the backup, which also gives up what only they have of other streams.",
+                keys.join("\n  ")
+            ),
         };
         if !report.has_backup {
             why += "\nIf you have a backup, add --from BACKUP.";
         }
-        if self.hides_records {
+        if self.may_be_filled {
             why += "\n--fill-gaps puts placeholders there, and brings the older records back.";
         }
         why

@@ -16,7 +16,7 @@ use crate::helpers::fake_store::Fault;
 use crate::helpers::feeds::{command, container};
 use crate::helpers::journals::{self, with_journal};
 use crate::helpers::objects::{assert_tidy, keys, lose, problems};
-use crate::helpers::repair::{copy, heal, is_write, manifest_of, repair};
+use crate::helpers::repair::{copy, copy_keys, heal, is_write, manifest_of, repair};
 use crate::helpers::requests::call_path;
 use crate::helpers::restored_feeds::{enable, events};
 
@@ -696,4 +696,47 @@ async fn a_failure_after_the_commits_does_not_drop_the_report() {
         assert_complete(&untrim(&process, &request).await, 0..0);
         assert!(keys(&cluster, "meta/restore").await.is_empty());
     }
+}
+
+#[apply(simulated_test!)]
+async fn a_generation_that_cannot_be_read_is_named_and_gets_no_placeholders() {
+    let cluster = small();
+    let process = keeping(&cluster).await;
+    fill(&process, &[LARGE; 3]).await;
+    process.save().await;
+    let older = keys(&cluster, "objects/").await;
+    process.append_chunks("s", 3).await;
+    process.save().await;
+    let document = keys(&cluster, "generations/")
+        .await
+        .pop_last()
+        .expect("saved");
+    let all = keys(&cluster, "objects/").await;
+    let newer: Vec<_> = all.difference(&older).cloned().collect();
+    trim(&process, 6).await;
+    sweep_all(&cluster).await;
+    let intact = copy(&cluster).await;
+    for key in &newer {
+        lose(&cluster, key).await;
+    }
+    let filling = |process: &Process| Untrim {
+        gaps: Gaps::Fill,
+        ..from_backup(process, 0)
+    };
+    for request in [from_backup(&process, 0), filling(&process)] {
+        let report = untrim(&process, &request).await;
+        assert_stopped(&report, 6..6, &document);
+        assert!(!report.to_string().contains("--fill-gaps"), "{report}");
+    }
+
+    let given_up = copy(&cluster).await;
+    lose(&given_up, &document).await;
+    let operator = given_up.process();
+    assert_eq!(
+        untrim(&operator, &filling(&operator)).await.returned(),
+        0..6
+    );
+
+    copy_keys(&intact, &cluster, &newer).await;
+    assert_complete(&untrim(&process, &from_backup(&process, 0)).await, 0..6);
 }

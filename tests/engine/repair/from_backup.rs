@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use leat::backup::Expired;
+use leat::backup::{Copies, Expired};
 use leat::service::durable::Precondition;
 use leat::service::durable::StreamSnapshot;
 use leat::service::s2::StreamRef;
@@ -725,4 +725,33 @@ async fn a_stream_that_was_saved_alive_after_its_deletion_note_is_left_to_the_op
         let shown = heal(&cluster).await;
         assert!(shown.contains("manifest with records 0 to 1"), "{shown}");
     }
+}
+
+#[apply(simulated_test!)]
+async fn an_old_generation_supplies_what_all_newer_ones_lack() {
+    let cluster = saved(3).await;
+    let intact = keys(&cluster, "objects/").await;
+    let process = cluster.process();
+    process.clock.advance_ms(1);
+    let backup = process.backup();
+    let full = backup.save(&process.service, None, Copies::Everything);
+    full.await.expect("saved");
+    for _ in 0..5 {
+        process.save().await;
+    }
+    for key in keys(&cluster, "objects/").await {
+        let object = cluster
+            .store
+            .get(&key)
+            .await
+            .expect("read")
+            .expect("listed");
+        let is_new_chunk = !intact.contains(&key) && !object.bytes.starts_with(b"LEATBAK");
+        if is_new_chunk {
+            lose(&cluster, &key).await;
+        }
+    }
+    lose(&cluster, "data/").await;
+    assert_loss(&heal(&cluster).await, None);
+    assert_stream(&cluster.process(), "s", 3, 0..0).await;
 }
