@@ -245,7 +245,7 @@ impl Comparer<'_> {
         let current = containers.get(&key_of(&container)).and_then(Option::as_ref);
         let lack = match (&name, current) {
             (Some(_), _) => Box::pin(self.compare_until_stable(saved, current)).await?,
-            (None, Some(current)) if current.is_open() && saved.is_of_parent => {
+            (None, Some(current)) if current.is_open() => {
                 let lost = Box::pin(lost_subscriptions(self.store(), row)).await?;
                 return Ok(Difference::Subscriptions(lost));
             }

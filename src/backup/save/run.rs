@@ -255,22 +255,26 @@ impl Run {
         Ok(row)
     }
 
-    /// Reports the subscriptions of the parent that the store has lost, and keeps them in the row of their basin or bucket.
+    /// Reports the saved subscriptions that the store has lost, and keeps them in the row of their basin or bucket.
     async fn keep_lost_subscriptions(&mut self, row: &mut Row) -> Result<()> {
-        let Some(mut parent) = self.parent_row(&row.key).await? else {
+        let mut rows = self.earlier.rows(&row.key).await?.into_iter();
+        let Some(mut saved) = rows.next().map(|newest| newest.row) else {
             return Ok(());
         };
-        parent
+        for (name, document) in rows.flat_map(|older| older.row.subscriptions) {
+            saved.subscriptions.entry(name).or_insert(document);
+        }
+        saved
             .subscriptions
             .retain(|name, _| !row.subscriptions.contains_key(name));
         let store = self.source.store().clone();
-        for lost in lost_subscriptions(&*store, &parent).await? {
+        for lost in lost_subscriptions(&*store, &saved).await? {
             let name = lost.name.to_string();
             let loss = format!("subscription {name:?} is gone, although nobody has deleted it");
             if !self.give_up(&row.key, &loss) {
                 self.queue_damage(&row.key, format!("{loss}; an earlier state is kept"));
                 row.subscriptions
-                    .extend(parent.subscriptions.remove_entry(&name));
+                    .extend(saved.subscriptions.remove_entry(&name));
             }
         }
         Ok(())

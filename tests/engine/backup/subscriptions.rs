@@ -1,4 +1,4 @@
-//! Subscriptions whose receivers write to other basins.
+//! Subscriptions that the store has lost, or whose receivers write to other basins.
 
 use std::time::Duration;
 
@@ -9,6 +9,8 @@ use leat::types::name::{BasinName, ContainerName};
 
 use crate::helpers::backups::{for_good, keeping, small, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, batch, name, record};
+use crate::helpers::objects::lose;
+use crate::helpers::repair::{copy, copy_keys, keys};
 use crate::helpers::requests::call;
 use crate::helpers::restored_feeds::enable;
 
@@ -125,4 +127,23 @@ async fn a_restore_of_subscriptions_warns_if_the_store_may_have_had_other_basins
     let saved = backup.save(&process.service, Some(&own), Copies::Changes);
     saved.await.expect("saved");
     assert!(warns(&process, whole_basin()).await);
+}
+
+#[apply(simulated_test!)]
+async fn a_lost_subscription_outlasts_a_run_that_cannot_read_its_parent() {
+    let cluster = small();
+    let process = shop(&cluster, r#"{"url":"receiver","stream":"orders"}"#).await;
+    process.save().await;
+    lose(&cluster, "subscriptions/").await;
+    let packs = keys(&cluster, "objects/").await;
+    let before = copy(&cluster).await;
+    lose(&cluster, "objects/").await;
+    let process = cluster.process();
+    assert_eq!(process.save().await.generation.unread.count, 1);
+    copy_keys(&before, &cluster, &packs).await;
+    for _ in 0..2 {
+        let saved = process.save().await.to_string();
+        assert!(saved.contains(r#""billing" is gone"#), "{saved}");
+    }
+    assert_eq!(process.copy(None).await.1.subscriptions, 1);
 }
