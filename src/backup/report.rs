@@ -331,7 +331,7 @@ pub struct Restored {
     pub(crate) may_lack_effects: bool,
     /// If one stream was selected, the positions of its saved records.
     pub saved_records: Option<Range<u64>>,
-    /// Number of the restored streams for which no feed supplies the records after the backup.
+    /// Number of the restored streams for which no feed supplies all records from the backup to their deletion.
     pub(crate) without_later_records: u64,
     /// Whether the target is not the saved store, and so knows no erasure or revocation that the backup lacks.
     pub(crate) is_new_store: bool,
@@ -450,9 +450,14 @@ impl fmt::Display for Restored {
 impl Restored {
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.without_later_records > 0 {
+            let reason = if self.after_backup.count == 0 {
+                "because no feed supplies them"
+            } else {
+                "apart from any that come from a feed"
+            };
             writeln!(
                 f,
-                "Any records that were appended after {} are lost in {}, because no feed supplies them.",
+                "Any records that were appended after {} are lost in {}, {reason}.",
                 self.generation,
                 count(self.without_later_records, "stream")
             )?;

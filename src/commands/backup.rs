@@ -131,7 +131,8 @@ async fn restore(
         return Ok(exit_code(plan.problems.count == 0));
     }
     let mut expired = config.expired;
-    if !plan.is_empty() {
+    // What the plan refuses may be possible by the time of the restore.
+    if !plan.is_empty() || plan.problems.count > 0 {
         write!(dialog, "{plan}")?;
         if !config.yes && !confirm(&mut dialog, "Restore?")? {
             writeln!(dialog, "Nothing was changed.")?;

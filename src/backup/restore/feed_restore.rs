@@ -94,13 +94,27 @@ impl<'a> FeedSearch<'a> {
     /// Finds the later records. `current` is the manifest under the stream's name, which is not live.
     async fn run(&self, current: Option<&Manifest>, now_ms: u64) -> Result<LaterRecords> {
         let saved = &self.job.saved.header;
-        let survey = self.survey(None).await?;
-        let newest = survey.newest;
-        let mut later = survey.finish();
         let deleted = current.filter(|current| {
             current.header.incarnation.is_related_to(saved.incarnation)
                 && !current.header.was_lost_since(saved)
         });
+        let uncollected = deleted.filter(|deleted| {
+            let member = deleted.header.membership();
+            deleted.header.state == State::Deleting
+                && member.is_some_and(|member| member.feed == self.feed.link.feed)
+        });
+        // A dry run may find only events of earlier incarnations, which would pass for later records of the saved one.
+        let ends_as_saved = uncollected.is_some_and(|deleted| {
+            deleted.header.incarnation == saved.incarnation
+                && deleted.log.next_seq_num == self.job.saved.log.next_seq_num
+        });
+        let survey = if ends_as_saved {
+            Survey::new(&self.job.saved)
+        } else {
+            self.survey(None).await?
+        };
+        let newest = survey.newest;
+        let mut later = survey.finish();
         let is_end_unknown = match deleted {
             Some(deleted) if deleted.header.state == State::Deleting => {
                 later.expect_uncollected(deleted, self.feed.link.config.bodies);
@@ -121,6 +135,8 @@ impl<'a> FeedSearch<'a> {
                 )
             });
         }
+        let has_deletion = uncollected.is_some() || newest == Some(EventKind::Deleted);
+        later.is_complete = has_deletion && later.difference.is_none();
         Ok(later)
     }
 

@@ -65,6 +65,8 @@ pub(super) struct LaterRecords {
     pub(super) end: u64,
     /// Which further records the feed has had or may have had, and why it cannot supply them.
     pub(super) difference: Option<String>,
+    /// Whether the feed supplies all records up to the deletion of the stream.
+    pub(super) is_complete: bool,
     /// Number of the feed's records that belong to later streams of the same name.
     of_successors: u64,
     /// Whether `supplied` includes records that the feed has yet to collect, and may not be able to copy.
@@ -265,6 +267,7 @@ impl<'a> Survey<'a> {
             end: self.end,
             difference: (!lacking.is_empty())
                 .then(|| format!("cannot supply {}, because {why}", records(&lacking))),
+            is_complete: false,
             of_successors: self.of_successors,
             is_forecast: false,
         }

@@ -323,9 +323,9 @@ impl Pass {
                 if !job.erasures.is_empty() {
                     self.report.erased.add(Subject::describe(key));
                 }
-                let has_source = job.feed.as_ref().is_some_and(|feed| feed.is_of_basin());
-                self.report.without_later_records +=
-                    u64::from(!has_source && !job.form.has_copies());
+                // The feed of another store has not seen what the saved one has got since.
+                let has_all = later.is_complete && self.restorer.is_saved_store;
+                self.report.without_later_records += u64::from(!has_all && !job.form.has_copies());
                 if job.joins_existing_feed && job.feed.is_none() {
                     self.report.in_existing_feeds.add(Subject::describe(key));
                 }

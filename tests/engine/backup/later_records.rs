@@ -560,3 +560,40 @@ async fn the_plan_and_the_report_say_what_a_restore_loses() {
         );
     }
 }
+
+#[apply(simulated_test!)]
+async fn a_feed_that_has_not_seen_the_deletion_does_not_hide_the_loss() {
+    let process = keeping(&small()).await;
+    pay(&process, 0..2).await;
+    process.save().await;
+    pay(&process, 2..4).await;
+    delete(&process).await;
+    enable(&process).await;
+    for mode in [Mode::DryRun, Mode::Apply] {
+        let report = run(&process, one_stream(), FeedUse::Complete, mode).await;
+        assert_restored(&report, "are lost in 1 stream, because no feed");
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_plan_does_not_take_the_messages_of_an_earlier_incarnation_for_later_ones() {
+    let process = small().process();
+    process.create("s", &new("saved")).await.expect("created");
+    let bucket = ContainerName::Bucket(at("s").bucket);
+    let setup = process.service.feeds().setup();
+    let enabled = setup.enable_feed(&bucket, &FeedConfig::default()).await;
+    enabled.expect("enabled");
+    process.save().await;
+    process.post("s", post(b"later")).await.expect("appended");
+    let stream = Selection::Stream(bucket, name("s"));
+    for feed_use in [FeedUse::AcceptDifference, FeedUse::Complete] {
+        let deletion = process.service.durable().deletion();
+        let deleted = deletion.delete_durable(&at("s"), Precondition::NONE).await;
+        deleted.expect("deleted");
+        for mode in [Mode::DryRun, Mode::Apply] {
+            let report = run(&process, stream.clone(), feed_use, mode).await;
+            assert_restored(&report, "1 stream");
+        }
+        process.save().await;
+    }
+}
