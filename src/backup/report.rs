@@ -21,7 +21,8 @@ const DAMAGE_ADVICE: &str = "The store is damaged or has lost records. Run `leat
 /// Introduces the generations that a run could not read.
 const UNREAD_ADVICE: &str = "These earlier generations cannot be read, so the run could not check whether the store has \
     lost any of their records. Put their objects back, and run the backup again. If they are gone for good, delete these \
-    documents from the backup. Pruning waits until then";
+    documents from the backup, which also gives up the other streams and the lost records that only they have. Pruning \
+    waits until then";
 /// Introduces the streams that a restore brings back without reading their feed.
 const EXISTING_FEED_ADVICE: &str = "These streams return as they were saved. Their feed keeps any events that they got \
     after the backup, so its views can differ from the streams";

@@ -40,6 +40,8 @@ pub(in crate::backup) struct Marker<'a> {
 
 /// An unfinished restore.
 pub(in crate::backup) struct UnfinishedRestore {
+    /// The key of its marker in the store.
+    pub(in crate::backup) marker: String,
     /// The key of the generation that was being restored.
     pub(in crate::backup) generation: String,
     /// Whether running the command again continues this restore. False if the marker has expired, or if the basin or
@@ -80,6 +82,7 @@ impl<'a> Marker<'a> {
                 .is_some_and(|found| found.is_open() && found.created_at_ms() <= marker.written_ms);
         }
         Ok(Some(UnfinishedRestore {
+            marker: self.key.clone(),
             generation: marker.generation,
             may_continue,
         }))

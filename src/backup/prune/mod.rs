@@ -177,7 +177,8 @@ fn check_all_were_read(all: &[Generation]) -> Result<()> {
     {
         Some(key) => Err(Error::Refused(format!(
             "nothing was pruned, because the last run could not read `{key}`: put its objects back and run \
-             `leat backup`, or delete that object of the backup if they are gone for good"
+             `leat backup`, or delete that object of the backup if they are gone for good, which also gives up the \
+             other streams and the lost records that only this generation has"
         ))),
         None => Ok(()),
     }
@@ -225,8 +226,9 @@ async fn check_successors(
         }
         if let Some(problem) = first_problem(archive, &mut check, newest.collect()).await? {
             return Err(Error::Refused(format!(
-                "nothing was pruned, because older generations may have what {problem}. Run `leat backup --full`. If the store \
-                 has lost that, too, restore it from an older generation first, or add --accept-losses"
+                "nothing was pruned, because older generations may have what {problem}. Put that object back. If it is gone for \
+                 good, run `leat backup --full`, and follow its advice. If the store has lost those records, too, restore \
+                 them from an older generation first, or add --accept-losses"
             )));
         }
     }

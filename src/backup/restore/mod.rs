@@ -354,7 +354,9 @@ async fn check_not_mixed(
     Err(Error::Refused(format!(
         "a restore from generation {begun} is unfinished, and the streams that it has restored would stay as they are: \
          restore into another, empty store, or complete that restore with --at {begun}, and then follow \
-         \"Replace a stream\" in docs/operate/repair.md"
+         \"Replace a stream\" in docs/operate/repair.md. If that generation is damaged, delete the object `{}` from \
+         the store, and restore each basin or bucket by its name",
+        unfinished.marker
     )))
 }
 

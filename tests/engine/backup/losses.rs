@@ -896,6 +896,7 @@ async fn a_generation_that_a_run_cannot_read_is_kept_until_it_has_been_compared(
             let blind = save_without(&cluster, &unreadable, how).await;
             assert_eq!(blind.generation.unread.first, [document], "{blind}");
             assert!(!blind.generation.is_sound());
+            assert!(blind.to_string().contains("also gives up"), "{blind}");
             assert_eq!(blind.to_string().contains("\"s\""), is_reported, "{blind}");
             assert_eq!(process.copy(Some(&blind)).await.1.problems.count, 0);
 

@@ -471,6 +471,8 @@ async fn an_unfinished_restore_refuses_another_generation_while_its_own_exists()
             .expect_err("refused")
             .to_string();
         assert!(refusal.contains(&format!("--at {}", names[1])), "{refusal}");
+        let marker = target.service_list("meta/restore").await.remove(0).key;
+        assert!(refusal.contains(&format!("`{marker}`")), "{refusal}");
         find(&second, &names[1]).await.expect("the same generation");
         let one_stream = Selection::Stream((&basin()).into(), name("s"));
         find(&one_stream, &names[0]).await.expect("a replacement");
