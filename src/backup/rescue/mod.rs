@@ -11,6 +11,7 @@
 //! | file | content |
 //! |---|---|
 //! | `saved_stream` | reads the saved records of a stream, from older generations where a newer one is damaged |
+//! | `saved_version` | a stream as one generation has it |
 //! | `search` | goes back through the generations, for a repair or an untrim |
 //! | `ownership` | whether a backup belongs to the store that is repaired |
 //! | `comparison` | what a store still lacks after its repair |
@@ -18,6 +19,7 @@
 pub(super) mod comparison;
 pub(super) mod ownership;
 pub(super) mod saved_stream;
+pub(super) mod saved_version;
 pub(super) mod search;
 
 use std::collections::{BTreeSet, HashMap};
@@ -32,7 +34,8 @@ use crate::backup::erasures::Erasures;
 use crate::backup::erasures::guard::ErasureGuard;
 use crate::backup::erasures::marker::RENEWED_MS;
 use crate::backup::records::saved_rows::SavedRows;
-use crate::backup::rescue::saved_stream::{SavedStream, SavedVersion};
+use crate::backup::rescue::saved_stream::SavedStream;
+use crate::backup::rescue::saved_version::SavedVersion;
 use crate::backup::rescue::search::VersionSearch;
 use crate::backup::{Backup, Mode, Result};
 use crate::engine::Engine;

@@ -12,7 +12,7 @@ use crate::backup::archive::Archive;
 use crate::backup::erasures::Erasures;
 use crate::backup::erasures::guard::ErasureGuard;
 use crate::backup::records::saved_rows::SavedRows;
-use crate::backup::rescue::saved_stream::SavedVersion;
+use crate::backup::rescue::saved_version::SavedVersion;
 use crate::backup::rescue::{Table, find_row, is_version_of};
 use crate::runtime::concurrent::each;
 use crate::storage::format::backup::{self, Subject};
