@@ -460,11 +460,10 @@ await step("the programs for curl and the clients for events work, with a token"
     await dialog.getByLabel(/^Data/).fill(data)
     await press("Copy as…", dialog)
     const first = position + 3
-    assert.deepEqual(await runPrograms(page, python, folder), [
-      `{"first":${first},"last":${first}}`,
-      `${first}\n`,
-      `${first}\n`,
-    ])
+    const printed = await runPrograms(page, python, folder)
+    const { events } = await send("GET", "/v1/streams/shop/events?type=noted", undefined, IN_BASIN)
+    const { timestamp } = events.at(-1)
+    assert.deepEqual(printed, [JSON.stringify({ first, last: first, timestamp }), `${first}\n`, `${first}\n`])
     await press("Cancel", dialog.first())
   }
   await shows(".seq", [7, 6, 5, 4, 3, 2, 0])

@@ -38,6 +38,8 @@ store(
     body: { city: index % 1_000 ? "Oslo" : "Århus?" },
   })),
 )
+// One of these records is dated to the year 9999.
+await ask("PATCH", "/v1/basins/shop-orders", { default_stream_config: { timestamping: { uncapped: true } } })
 store("odd", [
   {
     body: '\ufeffmark\n\u001b"',
