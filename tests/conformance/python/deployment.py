@@ -524,7 +524,8 @@ def update() -> None:
 def parameters() -> None:
     current = load()["Parameters"]
     for name, released in load(RELEASED)["Parameters"].items():
-        assert current[name]["Default"] == released["Default"], name
+        # CloudFormation passes each parameter on as a string, whatever its type.
+        assert str(current[name]["Default"]) == str(released["Default"]), name
 
 
 # A resource of the template, one of its permissions, a step that needs it, and what the failure or the log then says.
