@@ -1,14 +1,32 @@
 """Runs the statements of docs/operate/export.md with DuckDB."""
 
 import json
+import re
+import subprocess
 import unittest
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import duckdb
 from manual import LEAT, InEmptyFolder, block, run
 
 # DuckDB guesses the columns of a file from its first 20,480 lines.
 USUAL_LINES = 21_000
+
+
+def create_uncapped_basin() -> None:
+    """Creates a basin whose streams take timestamps in the future."""
+    body = {"basin": "demo-basin", "config": {"default_stream_config": {"timestamping": {"uncapped": True}}}}
+    with subprocess.Popen([LEAT, "serve", "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, text=True) as server:
+        try:
+            assert server.stdout
+            urls = (re.search(r"http://127\.0\.0\.1:\d+", line) for line in server.stdout)
+            url = next(filter(None, urls)).group()
+            headers = {"content-type": "application/json"}
+            urlopen(Request(f"{url}/v1/basins", json.dumps(body).encode(), headers), timeout=60).close()
+        finally:
+            server.terminate()
+            server.communicate()
 
 
 def convert(*scope: str) -> None:
@@ -37,6 +55,7 @@ class Parquet(InEmptyFolder):
             {"body": "", "timestamp": 2**63 + 1},
         ]
         lines = [json.dumps(line) for line in [usual] * USUAL_LINES + rare]
+        create_uncapped_basin()
         run(LEAT, "import", "demo-basin", "shop", given="\n".join(lines))
         convert()
 
