@@ -29,7 +29,7 @@ use crate::types::event::History;
 /// The saved versions of one incarnation of a stream.
 pub(crate) struct SavedStream {
     archive: Archive,
-    /// Those of the newest generations, newest first.
+    /// The stream's versions in the newest generations, newest first.
     versions: Vec<SavedVersion>,
     history: History,
     older: Box<Mutex<OlderVersions>>,

@@ -85,7 +85,7 @@ class Receipt(NamedTuple):
     appended: Appended
     pending: PendingAppend
     timestamp: int | None = None
-    """That of the events, if Leat has sent it, and the last attempt has stored them."""
+    """The timestamp of the events, if the last attempt has stored them and its receipt has a timestamp."""
 
 
 class Routes:

@@ -131,7 +131,7 @@ class Database(Protocol):
 
     @property
     def publisher(self) -> Publisher | None:
-        """Only PostgreSQL has one."""
+        """The publisher of views, or `None` in a database other than PostgreSQL."""
 
     async def run(self, name: str, mode: Mode, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Runs one transaction. A read sees one snapshot, and writes happen one after the other."""

@@ -15,7 +15,7 @@ from .tables import Checkpoint, Tables, now
 UNUSED_SECONDS_MAX = 30 * 24 * 3_600
 BEHIND_SECONDS_MAX = 24 * 3_600
 SEARCH_EVERY_SECONDS = 3_600
-# Otherwise each read of a published view would be a write.
+# The shortest time between two updates of `leat_status`, so that not every read of a published view writes.
 NOTE_CATCH_UP_EVERY_SECONDS = 1
 # A read waits for the search, and a stream can have a view for each of many tenants.
 NEIGHBOURS_MAX = 20

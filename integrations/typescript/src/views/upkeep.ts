@@ -10,7 +10,7 @@ import { Tables, textOf } from "./tables.js";
 import type { Checkpoint } from "./tables.js";
 
 const SWEEP_EVERY_MS = 3_600_000;
-/** Otherwise each read of a published view would be a write. */
+/** The shortest time between two updates of `leat_status`, so that not every read of a published view writes. */
 const NOTE_CATCH_UP_EVERY_MS = 1_000;
 const DAY_MS = 24 * 3_600_000;
 /** Until then, a former program can return without a build. */
