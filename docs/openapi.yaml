@@ -1,7 +1,7 @@
 openapi: 3.1.0
 info:
   title: Leat
-  version: 0.3.0
+  version: 0.4.0
   summary: A serverless event store and stream store on an object-store bucket
   license:
     name: Apache-2.0
