@@ -14,7 +14,7 @@ from transform import transform
 # The folder has one file, the template of the last release.
 [RELEASE] = (ROOT / "tests/compatibility/templates").glob("*.yaml")
 # An update of that release's stack changes no other resources.
-CHANGED_SINCE_RELEASE: set[str] = {"BackupRole"}
+CHANGED_SINCE_RELEASE: set[str] = set()
 # The templates that create roles, and the number of their roles.
 ROLES = {
     "template.yaml": 6,

@@ -24,7 +24,7 @@ use crate::support::client::Client;
 use crate::support::extent::runs_all_cases;
 
 /// The fixtures, oldest first.
-const RELEASES: [&str; 32] = [
+const RELEASES: [&str; 34] = [
     "8bc9126",
     "87075dc",
     "67c712e",
@@ -57,6 +57,8 @@ const RELEASES: [&str; 32] = [
     "484f20bd-folder",
     "0.2.0",
     "0.2.0-folder",
+    "0.3.0",
+    "0.3.0-folder",
 ];
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 

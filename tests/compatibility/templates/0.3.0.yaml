@@ -27,17 +27,18 @@ Parameters:
     Default: ''
     Description: Directory bucket with the express store of ExistingBucket, if it has one
   BackupIntervalHours:
-    Type: Number
-    Default: 0
+    # A Number could have a fraction, with which the backup function would not start.
+    Type: String
+    Default: '0'
     Description: Hours between two backups into a second bucket; 0 makes none
-    MinValue: 0
-    MaxValue: 720
+    AllowedPattern: '([0-9]|[1-9][0-9]|[1-6][0-9]{2}|7[01][0-9]|720)'
+    ConstraintDescription: must be a whole number from 0 to 720
   BackupKeepDays:
-    Type: Number
-    Default: 90
+    Type: String
+    Default: '90'
     Description: Days after which a generation of the backup is removed. The newest one always stays
-    MinValue: 1
-    MaxValue: 36500
+    AllowedPattern: '([1-9][0-9]{0,3}|[12][0-9]{4}|3[0-5][0-9]{3}|36[0-4][0-9]{2}|36500)'
+    ConstraintDescription: must be a whole number from 1 to 36500
   BackupMemorySize:
     Type: Number
     Default: 1024
@@ -840,6 +841,8 @@ Resources:
   # The only role with rights to the backup. It cannot change Bucket; a session of the express store allows writes.
   BackupRole:
     Type: AWS::IAM::Role
+    # The linter's list of actions lacks s3:GetBucketDefaultStorageClass.
+    Metadata: { cfn-lint: { config: { ignore_checks: [W3037] } } }
     Condition: HasBackup
     Properties:
       PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
@@ -866,7 +869,11 @@ Resources:
                   - arn:${AWS::Partition}:s3:::${Name}/leat-backup/*
                   - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
               - Effect: Allow
-                Action: [s3:ListBucket, s3:GetLifecycleConfiguration, s3:GetIntelligentTieringConfiguration]
+                Action:
+                  - s3:ListBucket
+                  - s3:GetLifecycleConfiguration
+                  - s3:GetBucketDefaultStorageClass
+                  - s3:GetIntelligentTieringConfiguration
                 Resource: !Sub
                   - arn:${AWS::Partition}:s3:::${Name}
                   - Name: !If [LacksBackupBucket, !Ref BackupBucket, !Ref ExistingBackupBucket]
