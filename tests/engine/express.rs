@@ -91,6 +91,22 @@ async fn a_small_append_is_one_put_in_the_express_store() {
 }
 
 #[apply(simulated_test!)]
+async fn an_append_that_loses_a_race_needs_only_the_express_store() {
+    let cluster = Cluster::timed().with_express();
+    let process = with_stream(&cluster).await;
+    process.append("s", &["first"]).await.expect("appended");
+    let other = cluster.process();
+    other.append("s", &["other"]).await.expect("appended");
+    let before = process.faults.log().len();
+    process.append("s", &["second"]).await.expect("appended");
+    let (operations, keys): (Vec<_>, Vec<_>) = since(&process, before).into_iter().unzip();
+    let expected = [Operation::Replace, Operation::Get, Operation::Replace];
+    assert_eq!(operations, expected);
+    let is_in_express = |key: &String| key.starts_with(IN_EXPRESS);
+    assert!(keys.iter().all(is_in_express), "{keys:?}");
+}
+
+#[apply(simulated_test!)]
 async fn the_first_append_of_a_process_takes_one_request_more_than_to_a_standard_stream() {
     let cluster = Cluster::timed().with_express();
     with_stream(&cluster)

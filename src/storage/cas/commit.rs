@@ -23,7 +23,7 @@ use crate::storage::cas::document::Versioned;
 use crate::storage::cas::header::{CasHeader, Document};
 use crate::storage::cas::sends::{Decision, Response, Sends};
 use crate::storage::frame::WRITER_MAX;
-use crate::store::{ETag, Object, Store};
+use crate::store::{self, ETag, Fetched, Object, Store};
 use crate::types::time::{Deadline, monotonic};
 
 /// Unit of the backoff between sends of one PUT.
@@ -148,7 +148,9 @@ impl<D: Document> Put<'_, D> {
                 sends.send();
                 continue;
             }
-            let load = Priority::Deciding.scope(self.store.get(self.key));
+            let is_conflict = response == Response::Rejected && sends.has_conflict();
+            let outdated = self.commit.base.filter(|_| is_conflict);
+            let load = Priority::Deciding.scope(self.load(outdated.map(|base| &base.etag)));
             let load = tokio::time::timeout(deadline.remaining(), load);
             let found = match sends.during(load).await? {
                 Ok(Ok(found)) => found,
@@ -164,11 +166,11 @@ impl<D: Document> Put<'_, D> {
                     ));
                 }
             };
-            let mut resolution = self.resolve(found.as_ref(), sends.has_conflict());
+            let mut resolution = self.resolve(&found, sends.has_conflict());
             if let Resolution::Unknown(_) = resolution {
                 // The document cannot tell the outcome, but a response that is on its way can.
                 sends.wait_for_all().await?;
-                resolution = self.resolve(found.as_ref(), sends.has_conflict());
+                resolution = self.resolve(&found, sends.has_conflict());
             }
             match resolution {
                 Resolution::Known(outcome) => return ControlFlow::Continue(Ok(outcome)),
@@ -187,14 +189,25 @@ impl<D: Document> Put<'_, D> {
         ControlFlow::Continue(Err("no clear answer before the deadline"))
     }
 
+    /// Loads the document. `outdated` is the ETag of the base, if the store has just answered the PUT with a conflict.
+    ///
+    /// That ETag leads straight to a manifest in the express store. After any other response, that store may be down,
+    /// so the load begins in the main store, to which the manifest may have moved.
+    async fn load(&self, outdated: Option<&ETag>) -> store::Result<Fetched> {
+        if let Some(etag) = outdated {
+            return self.store.get_if_changed(self.key, etag).await;
+        }
+        let found = self.store.get(self.key).await?;
+        Ok(found.map_or(Fetched::Absent, Fetched::Changed))
+    }
+
     /// Applies the rules to the current version. Even if the store has answered the only PUT with a conflict, our
     /// commit id may be there: a proxy may have sent the PUT twice.
-    fn resolve(&self, found: Option<&Object>, has_conflict: bool) -> Resolution<D> {
-        let Some(Object { bytes, etag, .. }) = found else {
-            return match self.commit.base {
-                None => Resolution::MayCommit,
-                Some(_) => Resolution::Unknown("the document is gone"),
-            };
+    fn resolve(&self, found: &Fetched, has_conflict: bool) -> Resolution<D> {
+        let Object { bytes, etag, .. } = match (found, self.commit.base) {
+            (Fetched::Changed(object), _) => object,
+            (Fetched::Unchanged, _) | (Fetched::Absent, None) => return Resolution::MayCommit,
+            (Fetched::Absent, Some(_)) => return Resolution::Unknown("the document is gone"),
         };
         let etag = etag.clone();
         match D::decode(bytes, self.commit.id) {
