@@ -351,6 +351,69 @@
       old: Err(unknown("the stream was deleted before the append was seen to be committed"))
       new: Ok(WaitOutcome::Passed)
 
+- name: submission-expires-early-for-its-writer
+  invariant: I-17
+  description: A writer submits its batches again while the last epoch of their submission can still commit them.
+  test: simulation::seeds_pass_with::many_functions
+  edits:
+    - file: src/storage/format/inbox.rs
+      function: check
+      old: self.epoch + SUBMISSION_EPOCHS
+      new: (self.epoch + SUBMISSION_EPOCHS - 1).max(self.seen)
+
+- name: early-epoch-counts-as-seen
+  invariant: I-17
+  description: A writer that names the next epoch ignores the open one, and repeats a submission whose outcome was dropped.
+  test: many_writers::hurry::a_submission_that_was_taken_early_is_not_repeated_when_its_outcome_is_dropped
+  edits:
+    - file: src/storage/format/inbox.rs
+      function: name_next_epoch
+      old: self.epoch += 1
+      new: '{ self.epoch += 1; self.seen += 1; }'
+
+- name: no-pause-for-early-submission
+  invariant: none
+  description: A submission for the next epoch starves beside a gapless writer of 0.3.0.
+  test: many_writers::hurry::an_append_gets_past_a_gapless_writer_that_takes_no_submission_early
+  edits:
+    - file: src/engine/inbox/submitter.rs
+      old: waited > PAUSES_AFTER
+      new: 'false'
+
+- name: listing-ahead-takes-own-submission
+  invariant: I-17
+  description: A listing that began before the writer's upload adds that submission to the group that already has its batches.
+  test: simulation::seeds_pass_with::many_functions
+  edits:
+    - file: src/engine/inbox/committer.rs
+      function: finish_listing
+      old: Some(own)
+      new: None
+    - file: src/engine/append/batches/group.rs
+      old: Some(loaded.id.id) != own_id
+      new: 'true'
+
+- name: early-reply-acknowledges-rejection
+  invariant: none
+  description: A poll during the writer's own commit acknowledges a batch that another process has rejected.
+  test: simulation::seeds_pass_with::many_functions
+  edits:
+    - file: src/engine/append/batches/early_replies.rs
+      old: decision.acks()
+      new: >-
+        decision.acks().into_iter().map(|ack| { let tail = decision.version.doc.tail_position();
+        let incarnation = decision.version.doc.header.incarnation;
+        ack.or(Some(crate::types::record::AppendAck { start: tail, end: tail, tail, incarnation })) }).collect()
+
+- name: early-replies-skip-rejection
+  invariant: none
+  description: After a rejected batch, the early replies go to the wrong callers.
+  test: many_writers::hurry::each_caller_of_a_group_gets_its_own_outcome_during_the_commit
+  edits:
+    - file: src/engine/append/batches/early_replies.rs
+      old: decision.acks()
+      new: decision.acks().into_iter().filter(Option::is_some).collect()
+
 - name: failed-commit-ends-stored-submission
   invariant: none
   description: A writer whose own commit fails reports a definite error, although its submission is in the inbox.

@@ -25,9 +25,10 @@ const CROWD_FACTOR: u64 = 2;
 const RESTART_PUTS_MIN: f64 = 0.25;
 /// Unexpected submissions that may be due to chance. They do not postpone a commit, which would cost another LIST.
 const CHANCE_WRITERS: u64 = 6;
-/// Mean time between the timeouts of writers that hurry, in durations of a PUT. With less, epochs follow each other so
-/// closely that submissions expire.
-const HURRIED_STEP_PUTS: f64 = 0.7;
+/// The number of hurrying writers that have no timeout at all, on average.
+pub(super) const HURRIED_AT_ONCE: u32 = 2;
+/// Mean time between the timeouts of the other hurrying writers, in durations of a PUT.
+const HURRIED_STEP_PUTS: f64 = 0.5;
 
 /// The time at which the process of a submission commits all submissions, unless another process has done so.
 pub(super) struct CommitTimer<'a> {
@@ -112,6 +113,11 @@ impl<'a> CommitTimer<'a> {
         self.at = monotonic() + self.patience(contention).max(shortest);
     }
 
+    /// Draws whether this process is among the hurrying writers that begin their next attempt without a timeout.
+    pub(super) fn retries_at_once(&self, contention: &Contention) -> bool {
+        self.hurries && self.patience(contention).is_zero()
+    }
+
     /// Draws a new timeout that begins after a pause. The silence during that pause says nothing about the other writers.
     pub(super) fn restart_after(&mut self, pause: Duration, contention: &Contention) {
         self.quiet_since = monotonic() + pause;
@@ -138,10 +144,14 @@ impl<'a> CommitTimer<'a> {
     fn draw(&self, contention: &Contention) -> (Duration, Duration) {
         let put = self.versions.put_time();
         let (shortest, random) = if self.hurries {
-            // On average, one of the writers starts at once, and another after each step.
             let step = put.mul_f64(HURRIED_STEP_PUTS);
-            let random = random_time(step.mul_f64(self.writers as f64));
-            (Duration::ZERO, random.saturating_sub(step))
+            // The commit of a large group takes twice as long, so it seldom wins among many, and each attempt costs a chunk.
+            let steps = self.writers * if contention.needs_chunk { 2 } else { 1 };
+            let random = random_time(step.mul_f64(steps as f64));
+            (
+                Duration::ZERO,
+                random.saturating_sub(step * HURRIED_AT_ONCE),
+            )
         } else {
             let Some(known) = self.versions.known() else {
                 return Default::default();

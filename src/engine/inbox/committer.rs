@@ -8,13 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{OptionFuture, join_all};
+use futures::FutureExt;
+use futures::future::{BoxFuture, OptionFuture, join_all};
+use tokio::task::JoinHandle;
+use tracing::Instrument;
 
 use crate::engine::deadline::in_time;
+use crate::engine::error::Result;
 use crate::engine::inbox::policy::writers;
 use crate::engine::inbox::yield_reader::{IGNORED_AFTER_MS, YieldReader};
 use crate::engine::versions::yield_request::{Pause, YieldRequest};
 use crate::engine::versions::{ManifestVersion, Versions};
+use crate::runtime::priority::Priority;
 use crate::storage::format::inbox::SUBMISSION_EPOCHS;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::submission::{self, SubmittedBatch};
@@ -45,7 +50,7 @@ const TRANSFER_SHARE_MAX: f64 = 0.25;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubmissionId {
     pub(crate) id: ObjectId,
-    /// The epoch of the inbox that was open when the submission was made.
+    /// The epoch in the submission's key.
     pub(crate) epoch: u64,
     /// The incarnation of the stream to which the batches may be committed.
     pub(crate) incarnation: Incarnation,
@@ -72,6 +77,10 @@ impl InboxListing {
     }
 }
 
+/// A LIST of the inbox that has begun before its writer needs the result. If the writer never does, it still runs to its
+/// end, because cancelling it would close its connection.
+pub(crate) struct ListingAhead(JoinHandle<Vec<Listed>>);
+
 /// What a committer must know of the batches of its own process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OwnBatches {
@@ -96,6 +105,7 @@ pub(crate) struct LoadedSubmission {
 }
 
 /// Reads the inbox of a stream. It never fails: what cannot be read is left to later commits.
+#[derive(Clone, Copy)]
 pub(crate) struct InboxReader<'a> {
     pub(crate) versions: &'a Versions,
     pub(crate) deadline: Deadline,
@@ -149,11 +159,34 @@ impl InboxReader<'_> {
         let Ok(before) = self.versions.known_live() else {
             return InboxListing::default();
         };
-        let hint = key::hint(&self.versions.shared.places.inbox(&before.doc));
         let (listed, ()) = tokio::join!(self.list_objects(&before.doc), self.try_refresh());
+        self.select_open(listed, own)
+    }
+
+    /// Starts to list the inbox of the known version, unless the stream is not live.
+    pub(super) fn list_ahead(&self) -> Option<ListingAhead> {
+        let known = self.versions.known_live().ok()?;
+        Some(ListingAhead(self.spawn(self.list_objects(&known.doc))))
+    }
+
+    /// Waits for a listing that has begun ahead, and returns its open submissions, apart from `own`.
+    pub(super) async fn finish_listing(
+        &self,
+        listing: ListingAhead,
+        own: ObjectId,
+    ) -> InboxListing {
+        self.select_open(listing.0.await.unwrap_or_default(), Some(own))
+    }
+
+    /// Selects the listed submissions that the known version accepts. The writer's `own` submission needs no GET.
+    fn select_open(&self, mut listed: Vec<Listed>, own: Option<ObjectId>) -> InboxListing {
         let Ok(known) = self.versions.known_live() else {
             return InboxListing::default();
         };
+        // The stream may have been created again since the LIST began.
+        let inbox = self.versions.shared.places.inbox(&known.doc);
+        listed.retain(|object| object.key.starts_with(&inbox));
+        let hint = key::hint(&inbox);
         let now_ms = self.versions.shared.clock.now_ms();
         let age_ms = |object: &Listed| now_ms.saturating_sub(object.last_modified_ms);
         let has_request = listed
@@ -197,8 +230,25 @@ impl InboxReader<'_> {
         }
     }
 
+    /// Runs [`Self::try_refresh`] in a task.
+    pub(super) fn start_refresh(&self) -> JoinHandle<()> {
+        let versions = self.versions.for_task();
+        let deadline = self.deadline;
+        let refresh = async move {
+            let versions = &*versions;
+            InboxReader { versions, deadline }.try_refresh().await;
+        };
+        self.spawn(refresh.boxed())
+    }
+
+    /// Runs a request in a task, for which a function waits before it asks for its next event.
+    fn spawn<T: Send + 'static>(&self, request: BoxFuture<'static, T>) -> JoinHandle<T> {
+        let request = Priority::inherit(request).in_current_span();
+        self.versions.shared.tasks.spawn(request)
+    }
+
     /// Objects in the inbox that may count for the open epoch, oldest first.
-    async fn list_objects(&self, manifest: &Manifest) -> Vec<Listed> {
+    fn list_objects(&self, manifest: &Manifest) -> BoxFuture<'static, Vec<Listed>> {
         let shared = &self.versions.shared;
         let inbox = shared.places.inbox(manifest);
         let oldest = (manifest.inbox.epoch + 1).saturating_sub(SUBMISSION_EPOCHS);
@@ -207,14 +257,18 @@ impl InboxReader<'_> {
             prefix: inbox,
             limit: LIST_KEYS,
         };
-        let list = async { Ok(shared.store.list(query).await?) };
-        in_time(self.deadline, list).await.unwrap_or_else(|error| {
-            tracing::warn!(
-                error = describe(&error),
-                "listing the submissions of other processes failed"
-            );
-            Vec::new()
-        })
+        let store = shared.store.clone();
+        let list = async move { Ok(store.list(query).await?) };
+        let or_nothing = |listed: Result<_>| {
+            listed.unwrap_or_else(|error| {
+                tracing::warn!(
+                    error = describe(&error),
+                    "listing the submissions of other processes failed"
+                );
+                Vec::new()
+            })
+        };
+        in_time(self.deadline, list).map(or_nothing).boxed()
     }
 
     /// Loads as many submissions as fit into a commit that has room for the outcomes of `room` batches. One that takes long is

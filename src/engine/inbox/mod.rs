@@ -13,6 +13,7 @@
 //! | | `pace` | whether the writer of this process is busy or occasional |
 //! | | `congestion` | the mark on a commit that sends other writers to the inbox |
 //! | the submitter | `submitter` | a submission of this process, from its upload to its outcome |
+//! | | `outcome_watch` | the polls of a hurrying submitter, which go on during its own commit |
 //! | | `commit_timer` | when this process stops waiting, and commits the inbox itself |
 //! | the committer | `committer` | lists and loads the submissions of other processes |
 //! | | `yield_reader` | requests of slower processes for a commit of the inbox, or for a pause |
@@ -22,6 +23,7 @@
 mod commit_timer;
 mod committer;
 mod congestion;
+mod outcome_watch;
 mod pace;
 mod policy;
 mod signature;
@@ -30,10 +32,13 @@ mod turn_timer;
 mod turns;
 mod yield_reader;
 
-pub(super) use committer::{Collected, InboxReader, LoadedSubmission, OwnBatches, SubmissionId};
+pub(super) use committer::{
+    Collected, InboxReader, ListingAhead, LoadedSubmission, OwnBatches, SubmissionId,
+};
 pub(super) use congestion::is_congested;
+pub(super) use outcome_watch::Decision;
 pub(super) use pace::Callers;
 pub(super) use policy::{Contention, InboxUse};
-pub(super) use submitter::{Submission, WaitOutcome};
+pub(super) use submitter::{Submission, WaitOutcome, list_ahead_among_few};
 pub(super) use turn_timer::{wait_for_turn, writers_ahead};
 pub(super) use yield_reader::{YieldReader, limit_pause};

@@ -20,9 +20,12 @@ use crate::types::id::CommitId;
 
 /// Time for which a closed epoch says something about the next. Clocks may differ by two seconds.
 const RECENT_MS: u64 = 2_500;
-/// Time for which an epoch with several submissions keeps occasional writers in the inbox. With more, a few of them would
-/// keep each other there, because a submission takes longer than a direct commit, and so more often meets the next one.
+/// Time for which an epoch keeps occasional writers in the inbox. With more, they would keep each other there at rates at
+/// which direct commits are faster and cheaper.
 const CROWD_MS: u64 = 1_000;
+/// Time after which a series of epochs with one submission each ends. Otherwise the epochs of a lone writer would keep
+/// that writer in the inbox for good.
+const MEETING_MS: u64 = 10_000;
 /// Share of outdated manifests above which loading the manifest before a commit is cheaper: a lost PUT costs twelve times a GET.
 const STALE_SHARE_MAX: u32 = SHARE_ONE / 12;
 /// Groups over which that share is averaged.
@@ -65,6 +68,10 @@ pub(crate) struct Contention {
     pub(super) pace: Pace,
     /// Whether the current group is that of an occasional writer.
     is_occasional: bool,
+    /// Whether the current group may commit directly between the epochs of lone submissions.
+    may_overtake: bool,
+    /// Whether a commit of the current group must upload a chunk first.
+    pub(super) needs_chunk: bool,
     /// Whether the current group is committed in a turn of this process.
     has_turn: bool,
     /// Whether a lost race has shown congestion, since the current group began or was submitted.
@@ -95,11 +102,18 @@ impl Contention {
         } else if conflicts >= conflicts_max
             || leader.is_some()
             || self.expected_writers(inbox, now_ms) > 1
+            || self.must_not_overtake(inbox, now_ms)
         {
             InboxUse::Submit
         } else {
             InboxUse::None
         }
+    }
+
+    /// Whether the current group stays in an inbox that is in use, also if its epochs have lone submissions. A direct
+    /// commit is quicker than a commit of the inbox, so it would win their race, and the submitter would start over.
+    fn must_not_overtake(&self, inbox: &Inbox, now_ms: u64) -> bool {
+        self.is_occasional && !self.may_overtake && is_in_use(inbox, now_ms)
     }
 
     /// About how many processes write through the inbox.
@@ -151,9 +165,22 @@ impl Contention {
     pub(crate) fn begin(&mut self, now_ms: u64, put: Duration) {
         self.pace.begin(now_ms, put);
         self.is_occasional = self.pace.is_occasional(put);
+        self.may_overtake = false;
+        self.needs_chunk = false;
         self.has_turn = false;
         self.has_met_congestion = false;
         self.turns.begin();
+    }
+
+    /// Lets the current group commit directly unless the inbox is crowded.
+    pub(crate) fn allow_overtaking(&mut self) {
+        self.may_overtake = true;
+    }
+
+    /// Notes that the current group needs a chunk. It may overtake, because a submission would upload its records twice.
+    pub(crate) fn note_chunk(&mut self) {
+        self.needs_chunk = true;
+        self.allow_overtaking();
     }
 
     /// Notes the number of batches in the current group, and their encoded size.
@@ -194,7 +221,7 @@ impl Contention {
         // After such an epoch, writers that take no turns submit again, and rely on the others to commit the inbox.
         let is_inbox_needed = last_recent(&known.inbox, now_ms)
             .is_some_and(|last| (last.continues || last.writers > 1) && !roster.covers(last));
-        if is_inbox_needed {
+        if is_inbox_needed || self.must_not_overtake(&known.inbox, now_ms) {
             return None;
         }
         roster.writers_ahead(own.writer)
@@ -300,6 +327,28 @@ impl Contention {
     }
 }
 
+/// Whether the inbox is in use: its last epoch is less than a second old, and writers have met in the last ten seconds.
+///
+/// Writers have met if an epoch has several submissions. The first epoch after a pause shows that, too, because its writer
+/// has submitted only after lost races.
+fn is_in_use(inbox: &Inbox, now_ms: u64) -> bool {
+    let mut later_epoch_ms = None;
+    for epoch in inbox.closed.iter().rev() {
+        let closed_at_ms = epoch.closed_at_ms;
+        if closed_at_ms.abs_diff(later_epoch_ms.unwrap_or(now_ms)) >= CROWD_MS {
+            return later_epoch_ms.is_some();
+        }
+        if closed_at_ms.abs_diff(now_ms) >= MEETING_MS {
+            return false;
+        }
+        if epoch.submissions.len() > 1 {
+            return true;
+        }
+        later_epoch_ms = Some(closed_at_ms);
+    }
+    false
+}
+
 /// The closed epochs that say something about the open one, oldest first.
 fn recent_epochs(inbox: &Inbox, now_ms: u64) -> &[ClosedEpoch] {
     let is_old = |epoch: &ClosedEpoch| now_ms.saturating_sub(epoch.closed_at_ms) >= RECENT_MS;
@@ -373,6 +422,42 @@ mod tests {
             !contention.hurries(&inbox(2, true), NOW),
             "a leader commits"
         );
+    }
+
+    #[test]
+    fn an_occasional_writer_overtakes_no_lone_submissions_for_ten_seconds_after_a_meeting() {
+        let mut writer = Contention::default();
+        writer.begin(NOW, Duration::from_millis(40));
+        let close_alone = |inbox: &mut Inbox, at_ms| {
+            inbox.close(at_ms, false, vec![(ObjectId::fresh(), vec![None])]);
+        };
+        let mut after_pause = Inbox::default();
+        close_alone(&mut after_pause, NOW - CROWD_MS);
+        close_alone(&mut after_pause, NOW);
+        for mut inbox in [inbox(2, false), after_pause] {
+            for at_ms in (NOW..NOW + MEETING_MS).step_by(500) {
+                close_alone(&mut inbox, at_ms);
+                assert_eq!(writer.inbox_use(&inbox, 0, 2, at_ms), InboxUse::Submit);
+                let later = at_ms + CROWD_MS;
+                assert_eq!(writer.inbox_use(&inbox, 0, 2, later), InboxUse::None);
+            }
+            let too_late = NOW + MEETING_MS;
+            assert_eq!(writer.inbox_use(&inbox, 0, 2, too_late), InboxUse::None);
+        }
+    }
+
+    #[test]
+    fn a_group_with_a_chunk_overtakes_lone_submissions() {
+        let mut inbox = inbox(2, false);
+        for at_ms in [NOW + CROWD_MS / 2, NOW + CROWD_MS] {
+            inbox.close(at_ms, false, vec![(ObjectId::fresh(), vec![None])]);
+        }
+        let mut writer = Contention::default();
+        writer.begin(NOW, Duration::from_millis(40));
+        let inbox_use = |writer: &Contention| writer.inbox_use(&inbox, 0, 2, NOW + CROWD_MS);
+        assert_eq!(inbox_use(&writer), InboxUse::Submit);
+        writer.note_chunk();
+        assert_eq!(inbox_use(&writer), InboxUse::None);
     }
 
     #[test]

@@ -4,39 +4,46 @@
 //! to commit the inbox itself. An upload that seems to have failed may still arrive, and the writer's own commit contains the
 //! batches either way. So the result of the upload matters only if it is a refusal, which proves that nothing was stored.
 //!
+//! An occasional writer *hurries*, unless a leader commits the inbox. It then overlaps its steps: it lists the inbox
+//! ahead, and polls during its own commit (`outcome_watch.rs`). Epochs then follow each other closely, so its submission
+//! names the next epoch, to expire later.
+//!
 //! The outcome is indefinite if the deadline passes, if the stream is deleted, or if the process was frozen for so long that
 //! the manifest has dropped the outcomes. After a crash, another process may still commit the submission, but only once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
 
 use crate::engine::deadline::in_time;
 use crate::engine::error::{Error, Result};
-use crate::engine::inbox::commit_timer::CommitTimer;
-use crate::engine::inbox::committer::{Collected, InboxReader, OwnBatches};
+use crate::engine::inbox::commit_timer::{CommitTimer, HURRIED_AT_ONCE};
+use crate::engine::inbox::committer::{Collected, InboxReader, ListingAhead, OwnBatches};
+use crate::engine::inbox::outcome_watch::{
+    Decision, POLL_INTERVAL_MIN, poll_interval, watch_outcome,
+};
 use crate::engine::inbox::policy::Contention;
 use crate::engine::inbox::yield_reader::YieldReader;
 use crate::engine::objects::upload::{UploadTask, discard, finish, start};
 use crate::engine::versions::yield_request::{
-    CONFLICTS_BEFORE_YIELD_REQUEST, YieldRequest, request_yield,
+    CONFLICTS_BEFORE_YIELD_REQUEST, LostRaces, YieldRequest, request_yield,
 };
 use crate::engine::versions::{ManifestVersion, Versions};
-use crate::storage::format::inbox::{BatchOutcome, PendingSubmission, SubmissionState};
+use crate::runtime::timeout::within;
+use crate::storage::format::inbox::{PendingSubmission, SubmissionState};
 use crate::storage::format::manifest::Manifest;
 use crate::storage::key;
 use crate::store;
-use crate::types::time::Deadline;
+use crate::types::time::{Deadline, monotonic};
 
-/// Polls of the manifest in the duration of a PUT, for a submission that hurries. Any other one polls once.
-const HURRIED_POLLS_PER_PUT: u32 = 2;
-/// A PUT to a store in memory can take no time, and polls without a pause would then never end in simulated time.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Commits without a closed epoch after which a lone submission asks the active writer to look into the inbox.
 const COMMITS_BEFORE_REQUEST: u64 = 2;
+/// Time without a closed epoch after which a hurrying submission asks the active writer for pauses instead. That writer
+/// may be of release 0.3.0, which takes no submission for the next epoch.
+const PAUSES_AFTER: Duration = Duration::from_secs(1);
 
 /// Whether others wait for the commit of a submission, so that a crowded inbox must not postpone it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +54,8 @@ pub(crate) enum Urgency {
 
 /// Why a submission has stopped waiting.
 pub(crate) enum WaitOutcome {
-    /// This version has the outcomes of the submission's batches.
-    Decided(Vec<BatchOutcome>, Arc<ManifestVersion>),
+    /// A commit has accepted or rejected each of the submission's batches.
+    Decided(Decision),
     /// No commit contains the submission, and none will.
     Passed,
     /// The submission is still open in this version, and this process should commit the inbox now.
@@ -64,10 +71,32 @@ pub(crate) struct Submission<'a> {
     is_refused: Arc<AtomicBool>,
     deadline: Deadline,
     timer: CommitTimer<'a>,
+    /// The listing for the next attempt to commit, which then waits for no timeout.
+    listing: Option<ListingAhead>,
+    /// The epoch that was open at the upload.
+    uploaded_in: u64,
+    uploaded_at: Instant,
     /// Races for the manifest that this process has lost to direct commits.
     conflicts: u32,
+    /// The races that it has lost to direct commits after [`PAUSES_AFTER`].
+    late_conflicts: LostRaces,
     /// Version from which on an active writer is asked to look into the inbox.
     request_at: Option<u64>,
+}
+
+/// Starts to list the inbox if the next submission of this writer will probably hurry, and wait for no timeout.
+pub(crate) fn list_ahead_among_few(
+    versions: &Versions,
+    contention: &Contention,
+    deadline: Deadline,
+) -> Option<ListingAhead> {
+    let inbox = &versions.known()?.doc.inbox;
+    let now_ms = versions.shared.clock.now_ms();
+    let is_among_few = contention.expected_writers(inbox, now_ms) <= u64::from(HURRIED_AT_ONCE);
+    if !is_among_few || !contention.hurries(inbox, now_ms) {
+        return None;
+    }
+    InboxReader { versions, deadline }.list_ahead()
 }
 
 impl<'a> Submission<'a> {
@@ -81,6 +110,10 @@ impl<'a> Submission<'a> {
     ) -> Self {
         let mut pending = PendingSubmission::new(base.header.incarnation, &base.inbox);
         pending.id = contention.turns.submission_id();
+        let timer = CommitTimer::start(versions, contention, &base.inbox, deadline);
+        if timer.hurries {
+            pending.name_next_epoch();
+        }
         let key = key::submission(
             &versions.shared.places.inbox(base),
             pending.epoch,
@@ -98,7 +131,6 @@ impl<'a> Submission<'a> {
             Ok(written.map(drop)?)
         };
         let upload = start(&versions.shared, in_time(deadline, put));
-        let timer = CommitTimer::start(versions, contention, &base.inbox, deadline);
         // Unless several processes use the inbox, an active writer does not look into it. Such a writer soon reaches this version.
         let request_at =
             (timer.writers <= 1).then_some(base.header.version + COMMITS_BEFORE_REQUEST);
@@ -110,12 +142,35 @@ impl<'a> Submission<'a> {
             is_refused,
             deadline,
             timer,
+            listing: None,
+            uploaded_in: base.inbox.epoch,
+            uploaded_at: monotonic(),
             conflicts: 0,
+            late_conflicts: LostRaces::new(),
             request_at,
         }
     }
 
-    /// Polls the manifest until it has the outcome, or until this process should commit. That is when the timer
+    /// Sets the listing for the next attempt to commit. Only a hurrying submission uses it.
+    pub(crate) fn set_listing(&mut self, listing: Option<ListingAhead>) {
+        self.listing = listing.filter(|_| self.timer.hurries);
+    }
+
+    /// Starts the listing for the next attempt beside the current one, if that next attempt will wait for no timeout.
+    pub(crate) fn list_ahead(&mut self, contention: &Contention) {
+        if self.timer.retries_at_once(contention) {
+            self.listing = self.reader().list_ahead();
+        }
+    }
+
+    /// The polls of a hurrying submission, which end with its outcome. They must run beside [`Self::wait`] and the
+    /// attempts to commit. Any other submission polls within [`Self::wait`].
+    pub(crate) fn watch_outcome(&self) -> Option<impl Future<Output = Decision> + use<'a>> {
+        let watch = || watch_outcome(self.reader(), self.pending.id);
+        self.timer.hurries.then(watch)
+    }
+
+    /// Waits until the manifest has the outcome, or until this process should commit. That is when the timer
     /// has run out, or when `is_urgent` says so for a version. Every error is indefinite.
     pub(crate) async fn wait(
         &mut self,
@@ -145,7 +200,7 @@ impl<'a> Submission<'a> {
                     {
                         contention.was_first_in(last.epoch);
                     }
-                    return Ok(WaitOutcome::Decided(outcomes, version));
+                    return Ok(WaitOutcome::Decided(Decision { outcomes, version }));
                 }
                 SubmissionState::Passed => return Ok(WaitOutcome::Passed),
                 SubmissionState::Unknown => {
@@ -159,7 +214,7 @@ impl<'a> Submission<'a> {
                     "no process has committed the append before the deadline",
                 ));
             }
-            if inbox.epoch == self.pending.epoch
+            if inbox.epoch == self.uploaded_in
                 && self
                     .request_at
                     .take_if(|at| version.doc.header.version >= *at)
@@ -171,31 +226,28 @@ impl<'a> Submission<'a> {
             if is_urgent(&version.doc) && !self.timer.is_paused() {
                 return Ok(WaitOutcome::MustCommit(version, Urgency::Urgent));
             }
-            if left.is_zero() {
+            if left.is_zero() || self.listing.is_some() {
                 return Ok(WaitOutcome::MustCommit(version, Urgency::Usual));
             }
-            self.poll(left).await;
+            self.wait_for_poll(left.min(deadline.remaining())).await;
         }
     }
 
-    /// Loads the manifest after a pause. `left` is the time until this process commits.
-    async fn poll(&self, left: Duration) {
-        let Self {
-            versions, deadline, ..
-        } = *self;
-        // A single slow load must not prolong the pause, because the manifest keeps only the last outcomes.
-        let put = versions.latency().estimate();
-        let interval = if self.timer.hurries {
-            put / HURRIED_POLLS_PER_PUT
-        } else {
-            put
-        };
-        let interval = interval.max(POLL_INTERVAL_MIN);
-        tokio::time::sleep(left.min(interval).min(deadline.remaining())).await;
-        // A commit begins with a LIST, beside which it loads the manifest. Without hurry, a GET may save that LIST.
-        if left > interval || !self.timer.hurries {
-            self.reader().try_refresh().await;
+    /// Waits until the manifest may have news. `left` is the time until this process commits.
+    async fn wait_for_poll(&self, left: Duration) {
+        let versions = self.versions;
+        if self.timer.hurries {
+            within(
+                left.min(poll_interval(versions)),
+                versions.watch().changed(),
+            )
+            .await;
+            return;
         }
+        // A single slow load must not prolong the pause, because the manifest keeps only the last outcomes.
+        let interval = versions.latency().estimate().max(POLL_INTERVAL_MIN);
+        tokio::time::sleep(left.min(interval)).await;
+        self.reader().try_refresh().await;
     }
 
     /// Lists and loads the submissions of others, for a commit of this process. Returns `None` if the submission should wait
@@ -208,9 +260,12 @@ impl<'a> Submission<'a> {
         yield_requests: &mut YieldReader,
     ) -> Option<Collected> {
         let inbox = self.reader();
-        let listing = inbox.list(Some(self.pending.id)).await;
+        let listing = match self.listing.take() {
+            Some(ahead) => inbox.finish_listing(ahead, self.pending.id).await,
+            None => inbox.list(Some(self.pending.id)).await,
+        };
         let others = listing.submissions() as u64;
-        // The manifest was loaded beside the listing, and another process may have been faster.
+        // The manifest was loaded during the listing, and another process may have been faster.
         if !self.is_open()
             || urgency == Urgency::Usual && self.timer.postpone_if_crowded(contention, others + 1)
         {
@@ -248,8 +303,13 @@ impl<'a> Submission<'a> {
         self.is_refused.load(Ordering::Relaxed)
     }
 
-    /// Remembers that a direct commit came first. After several, asks the active writer to commit the inbox.
+    /// Remembers that a direct commit came first. After several, asks the active writer to commit the inbox, or else to pause.
     pub(crate) fn lost_to_direct_commit(&mut self, base: &Manifest) {
+        let waited = monotonic().saturating_duration_since(self.uploaded_at);
+        if base.inbox.epoch < self.pending.epoch && waited > PAUSES_AFTER {
+            // Both requests have one key, so the writer sends only this one.
+            return self.late_conflicts.count(self.versions);
+        }
         self.conflicts += 1;
         if self
             .conflicts
@@ -259,7 +319,7 @@ impl<'a> Submission<'a> {
         }
     }
 
-    /// Leaves the commit to other processes for a while.
+    /// Leaves the commit to other processes for a while. With a listing that has begun ahead, it still tries again at once.
     pub(crate) fn wait_again(&mut self, contention: &Contention) {
         self.timer.restart(contention);
     }

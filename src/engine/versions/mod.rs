@@ -97,7 +97,6 @@ pub(crate) struct Versions {
     is_last_writer: AtomicBool,
     /// Duration of the last load of the manifest.
     load_time: parking_lot::Mutex<Duration>,
-    /// For the task of a load, which can outlive its first caller.
     this: Weak<Self>,
 }
 
@@ -122,6 +121,11 @@ impl Versions {
             load_time,
             this: this.clone(),
         })
+    }
+
+    /// A reference for a task, which can outlive its caller.
+    pub(crate) fn for_task(&self) -> Arc<Self> {
+        self.this.upgrade().expect("the caller has a reference")
     }
 
     /// The newest version that this process has seen. It may be old.
@@ -319,7 +323,7 @@ impl Versions {
         let arrived = Ticket::take();
         let known = || self.is_known_since(arrived).then_some(());
         let load = || {
-            let versions = self.this.upgrade().expect("the caller has a reference");
+            let versions = self.for_task();
             async move { versions.load_now().await.map_err(Arc::new) }.boxed()
         };
         let shared_load = self.loads.run((), known, load);

@@ -1,9 +1,9 @@
 //! The inbox of a stream, as its manifest stores it (*pure*).
 //!
 //! A process that keeps losing races puts its batches into the inbox as a submission (`submission.rs`). A commit that takes
-//! submissions from there closes an **epoch** and stores their outcomes. A submission counts for the epoch in its key and
-//! the next two. The outcomes of the last three epochs are always complete: two of them keep a submission from being
-//! committed twice, the third tells its writer that it was not committed. More are kept if there is room.
+//! submissions from there closes an **epoch** and stores their outcomes. A submission counts for four epochs: the one before
+//! the epoch in its key, that epoch, and the next two. The outcomes of the last three epochs are always complete, so a
+//! commit in the fourth can still see whether the submission is decided (I-17). More are kept if there is room.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
@@ -14,7 +14,7 @@ use crate::storage::ranges::{check_at_most, check_numbers};
 use crate::types::id::{Incarnation, ObjectId};
 use crate::types::record::StreamPosition;
 
-/// Epochs for which a submission counts. Processes with another number need another `min_writer`.
+/// Epochs for which a submission counts, from the one in its key on. Processes with another number need another `min_writer`.
 pub(crate) const SUBMISSION_EPOCHS: u64 = 3;
 /// Time after the last closed epoch until an ordinary commit drops the outcomes.
 const KEPT_MS: u64 = 60_000;
@@ -58,13 +58,15 @@ impl Inbox {
         }
     }
 
-    /// Whether a commit may take a submission that was made in this epoch.
+    /// Whether a commit may take a submission that has this epoch in its key.
     #[must_use]
     pub(crate) fn accepts(&self, epoch: u64, id: ObjectId) -> bool {
-        epoch <= self.epoch && self.epoch < epoch + SUBMISSION_EPOCHS && self.outcome(id).is_none()
+        let counts = epoch <= self.epoch + 1 && self.epoch < epoch + SUBMISSION_EPOCHS;
+        counts && self.outcome(id).is_none()
     }
 
-    fn outcome(&self, id: ObjectId) -> Option<&Vec<BatchOutcome>> {
+    /// The outcomes of a submission's batches, if one of the kept epochs has decided it.
+    pub(crate) fn outcome(&self, id: ObjectId) -> Option<&Vec<BatchOutcome>> {
         let mut all = self.closed.iter().flat_map(|closed| &closed.submissions);
         all.find(|(submission, _)| *submission == id)
             .map(|(_, outcomes)| outcomes)
@@ -269,7 +271,7 @@ pub(crate) struct PendingSubmission {
     pub(crate) id: ObjectId,
     /// Incarnation of the stream.
     pub(crate) incarnation: Incarnation,
-    /// The epoch that was open when the submission was made.
+    /// The epoch in the submission's key.
     pub(crate) epoch: u64,
     /// All epochs before this one were seen closed without the submission.
     seen: u64,
@@ -298,6 +300,12 @@ impl PendingSubmission {
             epoch: inbox.epoch,
             seen: inbox.epoch,
         }
+    }
+
+    /// Names the epoch after the open one, so that the submission expires one epoch later. The open epoch can still
+    /// decide it, and so is not yet seen.
+    pub(crate) fn name_next_epoch(&mut self) {
+        self.epoch += 1;
     }
 
     /// The state of the submission in a later version of the same incarnation. Remembers the epochs that it has checked.
@@ -364,9 +372,15 @@ mod tests {
 
         /// Epochs are closed with and without the submission, dropped and looked at in any order.
         #[test]
-        fn a_submission_is_decided_exactly_once(steps in prop::collection::vec(0u8..6, 1..40)) {
+        fn a_submission_is_decided_exactly_once(
+            names_next_epoch in any::<bool>(),
+            steps in prop::collection::vec(0u8..6, 1..40),
+        ) {
             let mut inbox = Inbox { epoch: 7, closed: Vec::new() };
             let mut pending = PendingSubmission::new(Incarnation::from_bytes([1; 16]), &inbox);
+            if names_next_epoch {
+                pending.name_next_epoch();
+            }
             let mut commits = 0;
             let mut now_ms = 0;
             let mut seen = SubmissionState::Open;
@@ -402,6 +416,21 @@ mod tests {
                 prop_assert!(commits <= 1);
             }
         }
+    }
+
+    #[test]
+    fn a_submission_for_the_next_epoch_counts_for_four_epochs() {
+        let mut inbox = Inbox::default();
+        let mut pending = PendingSubmission::new(Incarnation::fresh(), &inbox);
+        pending.name_next_epoch();
+        assert!(!inbox.accepts(pending.epoch + 1, pending.id));
+        for _ in 0..4 {
+            assert!(inbox.accepts(pending.epoch, pending.id));
+            assert_eq!(pending.check(&inbox), SubmissionState::Open);
+            inbox.close(0, false, vec![]);
+        }
+        assert!(!inbox.accepts(pending.epoch, pending.id));
+        assert_eq!(pending.check(&inbox), SubmissionState::Passed);
     }
 
     #[test]

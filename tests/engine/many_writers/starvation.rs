@@ -52,6 +52,8 @@ struct SlowWork {
     longest: Duration,
     /// Bytes that were sent or received for it.
     bytes: u64,
+    /// The price of its requests.
+    dollars: f64,
 }
 
 impl SlowWork {
@@ -91,6 +93,7 @@ fn beside_large_appends(load: Load, bytes: usize) -> (Measured, SlowWork) {
         let slow = SlowWork::repeat(fleet, append).await;
         SlowWork {
             bytes: process.faults.transferred_bytes(),
+            dollars: load.class.dollars(process.meter.counts()),
             ..slow
         }
     })
@@ -256,11 +259,12 @@ fn print_row(title: &str, with_seed: impl Fn(u64) -> (Measured, SlowWork)) {
     let runs = FiveSeeds::measure(with_seed);
     let sum = |of: fn(&(Measured, SlowWork)) -> usize| runs.0.iter().map(of).sum::<usize>();
     println!(
-        "{title}: {} of {} failed, slowest {:?}, {} MB each; small appends: {} failed, p50 / p99 {} / {} ms, ${:.1} a million",
+        "{title}: {} of {} failed, slowest {:?}, {} MB each, ${:.0} a million; small appends: {} failed, p50 / p99 {} / {} ms, ${:.1} a million",
         sum(|(_, slow)| slow.failures.len()),
         sum(|(_, slow)| slow.runs),
         runs.median(|(_, slow)| slow.longest),
         runs.median(|(_, slow)| slow.bytes / (slow.runs.max(1) * MB) as u64),
+        runs.median(|(_, slow)| slow.dollars / slow.runs.max(1) as f64 * 1e6),
         sum(|(appends, _)| appends.failures),
         runs.median(|(appends, _)| appends.p50_ms),
         runs.median(|(appends, _)| appends.p99_ms),

@@ -24,7 +24,7 @@ pub(super) struct Coverage {
     pub(super) inbox: InboxCoverage,
 }
 
-/// The uploads of submissions.
+/// The uploads of submissions, and the steps that overlap with them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct InboxCoverage {
     pub(super) submissions: usize,
@@ -32,6 +32,12 @@ pub(super) struct InboxCoverage {
     pub(super) after_first_load: usize,
     /// Uploads that the store has refused.
     pub(super) refused: usize,
+    /// Listings that began before the last upload of their own process, and show it.
+    pub(super) own_upload_listed: usize,
+    /// Submissions that a process has not seen, because it takes none for a later epoch.
+    pub(super) hidden_early: usize,
+    /// Polls that have found a new version during a commit of their own process.
+    pub(super) news_during_commit: usize,
 }
 
 impl AddAssign for InboxCoverage {
@@ -39,6 +45,9 @@ impl AddAssign for InboxCoverage {
         self.submissions += other.submissions;
         self.after_first_load += other.after_first_load;
         self.refused += other.refused;
+        self.own_upload_listed += other.own_upload_listed;
+        self.hidden_early += other.hidden_early;
+        self.news_during_commit += other.news_during_commit;
     }
 }
 

@@ -495,9 +495,11 @@ pub(super) fn many_functions() -> Plan {
     plan.calls_per_incident = pick(&[3, 6]);
     plan.incident_ms = one_in(2).then_some(100..1_500);
     plan.weak_keys = pick(&["inbox/", "inbox/", "manifest/"]);
+    plan.hides_early_submissions = one_in(3);
     match fastrand::u32(..6) {
         0 => plan.with_feeds(),
         1 | 2 if plan.streams[0] == KEPT => with_events(plan),
+        3 if plan.streams[0] == KEPT => with_erasure(plan),
         _ => plan,
     }
 }

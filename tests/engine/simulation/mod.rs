@@ -209,6 +209,14 @@ fn seeds_reach_the_inbox_on_new_functions_and_with_refusals() {
 }
 
 #[test]
+fn seeds_reach_the_overlapping_steps_of_submitters() {
+    assert_reaches(features::many_functions, |reached| {
+        let inbox = reached.inbox;
+        inbox.own_upload_listed >= 3 && inbox.hidden_early >= 3 && inbox.news_during_commit >= 10
+    });
+}
+
+#[test]
 #[cfg_attr(
     not(tokio_unstable),
     ignore = "tokio can only be seeded with `--cfg tokio_unstable`"

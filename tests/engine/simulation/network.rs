@@ -20,7 +20,9 @@ use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
 use crate::fault::Fault;
 use crate::helpers::fake_store::latencies::EXPRESS;
-use crate::helpers::fake_store::{Action, Bucket, Request, Response, Transport, timed};
+use crate::helpers::fake_store::{
+    Action, Bucket, Request, Response, Transport, epoch_in_inbox, timed,
+};
 
 /// Longest time after which a request takes effect. Leat cleans up after those that take less than a day.
 pub(super) const LATE_MS_MAX: u64 = 20 * HOUR;
@@ -179,12 +181,45 @@ impl Connection {
     fn count_for_coverage(&self, operation: Operation, key: &str, fault: Option<Fault>) {
         let mut state = self.host.state.lock();
         state.manifest_requests += u32::from(key.contains("manifest/"));
-        if operation == Operation::Put && key.contains("inbox/") && !key.ends_with("hint") {
+        if operation == Operation::Put && epoch_in_inbox(key).is_some() {
+            state.submission = Some(key.to_owned());
             let mut inbox = self.network.inbox.lock();
             inbox.submissions += 1;
             inbox.after_first_load += usize::from(state.manifest_requests == 1);
             inbox.refused += usize::from(fault == Some(Fault::Refused));
         }
+    }
+
+    /// Carries a LIST of an inbox, and counts what it shows in the [`InboxCoverage`].
+    async fn carry_listing(&self, request: Request, bucket: &Bucket) -> Result<Response> {
+        let earlier_submission = self.host.state.lock().submission.clone();
+        let mut response = self.carry(request.clone(), bucket, |_| {}).await?;
+        let state = self.host.state.lock();
+        let mut coverage = self.network.inbox.lock();
+        if state.hides_early_submissions && self.network.has_faults.load(Ordering::Relaxed) {
+            let all = listed_keys(&response).count();
+            response = request.hide_early_submissions(response);
+            coverage.hidden_early += all - listed_keys(&response).count();
+        }
+        if state.submission != earlier_submission {
+            let own = listed_keys(&response).filter(|key| Some(*key) == state.submission.as_ref());
+            coverage.own_upload_listed += own.count();
+        }
+        Ok(response)
+    }
+
+    /// Carries a request for a manifest, and counts the polls during commits in the [`InboxCoverage`].
+    async fn carry_for_manifest(&self, request: Request, bucket: &Bucket) -> Result<Response> {
+        let commits = u32::from(request.operation() == Operation::Replace);
+        self.host.state.lock().commits_under_way += commits;
+        let _ends = CommitsUnderWay(&self.host, commits);
+        let response = self.carry(request, bucket, |_| {}).await;
+        let state = self.host.state.lock();
+        let has_news = matches!(response, Ok(Response::Fetched(Fetched::Changed(_))));
+        if has_news && state.commits_under_way > 0 && state.submission.is_some() {
+            self.network.inbox.lock().news_during_commit += 1;
+        }
+        response
     }
 
     /// Carries the conditional PUT that replaces the manifest `base` by `next`, and notes in the [`CommitLog`] what becomes of it.
@@ -312,8 +347,30 @@ impl Transport for Connection {
                 return Box::pin(self.carry_commit(request, bucket, &base, next)).await;
             }
         }
+        if request.operation() == Operation::List && request.key.contains("inbox/") {
+            return Box::pin(self.carry_listing(request, bucket)).await;
+        }
+        if request.key.contains("manifest/") {
+            return Box::pin(self.carry_for_manifest(request, bucket)).await;
+        }
         self.carry(request, bucket, |_| {}).await
     }
+}
+
+/// Ends this many commits of a host when it is dropped, also if their requests are cancelled.
+struct CommitsUnderWay<'a>(&'a Host, u32);
+
+impl Drop for CommitsUnderWay<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().commits_under_way -= self.1;
+    }
+}
+
+fn listed_keys(response: &Response) -> impl Iterator<Item = &String> {
+    let Response::Listed(listed) = response else {
+        panic!("a LIST got {response:?}");
+    };
+    listed.iter().map(|object| &object.key)
 }
 
 /// Names the outcome of a request in the trace.

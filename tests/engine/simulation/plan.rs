@@ -198,6 +198,8 @@ pub(super) struct Plan {
     pub(super) appends_per_stray: u32,
     /// Whether each call goes to an idle process instead, if there is one, as on Lambda.
     pub(super) prefers_idle_processes: bool,
+    /// Whether every third process takes no submission for a later epoch while there are faults, like release 0.3.0.
+    pub(super) hides_early_submissions: bool,
     /// One of so many calls chooses its stream anew, and the others stay with the last one.
     pub(super) calls_per_choice: u32,
     /// Number of different tags.
@@ -434,6 +436,7 @@ impl Plan {
             ]),
             appends_per_stray: pick(&[1, 5, 30]),
             prefers_idle_processes: false,
+            hides_early_submissions: false,
             calls_per_choice: 1,
             tags: 5,
             bursts: 2..4,

@@ -91,6 +91,12 @@ pub(super) struct HostState {
     pub(super) refused_ms: u64,
     /// The number of requests that it has sent for manifests.
     pub(super) manifest_requests: u32,
+    /// The key of its last submission.
+    pub(super) submission: Option<String>,
+    /// The number of its commits of manifests that are under way.
+    pub(super) commits_under_way: u32,
+    /// Whether its listings lack the submissions for a later epoch.
+    pub(super) hides_early_submissions: bool,
     /// Whether its commits drop the list of erased positions.
     pub(super) earlier_release: Option<super::events::Release>,
 }
@@ -243,6 +249,8 @@ impl World {
             state: Mutex::new(HostState {
                 uncounted_ms: self.now_ms,
                 skew_ms,
+                hides_early_submissions: plan.hides_early_submissions
+                    && self.started.is_multiple_of(3),
                 ..HostState::default()
             }),
             is_ahead: Notify::new(),

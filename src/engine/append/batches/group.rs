@@ -19,12 +19,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::engine::append::admission::{Admission, Admitted};
+use crate::engine::append::batches::early_replies::EarlyReplies;
 use crate::engine::append::batches::group_chunk::GroupChunk;
 use crate::engine::append::batches::producer_order::sort_by_producer;
 use crate::engine::append::batches::queue::{QueuedBatch, Session};
 use crate::engine::error::{Error, Result};
 use crate::engine::freshness::Ticket;
-use crate::engine::inbox::{LoadedSubmission, OwnBatches, SubmissionId};
+use crate::engine::inbox::{Decision, LoadedSubmission, OwnBatches, SubmissionId};
 use crate::engine::shared::Shared;
 use crate::engine::versions::due_markers::KeptMarkers;
 use crate::runtime::priority::Priority;
@@ -54,6 +55,8 @@ pub(crate) struct BatchGroup {
     pub(crate) listed_in: Option<u64>,
     /// The submission that has the batches of this process, while they are in the inbox.
     pub(crate) pending: Option<PendingSubmission>,
+    /// The callers of that submission, if they may be answered during an attempt to commit it.
+    pub(crate) early_replies: Option<Arc<EarlyReplies>>,
     /// Whether the group needs a chunk, and its submission has expired. It is then committed directly.
     pub(crate) bypasses_inbox: bool,
     /// The arrival time for the group's records. It is set when the batches leave the queue, and again when submissions of
@@ -83,6 +86,7 @@ impl BatchGroup {
             taken: Vec::new(),
             listed_in: None,
             pending: None,
+            early_replies: None,
             bypasses_inbox: false,
             arrival_ms,
             ticket,
@@ -303,8 +307,11 @@ impl BatchGroup {
     /// Adds submissions of other processes, and sorts them and the batches of this process by their first producers.
     ///
     /// A submission moves as a whole, because the manifest stores outcomes by submission, with ascending positions.
-    pub(crate) fn add_taken(&mut self, shared: &Arc<Shared>, taken: Vec<LoadedSubmission>) {
+    pub(crate) fn add_taken(&mut self, shared: &Arc<Shared>, mut taken: Vec<LoadedSubmission>) {
         self.leave_taken(shared);
+        // Even a listing that began before the group's own upload can show it. Its batches would be committed twice.
+        let own_id = self.pending.map(|pending| pending.id);
+        taken.retain(|loaded| Some(loaded.id.id) != own_id);
         if taken.is_empty() {
             return;
         }
@@ -406,20 +413,13 @@ impl BatchGroup {
 
     /// Answers the callers whose batches another process has committed. Rejected batches stay in the group, because the
     /// manifest does not record the reason.
-    pub(crate) fn decide(&mut self, outcomes: Vec<BatchOutcome>, manifest: &Manifest) {
-        let tail = manifest.tail_position();
-        let incarnation = manifest.header.incarnation;
+    pub(crate) fn decide(&mut self, decision: &Decision) {
         let Range { start, end } = self.own_range();
         let following = self.batches.split_off(end);
         let own = self.batches.split_off(start);
-        for (batch, outcome) in own.into_iter().zip(outcomes) {
-            match outcome {
-                Some((start, end)) => batch.answer(Ok(AppendAck {
-                    start,
-                    end,
-                    tail,
-                    incarnation,
-                })),
+        for (batch, ack) in own.into_iter().zip(decision.acks()) {
+            match ack {
+                Some(ack) => batch.answer(Ok(ack)),
                 None => self.batches.push(batch),
             }
         }
@@ -519,7 +519,15 @@ mod tests {
             .iter()
             .map(|batch| batch.input.records()[0].body.clone());
         assert_eq!(bodies.collect::<Vec<_>>(), ["a", "e", "own"]);
-        group.pending = Some(PendingSubmission::new(incarnation, &manifest.inbox));
+        let pending = PendingSubmission::new(incarnation, &manifest.inbox);
+        group.pending = Some(pending);
+        let mut listed_own = loaded(incarnation, &["own"]);
+        listed_own.id.id = pending.id;
+        group.add_taken(
+            &engine.shared,
+            vec![listed_own, loaded(incarnation, &["f"])],
+        );
+        assert_eq!(group.batches.len(), 2, "its own submission is left out");
         assert!(group.keep_open(&engine.shared, &manifest));
         for _ in 0..SUBMISSION_EPOCHS {
             manifest.inbox.close(0, false, vec![]);

@@ -136,7 +136,20 @@ pub(crate) struct QueuedBatch {
     /// Keeps the body of a single append counted until the batch is answered, even if its client has left.
     _request: Option<RequestMemory>,
     /// Taken when the batch is answered.
-    pub(crate) reply: Option<oneshot::Sender<Result<AppendAck>>>,
+    pub(super) reply: Option<Reply>,
+}
+
+/// The way to the caller of a batch. Of all clones, the first that sends an outcome answers the caller.
+#[derive(Clone, Debug)]
+pub(super) struct Reply(Arc<Mutex<Option<oneshot::Sender<Result<AppendAck>>>>>);
+
+impl Reply {
+    pub(super) fn send(&self, outcome: Result<AppendAck>) {
+        if let Some(caller) = self.0.lock().take() {
+            // The caller may have left.
+            let _ = caller.send(outcome);
+        }
+    }
 }
 
 impl QueuedBatch {
@@ -195,13 +208,16 @@ impl QueuedBatch {
             .map_or(Ok(()), |(_, session)| session)
     }
 
-    /// Whether the batch must not wait for the turns of other writers. If it is only accepted at a certain position, their
-    /// appends would get it rejected. If it is a producer's early append, it needs the inbox anyway.
-    fn skips_turns(&self) -> bool {
+    /// Whether the batch is only accepted at a certain position, so that any append before it gets it rejected.
+    pub(crate) fn demands_position(&self) -> bool {
         let conditions = self.input.conditions.as_deref();
-        self.is_early
-            || self.input.match_seq_num.is_some()
+        self.input.match_seq_num.is_some()
             || conditions.is_some_and(|conditions| conditions.expected.is_some())
+    }
+
+    /// Whether the batch must not wait for the turns of other writers. A producer's early append needs the inbox anyway.
+    fn skips_turns(&self) -> bool {
+        self.is_early || self.demands_position()
     }
 
     /// Answers the caller, if it still waits. A failure ends the session.
@@ -214,7 +230,7 @@ impl QueuedBatch {
         // The session looks for room in the window as soon as it has the answer.
         self.permit = None;
         if let Some(reply) = self.reply.take() {
-            let _ = reply.send(outcome);
+            reply.send(outcome);
         }
     }
 
@@ -341,7 +357,7 @@ impl Queue {
             ));
         }
         state.bytes += encoded_bytes;
-        batch.reply = Some(reply);
+        batch.reply = Some(Reply(Arc::new(Mutex::new(Some(reply)))));
         state.batches.push_back(batch);
         let is_awaited = state.awaited.is_some_and(|fill| fill.is_reached(&state));
         drop(state);

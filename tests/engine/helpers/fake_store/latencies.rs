@@ -122,6 +122,17 @@ impl Class {
         }
     }
 
+    /// This class with the same medians, and 99th percentiles that are longer by this factor.
+    pub(crate) fn with_longer_tails(self, factor: f64) -> Self {
+        let longer = |(median, slowest): (f64, f64)| (median, slowest * factor);
+        Self {
+            put: longer(self.put),
+            get: longer(self.get),
+            list: longer(self.list),
+            ..self
+        }
+    }
+
     /// This class with a store that evaluates a PUT shortly before its response.
     pub(crate) fn evaluating_puts_late(self) -> Self {
         Self {

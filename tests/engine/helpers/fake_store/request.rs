@@ -88,6 +88,18 @@ impl Request {
         }
     }
 
+    /// Removes the submissions for a later epoch from the response to a LIST, because release 0.3.0 does not take them.
+    pub(crate) fn hide_early_submissions(&self, mut response: Response) -> Response {
+        if let (Action::List(query), Response::Listed(listed)) = (&self.action, &mut response)
+            && let Some(oldest) = query.start_after.as_deref().and_then(epoch_in_inbox)
+        {
+            // The listing begins two epochs before the open one, or else at the first.
+            let open = if oldest == 0 { 0 } else { oldest + 2 };
+            listed.retain(|object| epoch_in_inbox(&object.key).is_none_or(|epoch| epoch <= open));
+        }
+        response
+    }
+
     /// Calls the method of the store that this request names.
     pub(super) async fn call(self, store: &dyn Store) -> Result<Response> {
         let key = &self.key;
@@ -110,4 +122,10 @@ impl Request {
             Action::List(query) => Response::Listed(store.list(query).await?),
         })
     }
+}
+
+/// The epoch in the key of a submission, or in the prefix of an epoch.
+pub(crate) fn epoch_in_inbox(key: &str) -> Option<u64> {
+    let (_, below_inbox) = key.split_once("inbox/")?;
+    u64::from_str_radix(below_inbox.split('/').nth(2)?, 16).ok()
 }
