@@ -14,7 +14,7 @@ bench-manual *parts: _event-stores _electric _s2-lite
 [group('compare with peers')]
 bench-peer *args: _s2-lite
     cargo build --profile dist --package leat-server
-    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.peer.compare --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.peer.compare --leat "$target/dist/leat" --s2-lite "$target/s2-lite-dist/bin/server" --results benches/results/s2-lite.jsonl {{args}}
 
 # Compare the sessions of Leat and `s2 lite`, using `s2 bench`; needs `just cli-tour` once
 [group('compare with peers')]
@@ -26,19 +26,19 @@ bench-sessions:
 [group('compare with peers')]
 bench-electric *args: _electric
     cargo build --profile dist --package leat-server
-    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.peer.electric --leat "$target/dist/leat" --electric "$target/electric/bin/durable-streams-server" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && python3 -m benches.peer.electric --leat "$target/dist/leat" --electric "$target/electric/bin/durable-streams-server" --results benches/results/electric.jsonl {{args}}
 
 # Compare conditions and reads by tag with UmaDB and PostgreSQL, on a folder; needs Linux, Python, wrk and PostgreSQL
 [group('compare with peers')]
 bench-event-stores *args: _event-stores
     cargo build --profile dist --package leat-server
-    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" -m benches.peer.event_stores --leat "$target/dist/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && "$target/event-stores/bin/python" -m benches.peer.event_stores --leat "$target/dist/leat" --umadb "$target/event-stores/bin/umadb" --results benches/results/event-stores.jsonl {{args}}
 
 # Measure commands on long and busy entities, on a simulated S3 and beside UmaDB and PostgreSQL; needs Linux, Python and PostgreSQL
 [group('compare with peers')]
 bench-commands *args: _event-stores
     cargo build --release --package leat-server
-    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/python "$target/event-stores/bin/python" -m benches.peer.commands --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" {{args}}
+    target="${CARGO_TARGET_DIR:-target}" && PYTHONPATH=integrations/python "$target/event-stores/bin/python" -m benches.peer.commands --leat "$target/release/leat" --umadb "$target/event-stores/bin/umadb" --results benches/results/commands.jsonl {{args}}
 
 # Measure queries, conditions and the index of events on a simulated S3; needs Linux, Python and 8 GiB of memory
 [group('measure applications')]
@@ -118,6 +118,17 @@ bench-instructions *args:
 bench-few-writers *args:
     cargo build --release --package leat-server
     python3 -m benches.server.few_writers --leat "${CARGO_TARGET_DIR:-target}/release/leat" {{args}}
+
+# Measure random appends to one stream on real processes behind a stand-in for Lambda; needs Linux and Python
+[group('measure the server')]
+bench-tail-latency *args:
+    cargo build --release --package leat-server
+    python3 -m benches.functions.tail_latency --leat "${CARGO_TARGET_DIR:-target}/release/leat" --results benches/results/tail-latency.jsonl {{args}}
+
+# Measure such appends in simulated time, at more rates and with other models of S3; needs Linux and Python
+[group('measure the server')]
+bench-tail-latency-simulated *args:
+    python3 -m benches.functions.simulated --results benches/results/tail-latency-simulated.jsonl {{args}}
 
 # Measure verification, backup and restore on a simulated S3; needs Python
 [group('measure the server')]

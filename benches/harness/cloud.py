@@ -156,7 +156,8 @@ class Cloud(S3):
             self.delays.setdefault(event["position"], time.monotonic() - float(event["body"]))
         return Response(body=json.dumps({"Successful": [{"Id": entry["Id"]} for entry in sent["Entries"]]}).encode())
 
-    async def call(self, method: str, path: str, body: object, token: str = TOKEN) -> str:
+    async def call(self, method: str, target: str, body: object, token: str = TOKEN) -> str:
+        path, _, query = target.partition("?")
         context = {
             "domainName": "bench.lambda-url.us-east-1.on.aws",
             "timeEpoch": 0,
@@ -166,6 +167,7 @@ class Cloud(S3):
         event = {
             "version": "2.0",
             "rawPath": path,
+            "rawQueryString": query,
             "headers": headers,
             "requestContext": context,
             "body": json.dumps(body),

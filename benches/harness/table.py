@@ -13,6 +13,7 @@ from pathlib import Path
 
 from benches.harness.loads import Figures
 from benches.harness.plot import number
+from benches.harness.results import ResultFile, add_results_option
 from benches.harness.servers import FAILURES, SIMULATOR, Deployment, Product, Store
 
 # The value of each product, by load and figure.
@@ -48,6 +49,7 @@ def options(description: str | None, loads: dict[str, Load]) -> argparse.Argumen
         "--s3", type=Path, default=SIMULATOR, metavar="SCRIPT", help="another simulator, used like s3.py"
     )
     parser.add_argument("--rounds", type=positive, default=1, help="runs of each load; the table has their medians")
+    add_results_option(parser)
     return parser
 
 
@@ -67,8 +69,15 @@ def typical(figure: str, values: list[float]) -> float:
     return max(values) if "failed" in figure or "most " in figure else statistics.median(values)
 
 
-def medians(name: str, load: Load, products: list[Product], arguments: argparse.Namespace) -> dict[str, Figures]:
-    """The figures of each product, or none if a run fails.
+def medians(runs: list[Figures]) -> Figures:
+    """The typical figures of some runs, or none if a run has failed."""
+    return {figure: typical(figure, [run[figure] for run in runs]) for figure in runs[0]} if all(runs) else {}
+
+
+def run_rounds(
+    name: str, load: Load, products: list[Product], arguments: argparse.Namespace
+) -> dict[str, list[Figures]]:
+    """The runs of each product.
 
     The products take turns, because the speed of a machine drifts.
     """
@@ -78,10 +87,7 @@ def medians(name: str, load: Load, products: list[Product], arguments: argparse.
         for _ in range(arguments.rounds):
             for product in products:
                 runs[product.name].append(asyncio.run(measure(name, load, product, arguments.s3, Path(folder))))
-    return {
-        product: {figure: typical(figure, [run[figure] for run in own]) for figure in own[0]} if all(own) else {}
-        for product, own in runs.items()
-    }
+    return runs
 
 
 def print_table(
@@ -94,10 +100,13 @@ def print_table(
     products = [Product(name, binary, name != peer_name) for name, binary in binaries.items() if binary]
     print(f"| Load | Figure | {' | '.join(product.name for product in products)} |\n|---|---|{'--:|' * len(products)}")
     results: Results = {}
+    file = ResultFile.of_programs(arguments.results, arguments.leat, arguments.baseline)
     has_failed = False
     for name in arguments.loads:
         able = [product for product in products if product.is_leat or not loads[name].needs_leat]
-        for product, figures in medians(name, loads[name], able, arguments).items():
+        for product, runs in run_rounds(name, loads[name], able, arguments).items():
+            file.add(name, product, runs)
+            figures = medians(runs)
             has_failed |= not figures
             for figure, value in figures.items():
                 results.setdefault((name, figure), {})[product] = value

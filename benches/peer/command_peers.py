@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from benches.harness.plot import number
+from benches.harness.results import ResultFile
 from benches.harness.servers import Deployment, LoadError, Product
 from benches.harness.tagged import TYPE, read_tag
 from benches.peer import entities, event_stores
@@ -225,9 +226,12 @@ def print_peers(arguments: argparse.Namespace, size: Size) -> None:
         peers = list(stores)[1:]
         print(f"| On a folder, ms | {' | '.join(stores)} | {' | '.join(f'Leat / {peer}' for peer in peers)} |")
         print("|---|" + "--:|" * (len(stores) + len(peers)))
+        results = ResultFile.of_programs(arguments.results, arguments.leat, baseline=None)
         for load in loads:
             # The stores take turns, because the speed of a machine drifts.
             rounds = [{name: load(store, repeat) for name, store in stores.items()} for repeat in range(size.repeats)]
+            for name in stores:
+                results.add("on a folder, ms", name, [figures[name] for figures in rounds])
             for figure in rounds[0]["Leat"]:
                 medians = [statistics.median(figures[name][figure] for figures in rounds) for name in stores]
                 ratios = [medians[0] / peer for peer in medians[1:]]

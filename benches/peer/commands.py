@@ -18,6 +18,7 @@ from pathlib import Path
 
 from benches.harness.gateway import Gateway, Traced, rounds_table
 from benches.harness.loads import Figures
+from benches.harness.results import add_results_option
 from benches.harness.servers import NO_SWEEPS, Deployment, Server
 from benches.harness.table import Load, print_table, program
 from benches.harness.tagged import read_tag
@@ -216,6 +217,7 @@ def main() -> None:
     )
     parser.add_argument("--loads", nargs="+", choices=names, default=names, metavar="LOAD", help=", ".join(names))
     parser.add_argument("--size", choices=SIZES, default="full", help="`small` only shows that the loads work")
+    add_results_option(parser)
     # `print_table` expects these options. The loads have their own simulator, and repeat their measurements themselves.
     parser.set_defaults(s3=None, baseline=None, rounds=1)
     arguments = parser.parse_args()
@@ -228,6 +230,8 @@ def main() -> None:
                 )
             setattr(arguments, name, Path(found))
         print_peers(arguments, size)
+        # The other loads must not replace the file of the comparison.
+        arguments.results = None
     notes: list[str] = []
     loads = {
         "long": Load("S3", partial(long, size, notes), seconds_max=600),

@@ -32,6 +32,7 @@ from typing import Protocol
 from benches.harness.loads import run_wrk
 from benches.harness.plot import number
 from benches.harness.protobuf import field
+from benches.harness.results import ResultFile, add_results_option
 from benches.harness.servers import FAILURES, Deployment, LoadError, Product, free_port
 from benches.harness.table import positive, program
 from benches.harness.tagged import DATA_BYTES, EVENTS_OF_TAG, STREAM, TYPE, read_tag
@@ -44,6 +45,7 @@ BATCHES = [
     [f"order-{tag}" for tag in range(first, first + 40)] for _ in range(EVENTS_OF_TAG) for first in range(0, TAGS, 40)
 ]
 LOADS = {"read-1": ("read", 1), "read-64": ("read", 64), "append-1": ("append", 1), "append-64": ("append", 64)}
+FIGURES = ["requests a second", "p50 ms", "p99 ms", "client, % of a core", "server, % of a core"]
 STORE_FAILURES = (*FAILURES, ImportError, subprocess.SubprocessError)
 
 # Requests a second, and p50 and p99 in milliseconds.
@@ -319,6 +321,7 @@ def main() -> None:
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
     parser.add_argument("--seconds", type=positive, default=2, help="duration of each run")
     parser.add_argument("--rounds", type=positive, default=5, help="runs of each load; the table has their medians")
+    add_results_option(parser)
     arguments = parser.parse_args()
     for name in arguments.stores:
         if not (found := getattr(arguments, name) or shutil.which(name)):
@@ -326,6 +329,7 @@ def main() -> None:
         setattr(arguments, name, Path(found))
     print("| Load | Store | Requests a second | p50 ms | p99 ms | Client, % of a core | Server, % | Leat / store |")
     print("|---|---|--:|--:|--:|--:|--:|--:|", flush=True)
+    results = ResultFile.of_programs(arguments.results, arguments.leat, arguments.baseline)
     has_failed = False
     with ExitStack() as cleanup:
         stores: dict[str, EventStore] = {}
@@ -348,6 +352,8 @@ def main() -> None:
                     has_failed = True
                     print(f"{load} has failed on {name}: {error!r:.1000}", file=sys.stderr)
             print_rows(load, runs)
+            for name, own in runs.items():
+                results.add(load, name, [dict(zip(FIGURES, run, strict=True)) for run in own])
     sys.exit(has_failed)
 
 
