@@ -16,6 +16,7 @@ use crate::engine::inbox::pace::{Callers, Pace};
 use crate::engine::inbox::turns::{Roster, Turns};
 use crate::storage::format::inbox::{ClosedEpoch, Inbox};
 use crate::storage::format::manifest::Manifest;
+use crate::storage::frame::Place;
 use crate::types::id::CommitId;
 
 /// Time for which a closed epoch says something about the next. Clocks may differ by two seconds.
@@ -23,9 +24,11 @@ const RECENT_MS: u64 = 2_500;
 /// Time for which an epoch keeps occasional writers in the inbox. With more, they would keep each other there at rates at
 /// which direct commits are faster and cheaper.
 const CROWD_MS: u64 = 1_000;
-/// Time after which a series of epochs with one submission each ends. Otherwise the epochs of a lone writer would keep
-/// that writer in the inbox for good.
+/// Time for which lone submissions keep writers in the inbox after a meeting. Without a limit, the epochs of a lone writer
+/// would keep that writer there for good.
 const MEETING_MS: u64 = 10_000;
+/// Time between two epochs that is too long for the first to have caused the second.
+const PAUSE_MS_MIN: u64 = 2 * CROWD_MS;
 /// Share of outdated manifests above which loading the manifest before a commit is cheaper: a lost PUT costs twelve times a GET.
 const STALE_SHARE_MAX: u32 = SHARE_ONE / 12;
 /// Groups over which that share is averaged.
@@ -102,7 +105,6 @@ impl Contention {
         } else if conflicts >= conflicts_max
             || leader.is_some()
             || self.expected_writers(inbox, now_ms) > 1
-            || self.must_not_overtake(inbox, now_ms)
         {
             InboxUse::Submit
         } else {
@@ -110,10 +112,13 @@ impl Contention {
         }
     }
 
-    /// Whether the current group stays in an inbox that is in use, also if its epochs have lone submissions. A direct
-    /// commit is quicker than a commit of the inbox, so it would win their race, and the submitter would start over.
-    fn must_not_overtake(&self, inbox: &Inbox, now_ms: u64) -> bool {
-        self.is_occasional && !self.may_overtake && is_in_use(inbox, now_ms)
+    /// Whether the current group must be submitted because others probably are. A direct commit is quicker than a commit
+    /// of the inbox, so it would win their race, and the submitters would start over.
+    ///
+    /// An express stream loses its races quickly, and would cost twice as much in the inbox.
+    pub(crate) fn must_not_overtake(&self, known: &Manifest, now_ms: u64) -> bool {
+        let may_overtake = self.may_overtake || known.place == Place::Express;
+        self.is_occasional && !may_overtake && expects_submissions(&known.inbox, now_ms)
     }
 
     /// About how many processes write through the inbox.
@@ -221,7 +226,7 @@ impl Contention {
         // After such an epoch, writers that take no turns submit again, and rely on the others to commit the inbox.
         let is_inbox_needed = last_recent(&known.inbox, now_ms)
             .is_some_and(|last| (last.continues || last.writers > 1) && !roster.covers(last));
-        if is_inbox_needed || self.must_not_overtake(&known.inbox, now_ms) {
+        if is_inbox_needed || self.must_not_overtake(known, now_ms) {
             return None;
         }
         roster.writers_ahead(own.writer)
@@ -264,7 +269,7 @@ impl Contention {
     /// Whether a mark of congestion sends the current group to the inbox. A writer with several callers commits the inbox
     /// for the others when they ask, and a wait there would hold up all its callers.
     pub(crate) fn heeds_marks(&self) -> bool {
-        !self.has_turn && !self.pace.had_several_callers()
+        !self.pace.had_several_callers()
     }
 
     /// Remembers whether a lost race showed congestion. `base` was the current version after the group was taken, and
@@ -327,26 +332,22 @@ impl Contention {
     }
 }
 
-/// Whether the inbox is in use: its last epoch is less than a second old, and writers have met in the last ten seconds.
+/// Whether the last epoch is less than a second old, and writers have met in the last ten seconds.
 ///
-/// Writers have met if an epoch has several submissions. The first epoch after a pause shows that, too, because its writer
-/// has submitted only after lost races.
-fn is_in_use(inbox: &Inbox, now_ms: u64) -> bool {
-    let mut later_epoch_ms = None;
-    for epoch in inbox.closed.iter().rev() {
-        let closed_at_ms = epoch.closed_at_ms;
-        if closed_at_ms.abs_diff(later_epoch_ms.unwrap_or(now_ms)) >= CROWD_MS {
-            return later_epoch_ms.is_some();
-        }
-        if closed_at_ms.abs_diff(now_ms) >= MEETING_MS {
-            return false;
-        }
-        if epoch.submissions.len() > 1 {
-            return true;
-        }
-        later_epoch_ms = Some(closed_at_ms);
-    }
-    false
+/// Writers have met if an epoch has several submissions, or if it was closed long after the one before it. In the second
+/// case, its writer has submitted because it lost races.
+fn expects_submissions(inbox: &Inbox, now_ms: u64) -> bool {
+    let age_ms = |epoch: &ClosedEpoch| now_ms.abs_diff(epoch.closed_at_ms);
+    let shared = inbox.closed.iter().filter(|it| it.submissions.len() > 1);
+    let after_pause = inbox.closed.array_windows().filter_map(|[before, epoch]| {
+        (epoch.closed_at_ms.abs_diff(before.closed_at_ms) >= PAUSE_MS_MIN).then_some(epoch)
+    });
+    let mut meetings = shared.chain(after_pause);
+    inbox
+        .closed
+        .last()
+        .is_some_and(|last| age_ms(last) < CROWD_MS)
+        && meetings.any(|epoch| age_ms(epoch) < MEETING_MS)
 }
 
 /// The closed epochs that say something about the open one, oldest first.
@@ -425,39 +426,21 @@ mod tests {
     }
 
     #[test]
-    fn an_occasional_writer_overtakes_no_lone_submissions_for_ten_seconds_after_a_meeting() {
-        let mut writer = Contention::default();
-        writer.begin(NOW, Duration::from_millis(40));
+    fn submissions_are_expected_after_each_epoch_for_ten_seconds_after_a_meeting() {
         let close_alone = |inbox: &mut Inbox, at_ms| {
             inbox.close(at_ms, false, vec![(ObjectId::fresh(), vec![None])]);
         };
         let mut after_pause = Inbox::default();
-        close_alone(&mut after_pause, NOW - CROWD_MS);
+        close_alone(&mut after_pause, NOW - PAUSE_MS_MIN);
         close_alone(&mut after_pause, NOW);
         for mut inbox in [inbox(2, false), after_pause] {
-            for at_ms in (NOW..NOW + MEETING_MS).step_by(500) {
+            // A lone writer that submits just in time closes its epochs over a second apart.
+            for at_ms in (NOW..NOW + 2 * MEETING_MS).step_by(1_100) {
                 close_alone(&mut inbox, at_ms);
-                assert_eq!(writer.inbox_use(&inbox, 0, 2, at_ms), InboxUse::Submit);
-                let later = at_ms + CROWD_MS;
-                assert_eq!(writer.inbox_use(&inbox, 0, 2, later), InboxUse::None);
+                assert_eq!(expects_submissions(&inbox, at_ms), at_ms < NOW + MEETING_MS);
+                assert!(!expects_submissions(&inbox, at_ms + CROWD_MS));
             }
-            let too_late = NOW + MEETING_MS;
-            assert_eq!(writer.inbox_use(&inbox, 0, 2, too_late), InboxUse::None);
         }
-    }
-
-    #[test]
-    fn a_group_with_a_chunk_overtakes_lone_submissions() {
-        let mut inbox = inbox(2, false);
-        for at_ms in [NOW + CROWD_MS / 2, NOW + CROWD_MS] {
-            inbox.close(at_ms, false, vec![(ObjectId::fresh(), vec![None])]);
-        }
-        let mut writer = Contention::default();
-        writer.begin(NOW, Duration::from_millis(40));
-        let inbox_use = |writer: &Contention| writer.inbox_use(&inbox, 0, 2, NOW + CROWD_MS);
-        assert_eq!(inbox_use(&writer), InboxUse::Submit);
-        writer.note_chunk();
-        assert_eq!(inbox_use(&writer), InboxUse::None);
     }
 
     #[test]

@@ -36,8 +36,12 @@ impl Route {
         let now_ms = clock.now_ms();
         let inbox_use = contention.inbox_use(&known.doc.inbox, conflicts, conflicts_max, now_ms);
         let route = Self::with(inbox_use, versions, contention);
-        let heeds_marks = matches!(route, Self::Direct(_)) && contention.heeds_marks();
-        if heeds_marks && is_congested(&known.doc, now_ms, versions.put_time()) {
+        if !matches!(route, Self::Direct(_)) || contention.has_turn() {
+            return route;
+        }
+        let is_marked =
+            contention.heeds_marks() && is_congested(&known.doc, now_ms, versions.put_time());
+        if is_marked || contention.must_not_overtake(&known.doc, now_ms) {
             return Self::Submit;
         }
         route
