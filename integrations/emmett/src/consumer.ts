@@ -40,7 +40,7 @@ type Job<EventType extends Event> = {
   checkpoint?: Checkpoint;
   /** Whether a saved checkpoint overrides `startFrom`. */
   resumes: boolean;
-  /** Position of the event that the processor was given last, unless it has returned. */
+  /** Position of the event that the processor was given last, unless it has finished that. */
   unfinished?: number;
 };
 
@@ -50,6 +50,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
   readonly #feed: Feed;
   readonly #openCheckpoint: (name: string) => Checkpoint;
   readonly #jobs: Job<EventType>[] = [];
+  /** The `STOP` results of the user's handlers. Emmett reports a failed handler or transaction in the same form. */
+  readonly #ownStops = new WeakSet<object>();
   #run: { stop: AbortController; ended: Promise<unknown> } | undefined;
 
   constructor(feed: Feed, openCheckpoint: (name: string) => Checkpoint) {
@@ -67,8 +69,14 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
 
   /** Adds a reactor. Its checkpoint is stored in Leat, unless it has the option `checkpoints`. */
   reactor(options: ReactorOptions<EventType, LeatFeedMetadata, DefaultRecord, bigint>): Processor<EventType> {
-    if (!options.eachMessage) throw new TypeError("A reactor needs eachMessage: Emmett does not call eachBatch.");
-    return this.#add(reactor(options), options);
+    const handler = options.eachMessage;
+    if (!handler) throw new TypeError("A reactor needs eachMessage: Emmett does not call eachBatch.");
+    const eachMessage = async (...given: Parameters<typeof handler>) => {
+      const result = await handler(...given);
+      if (result && result.type === "STOP") this.#ownStops.add(result);
+      return result;
+    };
+    return this.#add(reactor({ ...options, eachMessage }), options);
   }
 
   /**
@@ -205,6 +213,8 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
           if (!isActive()) break;
           job.unfinished = change.seqNum;
           const result = event && (await processor.handle([event as ReadEvent<EventType, LeatFeedMetadata>], {}));
+          // Emmett returns whatever was thrown, even `undefined`.
+          if (result && "error" in result && !this.#ownStops.has(result)) throw result.error;
           job.unfinished = undefined;
           if (result && result.type === "STOP" && result.error) throw result.error;
           position = { next: change.seqNum + 1, timestamp: change.timestamp.getTime() };
@@ -222,8 +232,9 @@ export class LeatConsumer<EventType extends Event = Event> implements MessageCon
   }
 }
 
-/** Adds the remedy to an error of Emmett that names none. */
+/** Adds the remedy to an error of Emmett that names none, and gives a message to a bare `reject()`. */
 function explain(error: unknown): unknown {
+  if (error === undefined || error === null) return new Error("A processor has failed without an error.");
   if (!(error instanceof Error) || error.message !== DATABASE_REQUIRED_ERROR_MESSAGE) return error;
   return new TypeError(
     "An in-memory projection needs a database: " +

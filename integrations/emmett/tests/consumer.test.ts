@@ -142,6 +142,38 @@ test("a follower learns a wait that fits its gateway, and reports no outage", as
   assert.deepEqual([cuts, warn.mock.callCount()], [2, 0]);
 });
 
+test("a handler that fails without an error stops the consumer, and gets its event again", async () => {
+  const { store } = await setUp(1, 2);
+  for (const thrown of [undefined, null, 0, ""]) {
+    const fail = () => Promise.reject(thrown);
+    const consumer = store.consumer<Added>();
+    consumer.projector({ processorId: "test", projection: { canHandle: ["Added"], handle: fail } });
+    await assert.rejects(consumer.catchUp());
+    await assert.rejects(consume(store, { eachMessage: fail }));
+  }
+  await assert.rejects(consume(store, { eachMessage: () => Promise.reject() }), /failed without an error/);
+  assert.deepEqual(await consume(store), [1, 2]);
+});
+
+test("a handler that returns STOP has not failed its transaction, so the same consumer goes on", async () => {
+  const { store } = await setUp(1, 2, 3);
+  const errors = [undefined, new EmmettError("returned")];
+  const seen: number[] = [];
+  const consumer = store.consumer<Added>();
+  consumer.reactor({
+    processorId: "test",
+    eachMessage: ({ data }: Added) => ({ type: "STOP", error: errors[seen.push(data.n) - 1] }),
+    checkpoints: {
+      read: async () => ({ lastCheckpoint: null }),
+      store: async ({ message }) => ({ success: true, newCheckpoint: message.metadata.globalPosition }),
+    },
+  });
+  await consumer.catchUp();
+  await assert.rejects(consumer.catchUp(), /returned/);
+  await consumer.catchUp();
+  assert.deepEqual(seen, [1, 2, 3]);
+});
+
 test("a consumer does not skip an event whose transaction has failed", async () => {
   const { store } = await setUp(1, 2);
   const failures = ["handler", "commit"];

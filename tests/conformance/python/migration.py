@@ -103,10 +103,11 @@ class FromPostgres(InEmptyFolder):
         shutil.copytree(ROOT / "integrations/emmett", "emmett", ignore=unneeded)
         run("node_modules/.bin/tsc", "--project", "emmett", "--noCheck", "--types", "")
 
-        written = json.loads(run("node", "emmett.mjs", "write"))
+        # The result follows the log of Emmett.
+        written = json.loads(run("node", "emmett.mjs", "write").splitlines()[-1])
         self.dump("emt_messages")
         self.import_dump("emmett-carts")
-        read = json.loads(run("node", "emmett.mjs", "read", self.serve()))
+        read = json.loads(run("node", "emmett.mjs", "read", self.serve()).splitlines()[-1])
         self.assertEqual([len(events) for events in written.values()], [3, 1])
         self.assertEqual(read["streams"], written)
         self.assertEqual(read["consumed"], ["Opened", "Added", "Opened", "Added", "Closed", "New"])
