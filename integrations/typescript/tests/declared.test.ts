@@ -122,6 +122,77 @@ test("a default that differs each time is refused, because only the input is sto
   assert.deepEqual(await shop.append([{ type: "ordered", data: { id: "o1" } }]), { first: 0, last: 0 });
 });
 
+test("a field that the schema strips is refused, and the error names it without its value", async () => {
+  const user = z.object({ mail: z.string() });
+  const form = { mail: "a", password: SECRET };
+  const renaming = z.object({ users: z.array(user) }).transform(({ users }) => ({ members: users }));
+  const cases: [schema: z.ZodType | v.GenericSchema, data: unknown, place: string][] = [
+    [user, form, "data.password"],
+    [v.object({ mail: v.string() }), form, "data.password"],
+    [user, { mail: "a", constructor: { password: SECRET } }, "data.constructor"],
+    [user, { mail: "a", [SECRET]: null }, "data[…]"],
+    [user.transform(({ mail }) => mail), form, "data.password"],
+    [user.extend({ password: z.unknown() }).transform(() => undefined), form, "data.password"],
+    [z.union([user, user.extend({ password: z.string() })]), form, "data.password"],
+    [z.record(z.string(), z.array(user)), { users: [{ mail: "a" }, form] }, "data.users[1].password"],
+    [renaming, { users: [...Array(5_000).fill({ mail: "a" }), form] }, "data.users[5000].password"],
+    [v.tuple([v.string()]), ["a", SECRET], "data[1]"],
+  ];
+  const { stream, options } = await setUp();
+  for (const [schema, data, place] of cases) {
+    const shop = new EventStream({ ...options, events: defineEvents({ registered: { schema } }) });
+    const events = [{ type: "registered" as const, id: "r", data }];
+    const namesField = (error: Error) =>
+      error instanceof TypeError && error.message.includes(`field ${place}, which`) && !inspect(error).includes(SECRET);
+    await assert.rejects(shop.append(events), namesField);
+    await assert.rejects(shop.appendSkippingStored(events), namesField);
+    await assert.rejects(
+      shop.decide([], () => events),
+      namesField,
+    );
+  }
+  assert.deepEqual((await stream.read()).events, []);
+});
+
+test("a field passes if the output has it, or if the schema checks or uses it", async () => {
+  class Money {
+    readonly #cents: number;
+    constructor(cents: number) {
+      this.#cents = cents;
+    }
+    get cents(): number {
+      return this.#cents;
+    }
+  }
+  const renamed = (field: z.ZodType) => z.object({ old: field }).transform(({ old }) => ({ renamed: old }));
+  const cases: [schema: z.ZodType | v.GenericSchema, data: unknown][] = [
+    [z.object({ currency: z.string().default("EUR") }), { other: undefined }],
+    [
+      z.object({
+        note: z
+          .string()
+          .nullable()
+          .transform((note) => note ?? undefined),
+      }),
+      { note: null },
+    ],
+    [z.looseObject({}), { extra: { deep: [1] } }],
+    [v.looseObject({}), { extra: null }],
+    [renamed(z.unknown()), { old: { deep: [null, 0] } }],
+    [renamed(z.string().default("EUR")), { old: "EUR" }],
+    [renamed(z.coerce.boolean()), { old: "yes" }],
+    [renamed(z.coerce.boolean().default(false)), { old: false }],
+    [renamed(z.string().catch("none")), { old: "none" }],
+    [z.object({ cents: z.number() }).transform(({ cents }) => new Money(cents)), { cents: 5 }],
+    [z.record(z.string(), z.unknown()).transform((fields) => new Map(Object.entries(fields))), { a: 1, b: {} }],
+    [z.array(z.string()).transform((names) => new Set(names)), ["a", "a"]],
+  ];
+  for (const [schema, data] of cases) {
+    const shop = new MemoryStore().open({ events: defineEvents({ noted: { schema } }) });
+    assert.deepEqual(await shop.append([{ type: "noted", data }]), { first: 0, last: 0 });
+  }
+});
+
 test("a wrong declaration is refused with its cause", () => {
   const same = (data: unknown) => data;
   const wrong: [unknown, RegExp][] = [
@@ -169,7 +240,7 @@ test("reads, counted items, links and erasures get all stored names, within one 
   const former = await plain.link([{ types: ["seat-reserved"] }]);
   await assert.rejects(new EventStream({ ...former, events: renamed }).read(), /needs all these names/);
   assert.deepEqual((await shop.erase(BOOKED, { dryRun: true })).types, { booked: 2 });
-  assert.equal((await shop.erase(BOOKED)).events, 2);
+  assert.equal((await shop.erase(BOOKED, { confirmAll: true })).events, 2);
   assert.deepEqual(await typesOf(shop), ["booked", "paid", "booked"]);
 });
 

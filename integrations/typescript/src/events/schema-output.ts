@@ -58,8 +58,8 @@ export function formOf(data: unknown): string {
   return `{${Object.entries(data).map(([name, value]) => `${name}:${formOf(value)}`)}}`;
 }
 
-/** An output that contains itself has no text. */
-function textOf(output: unknown): string | undefined {
+/** A text that is equal for equal outputs. An output that contains itself has none. */
+export function textOf(output: unknown): string | undefined {
   try {
     return JSON.stringify(output, (_name, value) => {
       if (typeof value === "bigint") return String(value);

@@ -16,7 +16,7 @@ import { hasCode, LeatError, withAdvice } from "../errors.js";
 import { declaredJsonOf } from "./base64-json.js";
 import { COMMAND_KEYS, COMMAND_PREFIX, commandTagOf, NO_COMMAND, notePresumedTag } from "./command-tag.js";
 import { presumedTag, unmark, withClearLastTag } from "./command-tag.js";
-import { canonicalData, checkData, checkFields, checkResult, copyOf, isPlainData } from "./data.js";
+import { canonicalData, checkData, checkFields, checkResult, copyOf, isPlainData, pathText } from "./data.js";
 import type { DeclaredEvents, EventType, SchemaIssue } from "./define.js";
 import { withDueAt, withStoredDueTime } from "./due-time.js";
 import { isReference, withOrigin, withUnreadableData } from "./feed.js";
@@ -25,6 +25,7 @@ import type { Found } from "./found.js";
 import { itemsOf } from "./queries.js";
 import { hashSchema } from "./schema-hash.js";
 import { formOf, parse, varies } from "./schema-output.js";
+import { findStrippedField } from "./stripped-fields.js";
 
 /** The key of the metadata that has the version of an event, unless that is 1. */
 export const VERSION_KEY = "client-event-version";
@@ -122,6 +123,11 @@ export class Declarations {
     if (varies(type, event.data)) {
       const { message } = refusal("gets a random value or the time from its schema, and each read would get another");
       throw new TypeError(`${message} Put that value into the data, or compute it outside of the schema.`);
+    }
+    const stripped = findStrippedField(type, event.data, parsed.value);
+    if (stripped) {
+      const { message } = refusal(`has the field ${pathText(stripped)}, which its schema strips`);
+      throw new TypeError(`${message} Leat would keep it, but no read would show it. Leave it out, or declare it.`);
     }
     const tags = type.tags ? type.tags(parsed.value) : [];
     if (!Array.isArray(tags)) throw refusal("gets no array from the function tags of its declaration");
