@@ -243,15 +243,14 @@ class Checks(Case):
             self.stream.decide(mails, lambda count: [] if count else [Event("mailed", tags)])
         self.assertEqual(len(self.stream.read([{"types": ["mailed"]}]).events), 1)
 
-    def test_a_read_with_the_tags_of_an_event_is_not_limited_to_its_command_but_an_erasure_is(self):
+    def test_a_read_with_the_tags_of_an_event_is_not_limited_to_its_command_and_an_erasure_is_refused(self):
         tags = self.placed().tags
         self.stream.append(add(2))
         with self.assertNoLogs("leat_events"):
             self.assertEqual(len(self.stream.read([{"tags": tags}]).events), 2)
         with self.assertLogs("leat_events"):
             self.assertEqual(len(self.new_stream().read([{"tags": ["a", "command:place"]}]).events), 1)
-        with self.assertLogs("leat_events"):
-            self.assertEqual(self.stream.erase([{"tags": tags}]).events, 1)
+        self.assertIn("positions", str(self.assert_fails("invalid", self.stream.erase, [{"tags": tags}])))
 
     def test_a_fold_that_fails_leaves_its_progress_to_the_next_call(self):
         for _ in range(2):

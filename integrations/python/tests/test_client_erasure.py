@@ -78,6 +78,22 @@ class Erasures(Bank):
             self.assertIn("confirm_all", str(self.assert_fails("invalid", self.stream.erase, query)))
         self.assertEqual(self.stream.erase([], confirm_all=True).events, 3)
 
+    def test_an_item_without_a_tag_erases_everybodys_events_and_so_must_be_confirmed(self):
+        registered = {"types": ["registered"]}
+        for query in [[registered], [registered | {"tags": []}], [registered | {"stream": None}], [registered, *BOB]]:
+            self.assertIn("confirm_all", str(self.assert_fails("invalid", self.stream.erase, query)))
+        self.assertEqual(self.stream.erase([registered], dry_run=True).events, 2)
+        self.assertEqual(self.stream.erase([registered], confirm_all=True).events, 2)
+
+    def test_the_tag_of_a_command_is_refused_beside_other_tags_also_if_it_was_never_read(self):
+        self.stream.append([Event("moved", ["account:7", "command:unseen"], "Oslo")])
+        for tags in [["command:unseen", "account:7"], ["account:7", "command:"], ["command:unseen", "command:b"]]:
+            for options in [{}, {"dry_run": True}, {"confirm_all": True}]:
+                error = self.assert_fails("invalid", self.stream.erase, [*BOB, {"tags": tags}], **options)
+                self.assertIn("positions", str(error))
+        self.stream.erase([{"types": ["moved"], "tags": ["command:unseen", "command:unseen"]}])
+        self.assertEqual(self.data(), ["Bob", 70, "Ann", None])
+
     def test_a_bad_erasure_is_named_and_erases_nothing(self):
         for error, text, action in [
             (TypeError, "either a query or positions", self.stream.erase),

@@ -5,6 +5,7 @@ import logging
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, is_dataclass, replace
+from functools import partial
 from pathlib import Path
 from unittest import TestCase
 from unittest.mock import patch
@@ -216,7 +217,7 @@ class Clients(InMemory, ClientCase):
         )
         self.assertEqual([event.type for event in self.stream.read().events], ["paid-in", "deposited", "deposited"])
         self.assertEqual(bank.erase([item], dry_run=True).types, {"credited": 3})
-        bank.erase([item])
+        bank.erase([item], confirm_all=True)
         erased = self.new_stream(events=RENAMED, erased="deliver").last(RENAMED.query())
         self.assertEqual((erased.type, erased.data), ("credited", None))
 
@@ -339,7 +340,8 @@ class Tokens(ClientCase):
         token = call("POST", "access-tokens", {"id": uuid4().hex, "scope": scope})["access_token"]
         bank = self.new_stream(token=token, events=V3)
         query = [{"types": ["credited"]}]
-        for action, argument in [(bank.read, query), (bank.erase, query), (bank.append, [V3.event(credit(1))])]:
+        erase = partial(bank.erase, confirm_all=True)
+        for action, argument in [(bank.read, query), (erase, query), (bank.append, [V3.event(credit(1))])]:
             self.assertIn("needs all these names", str(self.assert_fails("permission_denied", action, argument)))
 
 

@@ -140,6 +140,17 @@ class Family(FeedCase):
         self.ann.erase(PAID)
         self.assertEqual(column(self.feed), [2])
 
+    def test_a_type_is_enough_for_an_erasure_through_for_stream_but_not_in_the_feed(self) -> None:
+        self.ann.append(paid(1))
+        self.bob.append(paid(2))
+        for query in [[], [*PAID, {}], [*PAID, {"types": [], "tags": []}]]:
+            self.assertIn("confirm_all", str(self.assert_fails("invalid", self.ann.erase, query)))
+        for feed in [self.feed, self.feed.for_stream("$all")]:
+            self.assertIn("confirm_all", str(self.assert_fails("invalid", feed.erase, PAID, copies_only=True)))
+        erasure = self.ann.erase([*PAID, {"tags": ["x"]}])
+        self.assertEqual((erasure.events, erasure.copies), (1, 1))
+        self.assertEqual(self.feed.erase([{"types": ["paid"], "stream": "bob"}], copies_only=True).events, 1)
+
     def test_an_erasure_in_the_feed_leaves_out_the_creation_of_a_stream(self) -> None:
         self.ann.append(paid(1))
         self.bob.append(paid(2))
@@ -220,7 +231,7 @@ class SetUp(ServerCase):
             urlopen(self.feed.link(PAID).events_url.replace("%24all", "ann"))
         raised.exception.close()
         with self.assertNoLogs("leat_events", "WARNING"):
-            self.assertEqual(self.feed.erase(PAID).events, 1)
+            self.assertEqual(self.feed.erase(PAID, confirm_all=True).events, 1)
 
     def test_it_also_fails_at_an_ordinary_stream_that_the_token_cannot_see(self) -> None:
         self.create_basin()
@@ -361,7 +372,7 @@ class Reads(ServerCase):
         for dry_run in [True, False]:
             self.assertIn("copies_only", str(self.assert_fails("invalid", changes.erase, PAID, dry_run=dry_run)))
         self.assertRaisesRegex(TypeError, "copies_only must be", changes.erase, PAID, copies_only="yes")
-        self.assertEqual(changes.erase(PAID, copies_only=True).events, 1)
+        self.assertEqual(changes.erase(PAID, copies_only=True, confirm_all=True).events, 1)
 
 
 class Deliveries(ServerCase):

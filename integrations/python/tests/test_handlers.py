@@ -504,7 +504,7 @@ class Handlers(TestCase):
 
     def test_an_event_that_cannot_be_read_fails_at_its_turn_and_the_log_names_it(self):
         self.writer.append([Event("registered")])
-        self.writer.erase([{"types": ["registered"]}])
+        self.writer.erase([{"types": ["registered"]}], confirm_all=True)
         handler = self.stream.wsgi_handler(self.logged())
         for attempt in [1, 2]:
             self.assertRaisesRegex(RuntimeError, "500.*erased", self.store.deliver, "mails", handler)

@@ -163,7 +163,7 @@ test("the version and the downcasters of a type count in any item of a query", a
 test("an erasure gets the stored names although only one of its items needs them", async () => {
   const shop = open(new MemoryStore(), { booked: { storedAs: ["reserved"] }, paid: {} });
   await shop.append([{ type: "booked" }, { type: "paid" }]);
-  assert.equal((await shop.erase([{ types: ["paid"] }, { types: ["booked"] }])).events, 2);
+  assert.equal((await shop.erase([{ types: ["paid"] }, { types: ["booked"] }], { confirmAll: true })).events, 2);
 });
 
 test("a debit is no repeat of a credit with the same data", async () => {

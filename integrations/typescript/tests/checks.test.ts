@@ -245,12 +245,12 @@ test("an event keeps the tag of a command for which its decision asks", async ()
   assert.equal((await stream.read([{ types: ["mailed"] }])).events.length, 1);
 });
 
-test("a read with the tags of an event is not limited to its command, but an erasure is", async (context) => {
+test("a read with the tags of an event is not limited to its command, and an erasure is refused", async (context) => {
   const warnings = warningsOf(context);
   const { stream, tags } = await placed();
   await stream.append(added(2));
   assert.deepEqual([(await stream.read([{ tags }])).events.length, warnings().length], [2, 0]);
-  assert.deepEqual([(await stream.erase([{ tags }])).events, warnings().length], [1, 1]);
+  await assert.rejects(stream.erase([{ tags }]), { code: "invalid", message: /positions/ });
 });
 
 test("a decision on a query stores an event with an id once", async () => {

@@ -264,7 +264,7 @@ test("an ordinary stream named $all stays one, and its link reads no other strea
   const page = new EventStream(await bank.all.link(PAID));
   assert.equal((await page.read()).events.length, 1);
   await assert.rejects(page.forStream("a").read(), { code: "permission_denied" });
-  assert.equal((await bank.all.erase(PAID)).events, 1);
+  assert.equal((await bank.all.erase(PAID, { confirmAll: true })).events, 1);
   bank.expectWarnings();
 });
 
@@ -283,7 +283,7 @@ testOfLeat("beside a feed of another name, setUp fails, and an erasure there nee
   await assert.rejects(bank.all.setUp(), { code: "resource_already_exists", message: /is named "changes"/ });
   assert.deepEqual(bank.takeWrites(), []);
   await assert.rejects(bank.all.forStream("changes").erase(PAID), { code: "invalid", message: /copies_only/ });
-  await bank.all.forStream("changes").erase(PAID, { copiesOnly: true });
+  await bank.all.forStream("changes").erase(PAID, { copiesOnly: true, confirmAll: true });
   bank.expectWarnings();
 });
 
@@ -494,6 +494,25 @@ test("a query of the feed can name a stream, also for a saved state and an erasu
   assert.equal((await all.erase([{ stream: "b" }], { copiesOnly: true })).events, 1);
   assert.equal(await all.state(sum), 1_000);
   bank.expectWarnings();
+});
+
+test("a type is enough for an erasure through forStream, but not in the feed", async (context) => {
+  const { all } = new Bank(context);
+  await all.setUp();
+  for (const name of ["a", "b"]) await all.forStream(name).append(paid(1));
+  const unconfirmed = { code: "invalid", message: /confirm_all/ };
+  for (const query of [[], [...PAID, {}], [...PAID, { types: [], tags: undefined }]]) {
+    await assert.rejects(all.forStream("a").erase(query), unconfirmed);
+  }
+  for (const feed of [all, all.forStream("$all")]) {
+    await assert.rejects(feed.erase(PAID, { copiesOnly: true }), unconfirmed);
+  }
+  assert.deepEqual(await all.forStream("a").erase([...PAID, { tags: ["x"] }]), {
+    events: 1,
+    copies: 1,
+    isComplete: true,
+  });
+  assert.equal((await all.erase([{ types: ["paid"], stream: "b" }], { copiesOnly: true })).events, 1);
 });
 
 test("only a query of the feed can name a stream, and that of a link cannot", async (context) => {

@@ -431,7 +431,7 @@ test("without leat-attempt, an outage after some progress makes Leat halve the b
 test("an event that cannot be read fails at its turn, and the log names it", async (context) => {
   const { store, stream, tried, logged, errors } = await setUp(context);
   await store.open().append([{ type: "100%s" }]);
-  await store.open().erase([{ types: ["100%s"] }]);
+  await store.open().erase([{ types: ["100%s"] }], { confirmAll: true });
   for (const attempt of [1, 2]) {
     await assert.rejects(store.deliver(stream.fetchHandler(logged())), /500: .* was erased/);
     assert.match(errors.at(-1)!, new RegExp(`"mails" .* "100%s" at position 3, in attempt ${attempt}: LeatError`));

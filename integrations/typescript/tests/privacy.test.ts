@@ -71,6 +71,33 @@ test("an erasure of everything needs a confirmation, and a misspelt option erase
   assert.equal((await stream.erase([], { confirmAll: true })).events, 1);
 });
 
+test("an item without a tag erases everybody's events, and so needs a confirmation", async () => {
+  const { stream } = await setUp();
+  await stream.append([personal, ...added(1)]);
+  const types = ["added" as const];
+  for (const query of [[{ types, tags: undefined }], [{ types, tags: [] }], [{ types }, ...PERSON]]) {
+    await assert.rejects(stream.erase(query), { code: "invalid", message: /confirm_all/ });
+    assert.equal((await stream.erase(query, { dryRun: true })).events, 2);
+  }
+  assert.equal((await stream.erase([{ types, tags: ["person:7"] }])).events, 1);
+  assert.equal((await stream.erase([{ types }], { confirmAll: true })).events, 1);
+});
+
+test("an erasure refuses the tag of a command beside other tags, also if it has never read that tag", async () => {
+  const { stream } = await setUp();
+  await stream.append([{ ...personal, tags: ["person:7", "command:unseen"] }]);
+  for (const tags of [
+    ["command:unseen", "person:7"],
+    ["person:7", "command:"],
+    ["command:unseen", "command:b"],
+  ]) {
+    for (const options of [{}, { dryRun: true }, { confirmAll: true }]) {
+      await assert.rejects(stream.erase([...PERSON, { tags }], options), { code: "invalid", message: /positions/ });
+    }
+  }
+  assert.equal((await stream.erase([{ types: ["added"], tags: ["command:unseen", "command:unseen"] }])).events, 1);
+});
+
 test("a client with a link reads and follows its query, and nothing else", async () => {
   const { stream } = await setUp();
   const other = { type: "added" as const, tags: ["other"], data: -1 };

@@ -59,7 +59,7 @@ class Span:
 
 
 def check_tags(routes: Routes, query: Query) -> None:
-    """Unlike a decision, a read or an erasure can mean the events of one command on one entity."""
+    """Unlike a decision, a read can mean the events of one command on one entity."""
     for item in query:
         if without_copied_tag(item) != item:
             fact = f"The query {item} matches only the events of one command"

@@ -214,8 +214,11 @@ class MemoryStream:
                 raise invalid(f"the stream has no position {positions[-1]}")
             return self.matching([{}], positions)
         self.check_query(erasure["query"])
-        if {} in erasure["query"] and not erasure["confirm_all"] and not erasure["dry_run"]:
-            raise invalid("this query matches every event: to erase all of them, set `confirm_all`")
+        reaches_everybody = any(not item.get("tags") and not item.get("stream") for item in erasure["query"])
+        if reaches_everybody and not erasure["confirm_all"] and not erasure["dry_run"]:
+            matched = "event" if {} in erasure["query"] else "event of a type, because one of its items has no tag"
+            remedy = "name a tag in each item, or, to erase all these events, set `confirm_all`"
+            raise invalid(f"this query matches every {matched}: {remedy}")
         return self.matching(erasure["query"], range(len(self.events)))
 
     def check_cursor(self, after: int | None, history: str | None) -> None:

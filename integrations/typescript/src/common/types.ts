@@ -349,7 +349,10 @@ export type Positions = { positions: readonly number[] };
 export type EraseOptions = {
   /** Only counts what would be erased. */
   dryRun?: boolean;
-  /** Must be true for a query that matches every event. */
+  /**
+   * Must be true if an item of the query names neither a tag nor a stream, because that item erases everybody's events.
+   * For a client from `forStream`, a type is enough, unless its stream is a feed.
+   */
   confirmAll?: boolean;
   /**
    * Must be true for a feed, where an erasure removes only the copies, and the streams keep the data. The copies return

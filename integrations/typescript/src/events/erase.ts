@@ -1,10 +1,12 @@
 // Erases events, and repeats the request until the erasure is complete.
 
 import { isBuiltIn } from "../common/built-ins.js";
-import type { EraseOptions, Erasure, Positions, Query } from "../common/types.js";
+import type { EraseOptions, Erasure, Positions, Query, QueryItem } from "../common/types.js";
 import { checkArray, checkOptions, checkWholeNumber, isOptions, LeatError } from "../errors.js";
 import { isAbort, isIndefinite } from "../http/connection.js";
 import type { Client } from "./client.js";
+import { COMMAND_PREFIX } from "./command-tag.js";
+import { matchesWholeStream } from "./queries.js";
 import type { Declarations } from "./stored-form.js";
 
 /** The code of an answer after which the erasure has not advanced. */
@@ -25,7 +27,9 @@ export async function erase(client: Client, selection: Query | Positions, option
   const { connection, declarations } = client;
   const { query, positions } = checkSelection(selection);
   const { dryRun, confirmAll, copiesOnly, signal } = options;
-  const flags = { dry_run: dryRun, confirm_all: confirmAll, copies_only: copiesOnly };
+  // The caller of `forStream` has named the aggregate, as a tag would. But a feed has the copies of all aggregates.
+  const namesAggregate = client.isChild && !copiesOnly && query !== undefined && !matchesWholeStream(query);
+  const flags = { dry_run: dryRun, confirm_all: namesAggregate || confirmAll, copies_only: copiesOnly };
   const body = JSON.stringify({ query: query && declarations.expand(query), positions, ...flags });
   const request = {
     path: `${client.path}/erase`,
@@ -70,12 +74,23 @@ export async function erase(client: Client, selection: Query | Positions, option
 function checkSelection(selection: Query | Positions): Partial<Positions> & { query?: Query } {
   if (!isOptions(selection) || !("positions" in selection)) {
     checkArray(selection, "The query of an erasure");
+    (selection as Query).forEach(checkTags);
     return { query: selection as Query };
   }
   checkOptions("The first argument of erase", selection, ["positions"]);
   checkArray(selection.positions, "The positions of an erasure");
   for (const position of selection.positions) checkWholeNumber("A position", position ?? NaN, 0);
   return selection;
+}
+
+/** Refuses the copied tags of an event, with which an erasure would miss the entity's events of other commands. */
+function checkTags(item: QueryItem): void {
+  const tags = Array.isArray(item?.tags) ? [...new Set(item.tags)] : [];
+  const tag = tags.find((tag) => typeof tag === "string" && tag.startsWith(COMMAND_PREFIX));
+  if (tag === undefined || tags.length === 1) return;
+  const fact = `An item of this erasure has the tag ${JSON.stringify(tag)} beside other tags`;
+  const remedy = "Leave that tag out, or select single events with { positions }.";
+  throw new LeatError("invalid", `${fact}, so it would miss the events of other commands. ${remedy}`);
 }
 
 function previewOf(answer: Answer, declarations: Declarations): Erasure {

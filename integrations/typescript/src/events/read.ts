@@ -77,7 +77,7 @@ export class Reads {
     throw new LeatError("beyond_end", `${fact} For a time, pass a Date.`);
   }
 
-  /** Unlike a decision, a read or an erasure can mean the events of one command on one entity. */
+  /** Unlike a decision, a read can mean the events of one command on one entity. */
   checkTags(query: Query): void {
     const item = Array.isArray(query) ? query.find(hasCopiedTag) : undefined;
     if (!item) return;

@@ -6,7 +6,7 @@ import type { Query } from "../common/types.js";
 import type { Warned } from "../common/warnings.js";
 import { otherDueTime } from "../events/due-time.js";
 import type { Page } from "../events/pages.js";
-import { matchesEverything, matchesQuery } from "../events/queries.js";
+import { itemsOf, matchesEverything, matchesQuery } from "../events/queries.js";
 import type { ConditionItem } from "../events/queries.js";
 import { BATCH_BYTES_MAX, BATCH_EVENTS_MAX, bytesOf, checkName, checkRange, fieldsOf, invalid } from "./checks.js";
 import { namesStream, parseCondition, parseEvents, parseQuery, Refusal, required, START } from "./checks.js";
@@ -215,8 +215,11 @@ export class Log {
       );
     }
     if (!this.isFeed && given.copies_only) throw invalid("this stream holds no copies: leave `copies_only` out");
-    if (given.query && matchesEverything(query) && !given.confirm_all && !given.dry_run) {
-      throw invalid('this query matches every event: to erase all of them, add `"confirm_all":true`');
+    const reachesEverybody = itemsOf(query).some(({ tags, stream }) => !tags?.length && !stream);
+    if (given.query && reachesEverybody && !given.confirm_all && !given.dry_run) {
+      const matched = matchesEverything(query) ? "event" : "event of a type, because one of its items has no tag";
+      const remedy = 'name a tag in each item, or, to erase all these events, add `"confirm_all":true`';
+      throw invalid(`this query matches every ${matched}: ${remedy} (\`confirmAll\` in TypeScript)`);
     }
     const selected = given.positions ? this.#entriesAt(given.positions) : this.matching(query, 0);
     const entries = selected.filter(({ event }) => !event.erased && event.type !== null);
