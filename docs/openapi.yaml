@@ -842,7 +842,8 @@ paths:
           The `metadata` and the condition may differ, and the stored `metadata` is kept. A request with only a part of the earlier
           events is a repeat, too, because all of its events are stored.
         - The data of an erased event cannot be compared. A request that has data for one, and is a repeat in all else, gets 409
-          `id_in_use` with the `reason` `erased`. After an attempt with an unknown outcome, take its `position` as `first`.
+          `id_in_use` with the `reason` `erased`. After an attempt with an unknown outcome, take its `position` as `first` only if
+          you have drawn the id at random for this append. Any other id can be from an earlier append, so the outcome stays unknown.
           With `skip_stored`, an erased event is compared without its data.
         - A repeat keeps the stored `due_at`. While the timer waits, the new time must lie from a minute before the stored time, to a
           minute plus the age of the stored event after it, as the same computation from a later clock does. Any other difference gets

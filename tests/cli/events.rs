@@ -408,15 +408,18 @@ async fn bad_input_is_named_and_nothing_is_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_append_takes_erased_events_for_its_own_only_after_an_unknown_outcome() {
+async fn an_append_takes_erased_events_for_its_own_only_after_an_unknown_outcome_of_a_random_id() {
     let erased = r#"{"code":"id_in_use","message":"erased","reason":"erased","position":4}"#;
-    let events = r#"[{"type":"a","id":"x"},{"type":"a"}]"#;
+    let events = r#"[{"type":"a"},{"type":"a"}]"#;
     let script = Script::of(&[(502, ""), (409, erased)]).await;
     let receipt = parse(&script.user.ok("append", events));
     assert_eq!(receipt, json!({"first": 4, "last": 5}));
 
+    let script = Script::of(&[(502, ""), (409, erased)]).await;
+    script.user.fails("append --id x", events, "it is unknown");
+
     let script = Script::of(&[(429, ""), (409, erased)]).await;
-    script.user.fails("append", events, "id_in_use");
+    script.user.fails("append --id x", events, "id_in_use");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -114,6 +114,7 @@ class UnknownOutcomeError(Exception):
         """Sends the same append again with the blocking client that has sent it. Its events are stored at most once.
 
         Raises what `append` does, and `TypeError` for the error of another process or of an `AsyncEventStream`.
+        No retry settles an outcome whose `__cause__` has the code `id_in_use`.
         """
         if self._repeat is None:
             fact = "This error is from an AsyncEventStream or from another process"

@@ -138,12 +138,22 @@ class ResultsAfterFaults(ClientCase):
         return self.new_stream(self.proxy(erase_and_lose))
 
     def test_a_call_completes_although_its_events_are_erased_before_its_retry(self):
-        self.assertEqual(self.unlucky_stream().append([added(1, id="own"), added(2)]), Appended(0, 1))
+        self.assertEqual(self.unlucky_stream().append([added(1), added(2)]), Appended(0, 1))
         decided = self.unlucky_stream().decide(STOCK, lambda _: [added(3)])
         self.assertEqual((decided.first, decided.is_repeat, decided.events[0].erased), (2, False, True))
         with attempts(1), self.assertRaises(UnknownOutcomeError) as unknown:
             self.unlucky_stream().append([added(4)])
         self.assertEqual(self.stream.repeat(unknown.exception), Appended(3, 3))
+
+    def test_an_erased_event_with_the_callers_own_id_leaves_an_outcome_unknown(self):
+        for call in [
+            lambda: self.unlucky_stream().decide(STOCK, lambda _: [added(1, id="own")]),
+            lambda: self.unlucky_stream().append([added(2, id="own")]),
+        ]:
+            with self.assertRaisesRegex(UnknownOutcomeError, "erased event at position 0 .* use a new id") as unknown:
+                call()
+            self.assertRaises(UnknownOutcomeError, self.stream.repeat, unknown.exception)
+        self.assertEqual(self.unlucky_stream().append_skipping_stored([added(2, id="own")]).skipped, [0])
 
     def test_the_search_for_an_id_never_takes_an_erased_event_for_its_own(self):
         self.stream.append([added(1, id="own")])

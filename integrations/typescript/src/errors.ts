@@ -96,7 +96,7 @@ export class UnknownOutcomeError extends Error {
   /**
    * Sends the same append again. Its events are stored at most once. The signal of the first call does not apply.
    *
-   * @throws {UnknownOutcomeError} if the outcome is still unknown.
+   * @throws {UnknownOutcomeError} if the outcome is still unknown. No retry settles it if its `cause` is `id_in_use`.
    * @throws {LeatError} `condition_failed` or `id_in_use` if the events were not stored.
    */
   repeat(): Promise<Appended> {

@@ -110,7 +110,7 @@ test("data for the id of an erased event is refused, and no data is a repeat", a
 test("a call completes although its events are erased before its retry", async () => {
   const { stream, faulty } = await setUp();
   const eraseAndLose: Fault = (forward) => forward().then(() => stream.erase(MINE).then(lose));
-  assert.deepEqual(await faulty([eraseAndLose]).append([...own(1), ...added(2)]), { first: 0, last: 1 });
+  assert.deepEqual(await faulty([eraseAndLose]).append(added(1, 2)), { first: 0, last: 1 });
   const decided = await faulty([pass, eraseAndLose]).decide(STOCK, () => added(3));
   assert.deepEqual([decided!.first, decided!.isRepeat, decided!.events[0]?.erased], [2, false, true]);
 
@@ -119,6 +119,23 @@ test("a call completes although its events are erased before its retry", async (
     .catch((error: unknown) => error);
   assert.ok(unknown instanceof UnknownOutcomeError);
   assert.deepEqual(await unknown.repeat(), { first: 3, last: 3 });
+});
+
+test("an erased event with the caller's own id leaves an outcome unknown", async () => {
+  const { stream, faulty } = await setUp();
+  const eraseAndLose: Fault = (forward) => forward().then(() => stream.erase(MINE).then(lose));
+  const isUnknown = { name: "UnknownOutcomeError", message: /erased event at position 0 .* use a new id/ };
+  await assert.rejects(
+    faulty([pass, eraseAndLose]).decide(STOCK, () => own(1)),
+    isUnknown,
+  );
+  const unknown = await faulty([refuse(502, "gateway")])
+    .append(own(2))
+    .catch((error: unknown) => error);
+  assert.ok(unknown instanceof UnknownOutcomeError);
+  assert.equal((unknown.cause as LeatError).reason, "erased");
+  await assert.rejects(unknown.repeat(), isUnknown);
+  assert.deepEqual((await faulty([refuse(502, "gateway")]).appendSkippingStored(own(2))).skipped, [0]);
 });
 
 test("a command is a repeat if a rival with its commandId is stored and erased during its decision", async () => {

@@ -493,8 +493,7 @@ async fn with_erasure_before_retry<T>(
 async fn a_call_completes_although_its_events_are_erased_before_its_retry() {
     let (shop, gateway, embedded) = connect().await;
     let sides = (&*gateway, &embedded);
-    let own = EventDraft::new(paid(1)).with_id("own");
-    let append = shop.append([own.clone(), paid(1).into()]);
+    let append = shop.append([paid(1), paid(1)]);
     let appended = with_erasure_before_retry(sides, 0, append).await.unwrap();
     assert_eq!((appended.first, appended.last), (1, 2));
 
@@ -503,7 +502,21 @@ async fn a_call_completes_although_its_events_are_erased_before_its_retry() {
     let decided = decided.unwrap().unwrap();
     assert_eq!((decided.first, decided.is_repeat), (3, false));
     assert!(decided.events.unwrap()[0].data.is_err());
+}
 
+#[apply(simulated_test!)]
+async fn an_erased_event_with_the_callers_own_id_leaves_an_outcome_unknown() {
+    let (shop, gateway, embedded) = connect().await;
+    let own = EventDraft::new(paid(1)).with_id("own");
+    embedded.append([own.clone()]).await.unwrap();
+    embedded.erase(Erase::positions([1])).await.unwrap();
+
+    gateway.plan([Fault::Answer(502)]);
+    let unknown = shop.append([own.clone()]).await.unwrap_err();
+    assert!(unknown.is_indefinite(), "{unknown}");
+    assert!(unknown.to_string().contains("use a new id"), "{unknown}");
+
+    let stock = stock_of(2, 9).without_saved_state();
     // This command only searches for its id, so the erased event cannot be its own.
     gateway.plan([None, Some(Fault::AnswerAfterApply(502))]);
     let refused = shop.decide(&stock, |_| Ok::<_, !>(vec![own.clone()])).await;

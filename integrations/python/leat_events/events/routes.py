@@ -10,7 +10,8 @@ stores it at most once. If no attempt settles the outcome, the caller gets an `U
 have begun fails with `erasure_incomplete`.
 
 Leat refuses a duplicate whose data was erased, because it cannot compare that. After an attempt that may have been
-stored, the client takes those events for its own, and the append succeeds.
+stored, an id that the client has made proves that those events are its own, and the append succeeds. The user's own id
+can be from a much earlier append, so the outcome stays unknown.
 """
 
 import json
@@ -52,6 +53,7 @@ from ..http.api import (
     route_of,
 )
 from ..http.connections import root_of
+from .command_tag import COMMAND_PREFIX
 from .declared_type import StoredName
 from .event_json import check_keys, decode_event, encode_event
 from .queries import BoundQuery
@@ -369,8 +371,12 @@ class Routes:
             if not is_id_of_erased(error):
                 raise self._unknown_outcome(pending, str(error)) from error
             first = error.answer["position"]
+            if pending.has_own_id:
+                fact = f"The erased event at position {first} has its id, and can be from this call or an earlier one"
+                remedy = "No retry can tell which. To store the data again, use a new id"
+                raise self._unknown_outcome(pending, f"{fact}. {remedy}") from error
             last = first + len(json.loads(pending.body)["events"]) - 1
-            return Receipt(Appended(first, last, pending.has_own_id), pending)
+            return Receipt(Appended(first, last), pending)
         except BaseException as interruption:
             if append.may_be_stored:
                 self.note_interruption(pending, interruption)
@@ -419,6 +425,11 @@ class Routes:
 
     async def erase(self, body: Json) -> Erasure:
         """Sends the request until the erasure is complete. A dry run is sent once, because another would begin anew."""
+        query = body.get("query", [])
+        check_erased_tags(query)
+        # The caller of `for_stream` has named the aggregate, as a tag would. But a feed has the copies of all.
+        if self.is_child and not body["copies_only"] and selects_part_of_stream(query):
+            body = body | {"confirm_all": True}
         request = Request("POST", f"{self.path}/erase", {"basin": self.basin}, body, expects="is_complete")
         if body["dry_run"]:
             return erasure_of(await self.api.call(request))
@@ -479,6 +490,22 @@ class Erasing:
             raise
         self.may_have_begun = True
         return progress
+
+
+def check_erased_tags(query: Query) -> None:
+    """Refuses the copied tags of an event, with which an erasure would miss the entity's events of other commands."""
+    for item in query:
+        tags = set(item.get("tags", ()))
+        if len(tags) > 1 and (tag := next((tag for tag in tags if tag.startswith(COMMAND_PREFIX)), None)):
+            message = (
+                f"An item of this erasure has the tag {tag!r} beside other tags, so it would miss the events of other "
+                "commands. Leave that tag out, or select single events with positions"
+            )
+            raise LeatError(message, code="invalid")
+
+
+def selects_part_of_stream(query: Query) -> bool:
+    return bool(query) and all(item.get("types") or item.get("tags") for item in query)
 
 
 def feed_of_tenant() -> LeatError:

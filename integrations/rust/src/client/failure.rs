@@ -138,8 +138,8 @@ impl Failure {
         }
     }
 
-    /// The position of an append's first event, if an attempt with an unknown outcome has stored the events, and they
-    /// were erased before its retry. The append has then succeeded.
+    /// The position of the erased event that has the id of an append, if an attempt of that append had an unknown
+    /// outcome. A random id then proves that the attempt has succeeded. The user's own id can be from an earlier append.
     pub fn stored_before_erasure(&self) -> Option<u64> {
         match self.declined()? {
             Declined::IdOfErasedEvent { position } if self.is_indefinite => Some(position),

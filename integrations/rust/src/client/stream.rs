@@ -115,15 +115,12 @@ impl RemoteStream {
                 is_repeat: response.is_repeat(),
                 ..response.body.to_appended(response.history())
             },
-            Err(failure) => {
-                let Some(first) = failure.stored_before_erasure() else {
-                    return Err(settled(failure));
-                };
-                Appended {
-                    is_repeat: true,
-                    ..Appended::new(first..=first + events.len() as u64 - 1, None, None)
-                }
-            }
+            Err(failure) => match failure.stored_before_erasure() {
+                None => return Err(settled(failure)),
+                // An earlier call can have stored that id, so the outcome stays unknown.
+                Some(_) if has_own_id => return Err(failure),
+                Some(first) => Appended::new(first..=first + events.len() as u64 - 1, None, None),
+            },
         };
         // Only an attempt of this call can have stored a random id.
         appended.is_repeat &= has_own_id;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 
 use crate::library::Stream;
+use crate::library::backend::erased_position_of;
 use crate::library::command_id::{
     CommandId, StoredCommand, with_clear_last_tag, without_copied_tags,
 };
@@ -452,8 +453,7 @@ impl<'a, S> Command<'a, S> {
         if has_own_id {
             let oldest = parts.iter().map(|part| part.oldest).max().unwrap_or(0);
             if let Some(appended) = self.find_event_id(&events, &condition, oldest).await? {
-                let earlier = Decided::of_append(self.stream, &events, appended, history).await;
-                return unless_erased(earlier, &events);
+                return Ok(Decided::of_append(self.stream, &events, appended, history).await);
             }
         } else if (is_tolerant || self.stream.backend.adds_event_id())
             && let Some(first) = events.first_mut()
@@ -461,7 +461,14 @@ impl<'a, S> Command<'a, S> {
             first.id = Some(random_hex());
         }
         let append = self.stream.append_as_given(events.clone(), Some(condition));
-        let appended = append.await?;
+        let appended = match append.await {
+            // The backend cannot know that this command has made the id, which proves that the events are its own.
+            Err(error) if !has_own_id && let Some(first) = erased_position_of(&error) => Appended {
+                is_repeat: true,
+                ..Appended::new(first..=first + events.len() as u64 - 1, None, None)
+            },
+            outcome => outcome?,
+        };
         let mut decided = Decided::of_append(self.stream, &events, appended, history).await;
         // Only a request of this call, whose response was lost, can have stored a random id.
         decided.appended.is_repeat &= has_own_id;
@@ -491,6 +498,10 @@ impl<'a, S> Command<'a, S> {
                 {
                     oldest = later;
                 }
+                // This request never stores anything, so the erased events are from an earlier call.
+                Err(error) if let Some(position) = erased_position_of(&error) => {
+                    return Err(Declined::id_of_erased_event(position).into());
+                }
                 outcome => return outcome.map(Some),
             }
         }
@@ -500,17 +511,6 @@ impl<'a, S> Command<'a, S> {
     fn keeps_changing(&self) -> EventError {
         Error::TransactionConflict(self.stream.target.name.to_string()).into()
     }
-}
-
-/// Refuses events whose data cannot be compared with that of the `earlier` append with their id.
-///
-/// After a lost response, a connection takes such an append for its own. But the search for an id never stores anything.
-fn unless_erased(earlier: Decided, events: &[NewEvent]) -> EventResult<Decided> {
-    let mut pairs = earlier.events.iter().flatten().zip(events);
-    if pairs.any(|(stored, event)| stored.is_erased && !event.data.is_empty()) {
-        return Err(Declined::id_of_erased_event(earlier.first).into());
-    }
-    Ok(earlier)
 }
 
 /// Whether the search of a page has included all events in a state.

@@ -9,7 +9,8 @@
 // id is lost when the process crashes, so a retry from another process needs the user's own event id or a `commandId`.
 //
 // Leat refuses a duplicate whose data was erased, because it cannot compare that. After an attempt that may have been
-// stored, the client takes those events for its own, and the append succeeds.
+// stored, an id that the client has made proves that those events are its own, and the append succeeds. The user's own
+// id can be from a much earlier append, so the outcome stays unknown.
 
 import { utf8 } from "../common/bytes.js";
 import type { Appended, AppendedBatch, Condition, Cursor, Decided, NewEvent } from "../common/types.js";
@@ -42,8 +43,11 @@ type Sending<Body, Result> = {
   expects: keyof Body & string;
   /** Adds the client's knowledge to a definite error. */
   explain: (error: unknown) => unknown;
-  /** The receipt for the events from this position on, if an attempt has stored them before an erasure. */
-  receiptAt?: (first: number) => Body;
+  /**
+   * Judges the erased events from this position on, which an attempt may have stored. Returns their receipt, or
+   * `undefined` if an earlier call can have stored them as well.
+   */
+  receiptAt?: (first: number) => Body | undefined;
   resultOf: (receipt: Body, outcome: "new" | "repeat", limits: Limits) => Result | Promise<Result>;
 };
 
@@ -104,7 +108,7 @@ export class Writer {
       body,
       expects: "last",
       explain: (error) => this.#explain(error, events, query),
-      receiptAt: (first) => ({ first, last: first + events.length - 1 }),
+      receiptAt: (first) => (hasOwnId ? undefined : { first, last: first + events.length - 1 }),
       resultOf: ({ first, last }, outcome) => appended(first, last, hasOwnId ? outcome : "new"),
     };
   }
@@ -166,7 +170,9 @@ export class Writer {
           if (!receiptAt || !isIdOfErased(error) || isAbort(error, signal)) {
             throw new UnknownOutcomeError(error, () => send({}));
           }
-          return { receipt: receiptAt((error as LeatError).position!), isRepeat: true };
+          const receipt = receiptAt((error as LeatError).position!);
+          if (!receipt) throw new UnknownOutcomeError(ofUnknownWriter(error as LeatError), () => send({}));
+          return { receipt, isRepeat: true };
         },
       );
       const { warning } = receipt;
@@ -233,6 +239,13 @@ export class Writer {
     if (!event || error.position === undefined || !this.#declarations.has(event.type)) return error;
     return withAdvice(error, "If a release with other declarations has stored this event, leave it out.");
   }
+}
+
+/** Rewords the refusal of an erased event's id, because Leat's message says that nothing was stored. */
+function ofUnknownWriter({ code, status, position, reason }: LeatError): LeatError {
+  const fact = `The erased event at position ${position} has their id, and can be from this call or an earlier one.`;
+  const remedy = "No retry can tell which. To store the data again, use a new id.";
+  return new LeatError(code, `${fact} ${remedy}`, { status, position, reason });
 }
 
 function isTimer(event: NewEvent & StoredDueTime): boolean {

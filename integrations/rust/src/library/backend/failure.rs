@@ -13,12 +13,31 @@ use crate::library::event_error::EventError;
 pub(super) fn error_of(stream: &RemoteStream) -> impl Fn(Failure) -> EventError {
     move |failure| match failure.declined() {
         _ if failure.is_indefinite => EventError::Store(Error::Indefinite {
-            message: format!("it is unknown whether the request has taken effect: {failure}"),
+            message: describe_unknown_outcome(&failure),
             source: Arc::new(failure),
         }),
         Some(declined) => declined.into(),
         None => definite_error(stream, failure).into(),
     }
+}
+
+fn describe_unknown_outcome(failure: &Failure) -> String {
+    match failure.stored_before_erasure() {
+        // The message of the server says that nothing was stored.
+        Some(position) => format!(
+            "it is unknown whether the events were stored: the erased event at position {position} has their id, and can be \
+             from this call or an earlier one. No retry can tell which. To store the data again, use a new id"
+        ),
+        None => format!("it is unknown whether the request has taken effect: {failure}"),
+    }
+}
+
+/// The position of the erased event, if an append's outcome is unknown only because that event has its id.
+pub(in crate::library) fn erased_position_of(error: &EventError) -> Option<u64> {
+    let EventError::Store(Error::Indefinite { source, .. }) = error else {
+        return None;
+    };
+    source.downcast_ref::<Failure>()?.stored_before_erasure()
 }
 
 fn definite_error(stream: &RemoteStream, failure: Failure) -> Error {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 
+pub(super) use failure::erased_position_of;
 use failure::{error_of, needs_store};
 pub use pages::{PageReader, PageSource};
 pub(super) use remote::{RemoteBackend, connection_to};
