@@ -47,5 +47,13 @@ class QueryCommands(ClientCase):
         self.assert_fails("id_in_use", self.stream.decide, SEAT, book("bob"), command_id="c1")
         self.assertEqual(self.guests(), ["ann"])
 
+    def test_an_event_with_an_id_is_stored_once_and_not_again_after_its_erasure(self):
+        def invite():
+            return self.stream.decide(SEAT, lambda _: [Event("invited", ["guest:1"], "ann", id="invited:1")])
+
+        self.assertEqual([invite().is_repeat, invite().is_repeat], [False, True])
+        self.assertEqual(self.stream.erase([{"tags": ["guest:1"]}]).events, 1)
+        self.assertEqual(self.assert_fails("id_in_use", invite).reason, "erased")
+
     def test_an_empty_list_is_no_query(self):
         self.assertRaisesRegex(TypeError, "or a query", self.stream.decide, [], book("ann"))

@@ -266,8 +266,9 @@ class Command:
         items: list[object] = [{**item, "tolerate": tolerated} if tolerated else item for item, tolerated in conflicts]
         if self._id:
             items.append(self._id.item)
+        oldest = max(folded.oldest for folded in states)
         try:
-            earlier = await self._find_by_id(events, states, after) if has_own_id else None
+            earlier = await find_by_id(self._routes, events, oldest, after, self._waited) if has_own_id else None
             receipt = earlier or await self._routes.append_with_receipt(
                 events, condition_of(items, after), has_own_id=has_own_id, waited=self._waited
             )
@@ -285,30 +286,33 @@ class Command:
         while self._unsaved:
             await self._states.save(self._unsaved.pop())
 
-    async def _find_by_id(self, events: Sequence[Event], states: list[Folded], after: Cursor) -> Receipt | None:
-        """Leat looks for an id only after the cursor of a condition, and a later command has a later cursor.
-
-        So the events first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
-        """
-        oldest = max(folded.oldest for folded in states)
-        while count_up_to(after.position) > oldest:
-            any_event = condition_of([{}], Cursor(oldest - 1 if oldest else None, after.history))
-            try:
-                return await self._routes.append_with_receipt(
-                    events, any_event, has_own_id=True, only_searches=True, waited=self._waited
-                )
-            except LeatError as error:
-                if error.code == "condition_failed":
-                    break
-                if error.code != "events_gone" or error.oldest is None or error.oldest <= oldest:
-                    raise
-                oldest = error.oldest
-        return None
-
     def _check_one_history(self, states: list[Folded], searched: Iterable[Cursor] = ()) -> None:
         if len({cursor.history for cursor in [*cursors_of(states), *searched]}) > 1:
             message = f"The history of {self._routes.name!r} has changed between two reads"
             raise ConflictError(LeatError(message, code="other_history"))
+
+
+async def find_by_id(
+    routes: Routes, events: Sequence[Event], oldest: int, after: Cursor, waited: float = 0
+) -> Receipt | None:
+    """Looks for an earlier append with the id of the first event. `oldest` is the first position that the stream has.
+
+    Leat looks for an id only after the cursor of a condition, and a later command has a later cursor. So the events
+    first go with a condition that covers the whole stream. It fails, unless Leat finds the id.
+    """
+    while count_up_to(after.position) > oldest:
+        any_event = condition_of([{}], Cursor(oldest - 1 if oldest else None, after.history))
+        try:
+            return await routes.append_with_receipt(
+                events, any_event, has_own_id=True, only_searches=True, waited=waited
+            )
+        except LeatError as error:
+            if error.code == "condition_failed":
+                break
+            if error.code != "events_gone" or error.oldest is None or error.oldest <= oldest:
+                raise
+            oldest = error.oldest
+    return None
 
 
 def is_lost_race(error: LeatError, command_id: CommandId | None) -> bool:

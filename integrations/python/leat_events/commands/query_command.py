@@ -16,7 +16,7 @@ from ..events.queries import without_copied_tag
 from ..events.read import Span
 from ..events.routes import Routes, condition_of
 from ..http.api import Json
-from .command import AsyncDecision, is_lost_race
+from .command import AsyncDecision, find_by_id, is_lost_race
 from .repeats import CommandId, EarlierCommand
 from .results import Results
 
@@ -65,7 +65,8 @@ class QueryCommand:
             has_own_id = decided[0].id is not None
             events = with_first_id(decided)
             try:
-                receipt = await self._routes.append_with_receipt(events, condition, has_own_id=has_own_id)
+                earlier = await find_by_id(self._routes, events, 0, self._unread.after) if has_own_id else None
+                receipt = earlier or await self._routes.append_with_receipt(events, condition, has_own_id=has_own_id)
             except LeatError as error:
                 if not is_lost_race(error, self._id):
                     raise
