@@ -463,10 +463,9 @@ impl<'a, S> Command<'a, S> {
         let append = self.stream.append_as_given(events.clone(), Some(condition));
         let appended = match append.await {
             // The backend cannot know that this command has made the id, which proves that the events are its own.
-            Err(error) if !has_own_id && let Some(first) = erased_position_of(&error) => Appended {
-                is_repeat: true,
-                ..Appended::new(first..=first + events.len() as u64 - 1, None, None)
-            },
+            Err(error) if !has_own_id && let Some(first) = erased_position_of(&error) => {
+                Appended::new(first..=first + events.len() as u64 - 1, None, None)
+            }
             outcome => outcome?,
         };
         let mut decided = Decided::of_append(self.stream, &events, appended, history).await;
