@@ -119,7 +119,7 @@ class Erasures(WarningCase):
     def test_an_erasure_gets_the_stored_names_although_only_one_of_its_items_needs_them(self):
         bank = self.new_stream(events=PAID | event_type("refunded", Refunded, stored_as=["repaid"]))
         bank.append([Event("paid", ["a"]), Event("refunded")])
-        self.assertEqual(bank.erase([{"tags": ["a"]}, {"types": ["refunded"]}]).events, 2)
+        self.assertEqual(bank.erase([{"tags": ["a"]}, {"types": ["refunded"]}], confirm_all=True).events, 2)
 
 
 class Additions(InMemory, WarningCase):

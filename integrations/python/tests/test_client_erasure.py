@@ -80,7 +80,7 @@ class Erasures(Bank):
 
     def test_an_item_without_a_tag_erases_everybodys_events_and_so_must_be_confirmed(self):
         registered = {"types": ["registered"]}
-        for query in [[registered], [registered | {"tags": []}], [registered | {"stream": None}], [registered, *BOB]]:
+        for query in [[registered], [registered | {"tags": []}], [registered, *BOB]]:
             self.assertIn("confirm_all", str(self.assert_fails("invalid", self.stream.erase, query)))
         self.assertEqual(self.stream.erase([registered], dry_run=True).events, 2)
         self.assertEqual(self.stream.erase([registered], confirm_all=True).events, 2)

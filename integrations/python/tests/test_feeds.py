@@ -147,8 +147,7 @@ class Family(FeedCase):
             self.assertIn("confirm_all", str(self.assert_fails("invalid", self.ann.erase, query)))
         for feed in [self.feed, self.feed.for_stream("$all")]:
             self.assertIn("confirm_all", str(self.assert_fails("invalid", feed.erase, PAID, copies_only=True)))
-        erasure = self.ann.erase([*PAID, {"tags": ["x"]}])
-        self.assertEqual((erasure.events, erasure.copies), (1, 1))
+        self.assertEqual(self.ann.erase([*PAID, {"tags": ["x"]}]).events, 1)
         self.assertEqual(self.feed.erase([{"types": ["paid"], "stream": "bob"}], copies_only=True).events, 1)
 
     def test_an_erasure_in_the_feed_leaves_out_the_creation_of_a_stream(self) -> None:

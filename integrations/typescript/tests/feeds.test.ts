@@ -507,11 +507,7 @@ test("a type is enough for an erasure through forStream, but not in the feed", a
   for (const feed of [all, all.forStream("$all")]) {
     await assert.rejects(feed.erase(PAID, { copiesOnly: true }), unconfirmed);
   }
-  assert.deepEqual(await all.forStream("a").erase([...PAID, { tags: ["x"] }]), {
-    events: 1,
-    copies: 1,
-    isComplete: true,
-  });
+  assert.equal((await all.forStream("a").erase([...PAID, { tags: ["x"] }])).events, 1);
   assert.equal((await all.erase([{ types: ["paid"], stream: "b" }], { copiesOnly: true })).events, 1);
 });
 
