@@ -11,4 +11,11 @@ export { BadEventError, UnavailableError } from "./reactions/answers.js";
 export { EventStream } from "./stream.js";
 export type * from "./common/narrowing.js";
 export type * from "./common/types.js";
-export type { EraseWithViewsOptions, SelectOptions, View, ViewDefinition, ViewStatus } from "./views/view.js";
+export type {
+  EraseWithViewsOptions,
+  PublishOptions,
+  SelectOptions,
+  View,
+  ViewDefinition,
+  ViewStatus,
+} from "./views/view.js";

@@ -45,7 +45,7 @@ import type { Delivery, FetchHandler, HandlerOptions, HandlerReactions, LambdaHa
 import type { NodeHandler, ReceiveOptions, SqsHandler, SqsMessage, SqsOptions } from "./reactions/types.js";
 import type { ReactionContext, SubscribeOptions, WebhookHandler, WebhookRequest } from "./reactions/types.js";
 import { checkNotNested, OpenViews } from "./views/view.js";
-import type { EraseWithViewsOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
+import type { EraseWithViewsOptions, PublishOptions, SelectOptions, View, ViewStatus } from "./views/view.js";
 
 /** Lets `forStream` pass the parts of its client to the constructor, beside the options that are the key. */
 const parents = new WeakMap<object, CommandClient & { receiver: Receiver; views: OpenViews }>();
@@ -298,23 +298,26 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * Builds a view in PostgreSQL, and then points the schema `name` at it in one transaction. That schema has an SQL
    * view for each table, and `leat_status` with the `position` and the time `caught_up_at` of the last catch-up.
    *
-   * The last call wins. Grants and dependent objects survive new versions, rebuilds and erasures. While the tables are
-   * being built again, or were dropped, queries fail with the SQLSTATE 55000, and `leat_status` has nulls. The view's
-   * own types, such as enums, are published as `text`. The call waits for running queries of that schema.
+   * The last call wins, and tables with the same name and version take the schema over when its own are abandoned.
+   * Grants and dependent objects survive new versions, rebuilds and erasures. Queries fail with the SQLSTATE 55000
+   * while the tables are being built again, or have had no catch-up for `maxAgeMs`. The view's own domains are
+   * published as their base types, and its other types, such as enums, as `text`.
    *
    * @example
    * await shop.publishView(sales, "reports");
-   * @throws {LeatError} `publish_refused` if the schema has other content, or if an object depends on an SQL view that
-   * would lose a column or change its type. Then nothing has changed. It also throws the codes of {@link select}.
-   * @throws {TypeError} if the view is in SQLite, or the name is not valid.
+   * @throws {LeatError} `publish_refused` if the schema has other content, an object depends on a table or column that
+   * is gone, a table has row security, or another role owns the tables. `timed_out` if a report keeps the schema
+   * locked. Then the schema has not changed. It also throws the codes of {@link select}.
+   * @throws {TypeError} if the view is in SQLite, or the name or an option is not valid.
    */
-  async publishView<Db>(view: View<E, Db>, name: string, options: { signal?: AbortSignal } = {}): Promise<void> {
-    checkOptions("publishView", options, ["signal"]);
-    await this.#views.open("publishView", view).publish(name, options.signal);
+  async publishView<Db>(view: View<E, Db>, name: string, options: PublishOptions = {}): Promise<void> {
+    checkOptions("publishView", options, ["maxAgeMs", "signal"]);
+    await this.#views.open("publishView", view).publish({ name, maxAgeMs: options.maxAgeMs }, options.signal);
   }
 
   /**
-   * Compares the tables of a view with those of a new build. It holds both in memory.
+   * Compares the tables of a view with those of a new build. It holds both in memory. A view with `applyBatch` is built
+   * twice: from whole batches, and from single events.
    *
    * @throws {LeatError} `view_differs` unless they are equal, and the codes of {@link select}.
    */

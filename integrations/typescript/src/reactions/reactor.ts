@@ -9,12 +9,13 @@
 // while a reaction of the timed-out call still runs. Within one client, `calls` makes the retry wait for a limited
 // time; in another process, the two can overlap. See docs/design/handlers.md.
 
+import { complete } from "../common/returned.js";
 import { answer, answerToFailure, answerToProgress, answerToUnchecked } from "./answers.js";
 import { isOutage, isOutageOfLeat, isUnavailable } from "./answers.js";
 import type { Answer } from "./answers.js";
 import type { Call } from "./calls.js";
 import { attemptOf, countIn, timeoutMsOf } from "./incoming.js";
-import { complete, withHidden } from "./receiver.js";
+import { withHidden } from "./receiver.js";
 import type { Envelope, Receiver, Sent } from "./receiver.js";
 import { keysOf, Schedule } from "./schedule.js";
 import { signedAtMsOf } from "./signatures.js";

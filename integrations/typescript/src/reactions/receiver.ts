@@ -1,6 +1,6 @@
 // Turns the calls and messages of subscriptions into events.
 
-import { isBuiltIn } from "../common/built-ins.js";
+import { complete } from "../common/returned.js";
 import type { Options } from "../common/types.js";
 import type { Warnings } from "../common/warnings.js";
 import { checkOptions, hasCode, LeatError } from "../errors.js";
@@ -127,7 +127,7 @@ export class Receiver {
   }
 
   async #reportExpired(name: string, position: number, count: number, { onExpired }: HandlerOptions): Promise<void> {
-    if (onExpired) return complete(onExpired({ subscription: name, position, count }), "onExpired");
+    if (onExpired) return void (await complete(onExpired({ subscription: name, position, count }), "onExpired"));
     const fact = `${count} events up to position ${position} have expired or were trimmed before their delivery.`;
     const lastResort = "To go on anyway, give the receiver the option onExpired, which leaves out the missing events.";
     const message = `${fact} ${recoveryAdvice(this.#options.stream)}. ${lastResort}`;
@@ -149,19 +149,6 @@ export class Receiver {
 export function withHidden<Shown extends object, Hidden extends object>(shown: Shown, hidden: Hidden): Shown & Hidden {
   for (const [name, value] of Object.entries(hidden)) Object.defineProperty(shown, name, { value });
   return shown as Shown & Hidden;
-}
-
-/** Waits for the work that a function of the user has returned. `what` names that function in an error. */
-export async function complete(returned: unknown, what: string): Promise<void> {
-  const result = await returned;
-  if (Object.prototype.toString.call(result).endsWith("Generator]")) {
-    throw new TypeError(`${what} has returned a generator, whose code has not run. Use a function without yield.`);
-  }
-  if (!Array.isArray(result)) return;
-  // As from `items.map(async …)`. After a failure, none of them may outlast the call.
-  const promises = result.filter((item) => isBuiltIn(item, "Promise"));
-  await Promise.allSettled(promises);
-  await Promise.all(promises);
 }
 
 export function checkHandlerOptions(method: string, options: HandlerOptions, further: string[] = []): void {

@@ -1,18 +1,21 @@
 // Gives the events of one transaction to `apply` or `applyBatch`, and to `erase`.
 
 import { setImmediate } from "node:timers/promises";
+import { complete, isThenable, thenablesIn } from "../common/returned.js";
 import type { ErasedEvent } from "../common/types.js";
 import { hasCode, LeatError, messageOf } from "../errors.js";
 import type { Found } from "../events/found.js";
+import type { BatchSize } from "./batch-size.js";
 import { titleOf } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Session } from "./driver.js";
-import { isPassing, withCauses, within } from "./failures.js";
+import { isPassing, Repeatable, withCauses, within } from "./failures.js";
 import { erasing, Lease } from "./guards.js";
 import { BrokenRule } from "./view.js";
 
 /** A transaction takes no further event after this time, so that short calls make progress, too. */
 const TRANSACTION_MS = 1_000;
+const CALLED = "A call of apply or erase";
 
 /** The tables have an erased event, and cannot get rid of it. If `erase` has thrown, the error is the cause. */
 export class NotErasable extends Error {}
@@ -36,26 +39,29 @@ export class Rejection extends Error {
 /** Returns the event for the user's function, or nothing if the client skips it. It throws if it cannot be read. */
 export type Decode = (stored: Found) => Found | undefined;
 
+/** `build` is the id of the tables. */
+type Setup = { build: string; decode: Decode; batchSize: BatchSize };
+
 export class Applier<Db> {
   readonly #definition: Definition<Db>;
   readonly #session: Session<Db>;
   readonly #decode: Decode;
+  readonly #batchSize: BatchSize;
   readonly #lease = new Lease("apply");
   readonly #db: Db;
 
-  constructor(definition: Definition<Db>, session: Session<Db>, build: string, decode: Decode) {
+  constructor(definition: Definition<Db>, session: Session<Db>, { build, decode, batchSize }: Setup) {
     this.#definition = definition;
     this.#session = session;
     this.#decode = decode;
+    this.#batchSize = batchSize;
     this.#db = session.lend(this.#lease, build);
   }
 
   /** Handles all erasures and at least one event, and returns the number of events. */
   async run(erasures: readonly Found[], events: readonly Found[]): Promise<number> {
     await this.#lease.enter(() => this.#erase(erasures));
-    const count = await this.#lease.enter(() => this.#apply(events));
-    if (this.#session.outage) throw this.#session.outage;
-    return count;
+    return this.#lease.enter(() => this.#apply(events));
   }
 
   /** Fails if work that the user has not awaited has tried to use the tables. */
@@ -93,7 +99,9 @@ export class Applier<Db> {
         const outcome = batch.length > 0 && this.#call(batch);
         // To await each event would take as long as a simple statement.
         if (isThenable(outcome)) await outcome;
+        if (this.#session.outage) throw this.#session.outage;
       } catch (cause) {
+        if (end - count > 1) this.#halveIfOverloaded(end - count, cause);
         this.#throwIfPassing(cause);
         // The events before the batch are committed first. Then a bisection finds the bad one.
         const index = count === 0 && end > 1 ? undefined : count;
@@ -109,7 +117,8 @@ export class Applier<Db> {
   #endOfBatch(events: readonly Found[], start: number): number {
     let end = start + 1;
     if (!this.#definition.applyBatch || events[start]!.erased) return end;
-    while (end < events.length && !events[end]!.erased) end++;
+    const limit = Math.min(events.length, start + this.#batchSize.eventsMax);
+    while (end < limit && !events[end]!.erased) end++;
     return end;
   }
 
@@ -133,26 +142,36 @@ export class Applier<Db> {
     const { apply, applyBatch, erase } = this.#definition;
     const event = batch[0]!;
     let result: unknown;
+    let isPending = false;
     this.#lease.isOpen = true;
     try {
       if (!event.erased) result = applyBatch ? applyBatch(this.#db, batch) : apply(this.#db, event);
       else result = erase ? erasing.run(true, erase, this.#db, event as ErasedEvent) : "rebuild";
+      isPending = thenablesIn(result, CALLED, BrokenRule).length > 0;
     } finally {
-      this.#lease.isOpen = isThenable(result);
+      this.#lease.isOpen = isPending;
     }
-    if (this.#lease.isOpen) return this.#finish(result as PromiseLike<unknown>);
+    if (isPending) return this.#finish(result);
     return this.#session.settle()?.then(() => result) ?? result;
   }
 
-  async #finish(pending: PromiseLike<unknown>): Promise<unknown> {
+  async #finish(pending: unknown): Promise<unknown> {
     let result: unknown;
     try {
-      result = await within(pending, this.#definition.timeoutMs, "A call of apply or erase");
+      result = await within(complete(pending, CALLED, BrokenRule), this.#definition.timeoutMs, CALLED);
     } finally {
       this.#lease.isOpen = false;
     }
     await this.#session.settle();
     return result;
+  }
+
+  /** After a timeout of the client, the read has waited long enough, so only the next one takes smaller batches. */
+  #halveIfOverloaded(events: number, error: unknown): void {
+    const cause = this.#session.outage ?? error;
+    const overload = this.#session.overloadOf?.(cause);
+    if (overload) this.#batchSize.halve(events, cause);
+    if (overload === "refused") throw new Repeatable(messageOf(cause));
   }
 
   #throwIfPassing(error: unknown): void {
@@ -176,8 +195,4 @@ export function maySetAside(view: Pick<Definition<unknown>, "badEvents">, event:
   const errors = withCauses(cause);
   if (event.erased || errors.some((error) => error instanceof BrokenRule)) return false;
   return view.badEvents === "set-aside" || errors.some(({ name }) => name === "BadEventError");
-}
-
-function isThenable(value: unknown): boolean {
-  return typeof (value as PromiseLike<unknown> | undefined)?.then === "function";
 }

@@ -55,6 +55,8 @@ export type Identity = {
   owner: string;
   /** Stands for the real stream and the name, and is the same in the client for Python. */
   viewId: string;
+  /** Stands for the version, and is the same in the client for Python. */
+  versionId: string;
   /** Stands for the name and the version. */
   label: string;
   /** Stands for the text of `apply` and `erase`. It is empty if that does not count. */
@@ -124,8 +126,10 @@ export function identify<Db>(definition: Definition<Db>, client: Client, namespa
   // Tables from 0.1.5 lack the namespace in their prefix, and can have the rows of tenants.
   const prefixes = [...new Set([prefix, plainPrefix])];
   const place = family + whole.slice(LABEL_CHARACTERS);
-  const viewId = createHash("sha256").update([basin, stream, namespace, name].join("\0")).digest("hex");
-  return { place, prefixes, prefix, viewPrefix: prefix + readable(`${name}_`), family, owner, viewId, label, code };
+  const viewId = sha256Of([basin, stream, namespace, name].join("\0"));
+  const versionId = sha256Of(String(version));
+  const viewPrefix = prefix + readable(`${name}_`);
+  return { place, prefixes, prefix, viewPrefix, family, owner, viewId, versionId, label, code };
 }
 
 /** How the places of a view with this name and version begin. */
@@ -153,6 +157,10 @@ export function titleOf({ name }: { name: string }): string {
 
 function hashOf(...parts: unknown[]): string {
   return hash(JSON.stringify(parts));
+}
+
+function sha256Of(text: string): string {
+  return createHash("sha256").update(text).digest("hex");
 }
 
 function isPlainFunction(value: unknown): boolean {

@@ -13,12 +13,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { untilAborted } from "../common/signals.js";
 import { hasCode, LeatError, messageOf } from "../errors.js";
 import type { Client } from "../events/client.js";
+import { BatchSize, warnOfSplit } from "./batch-size.js";
 import { CatchUp, eraseNeeded, RESTARTS_MAX } from "./catch-up.js";
 import type { CatchUpOptions, Reached } from "./catch-up.js";
 import { contentsOf, firstDifference } from "./comparison.js";
 import type { Contents } from "./comparison.js";
 import { titleOf } from "./definition.js";
-import type { Session } from "./driver.js";
+import type { Publication, Session } from "./driver.js";
 import { isPassing, within } from "./failures.js";
 import { Lease } from "./guards.js";
 import { Home } from "./home.js";
@@ -104,13 +105,13 @@ export class Engine<Db> implements OpenView<Db> {
     });
   }
 
-  async publish(name: string, signal: AbortSignal | undefined): Promise<void> {
+  async publish(publication: Publication, signal: AbortSignal | undefined): Promise<void> {
     const { definition, tables } = this.#home.parts;
     if (!tables.place.publishing) {
       throw new TypeError(`${titleOf(definition)} is in SQLite, but publishView needs one from leat-events/postgres.`);
     }
-    tables.place.publishing.checkName(name);
-    await this.#track(untilAborted(this.#publish(name, signal), signal));
+    tables.place.publishing.check(publication);
+    await this.#track(untilAborted(this.#publish(publication, signal), signal));
   }
 
   async beforeErasure(signal: AbortSignal | undefined): Promise<void> {
@@ -133,7 +134,9 @@ export class Engine<Db> implements OpenView<Db> {
   }
 
   dropOtherVersions(kept: readonly string[], signal: AbortSignal | undefined): Promise<void> {
-    return untilAborted(this.#track(dropOtherVersions(this.#home.parts, this.#home.identity, kept)), signal);
+    const { parts, identity, upkeep } = this.#home;
+    const dropping = dropOtherVersions(parts, identity, kept).finally(() => upkeep.expectTakeover());
+    return untilAborted(this.#track(dropping), signal);
   }
 
   hasAllErasures(signal: AbortSignal | undefined): Promise<boolean> {
@@ -146,9 +149,9 @@ export class Engine<Db> implements OpenView<Db> {
     throw new LeatError("other_edition", "Another erasure came before each attempt to save its copy.");
   }
 
-  async checkDependents(signal: AbortSignal | undefined): Promise<void> {
+  async checkDependents(materializedViews: readonly string[], signal: AbortSignal | undefined): Promise<void> {
     const { parts, identity } = this.#home;
-    const checking = parts.tables.place.checkDependents?.(identity);
+    const checking = parts.tables.place.checkDependents?.(identity, materializedViews);
     if (!checking) return;
     // Each erasure needs the remedy again, so each warns.
     for (const fact of await untilAborted(this.#track(checking), signal)) {
@@ -186,11 +189,12 @@ export class Engine<Db> implements OpenView<Db> {
     return false;
   }
 
-  async #publish(name: string, signal: AbortSignal | undefined): Promise<void> {
+  async #publish(publication: Publication, signal: AbortSignal | undefined): Promise<void> {
+    await this.#home.locate({ signal });
+    await this.#home.parts.tables.checkRole(publication);
     for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
       const { checkpoint } = await this.#inTurn(signal, () => this.#catchUp({ signal }));
-      const { parts, identity } = this.#home;
-      if (await parts.tables.publish(checkpoint, { name, viewId: identity.viewId })) return;
+      if (await this.#home.parts.tables.publish(checkpoint, publication, signal)) return;
     }
     throw eraseNeeded(this.#home.parts.definition);
   }
@@ -250,15 +254,25 @@ export class Engine<Db> implements OpenView<Db> {
   }
 
   async #check(signal: AbortSignal | undefined): Promise<void> {
-    const title = titleOf(this.#home.parts.definition);
+    await this.#compareWithBuild(Infinity, signal);
+    if (this.#home.parts.definition.applyBatch) await this.#compareWithBuild(1, signal);
+  }
+
+  async #compareWithBuild(batchEvents: number, signal: AbortSignal | undefined): Promise<void> {
+    const { definition } = this.#home.parts;
     for (let restarts = 0; restarts <= RESTARTS_MAX; restarts++) {
       const present = await this.#read({ signal }, contentsOf);
-      const built = await this.#buildAside(present.checkpoint, signal);
+      const built = await this.#buildAside(present.checkpoint, new BatchSize(batchEvents), signal);
       if (built?.checkpoint.mark !== present.checkpoint.mark) continue;
       const difference = firstDifference(present, built);
       if (difference === undefined) return;
+      const build = batchEvents === 1 ? "a new build from single events" : "a new build";
       const remedy = "Correct erase, keep the time and chance out of apply, or change version if its code has changed.";
-      throw new LeatError("view_differs", `${title} differs from a new build: ${difference}. ${remedy}`);
+      const rule = definition.applyBatch ? " The tables must not depend on how events are divided into batches." : "";
+      throw new LeatError(
+        "view_differs",
+        `${titleOf(definition)} differs from ${build}: ${difference}. ${remedy}${rule}`,
+      );
     }
     throw this.#client.reader.otherEdition();
   }
@@ -321,6 +335,9 @@ export class Engine<Db> implements OpenView<Db> {
       const reached = await new CatchUp(this.#home.parts, { ...options, first }).run();
       this.#reached = reached;
       this.#failure = null;
+      const { definition, tables, warnings } = this.#home.parts;
+      const overload = tables.batchSize.reset();
+      if (overload) warnOfSplit(warnings, definition, overload);
       await this.#home.upkeep.noteCatchUp(reached.checkpoint);
       await this.#home.upkeep.sweepIfDue(reached.checkpoint);
       return reached;
@@ -338,10 +355,14 @@ export class Engine<Db> implements OpenView<Db> {
   }
 
   /** Builds the view in another place, up to a checkpoint. */
-  async #buildAside({ position }: Checkpoint, signal: AbortSignal | undefined): Promise<Contents | undefined> {
+  async #buildAside(
+    { position }: Checkpoint,
+    batchSize: BatchSize,
+    signal: AbortSignal | undefined,
+  ): Promise<Contents | undefined> {
     const { parts, identity } = this.#home;
     const place = parts.tables.place.throwaway();
-    const tables = new Tables(place, parts.definition, identity);
+    const tables = new Tables(place, parts.definition, identity, batchSize);
     try {
       const before = (position ?? -1) + 1;
       const { checkpoint } = await new CatchUp({ ...parts, tables, copies: undefined }, { signal, before }).run();

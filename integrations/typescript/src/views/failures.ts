@@ -10,7 +10,7 @@ const PASSING_CODES = ["no_answer", "timed_out", "unknown_version"];
 /** The verdicts of the drivers. Their errors stay as they are, because programs read their codes. */
 const verdicts = new WeakMap<object, "passing" | "lasting">();
 
-/** A transaction was rolled back, and the same work can succeed at once. */
+/** A transaction was rolled back, and the same work can succeed at once, if need be in smaller batches. */
 export class Repeatable extends Error {}
 
 /** Notes the kind of an error, and returns that error. */

@@ -10,12 +10,16 @@ export async function textsOf(session: Queries, query: string, ...values: string
   return rows.map((row) => String(Object.values(row)[0]));
 }
 
-/** The tables and sequences in other schemas that this transaction has created or changed. Its locks show them. */
+/**
+ * The tables and sequences in other schemas that this transaction has created or changed. Its locks show them. To
+ * advance a sequence, as an event trigger of the database may, stores none of the view's data.
+ */
 export const WRITTEN_OUTSIDE = `
   SELECT c.oid::regclass::text AS name
   FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE l.pid = pg_backend_pid() AND l.mode NOT IN ('AccessShareLock', 'RowShareLock')
-    AND n.nspname != $1 AND n.nspname !~ '^pg_' AND c.relkind NOT IN ('i', 'I')`;
+    AND n.nspname != $1 AND n.nspname !~ '^pg_' AND c.relkind NOT IN ('i', 'I')
+    AND (c.relkind, l.mode) != ('S', 'RowExclusiveLock')`;
 
 /**
  * The objects in other schemas that this transaction has created, apart from extensions. A visible row whose

@@ -1,5 +1,5 @@
 // The queries that find other people's objects in and around the schema of a view, whose name is `$1`.
-// Each returns one column of text. The client for Python has the same queries.
+// Each returns one column of text. `integrations/views_sql_test.py` compares them with those of the other client.
 
 /** The comment on `leat_view` has a line for each object of the view. Schemas from 0.2.0 have no such list. */
 const LIST = `obj_description(to_regclass('leat_view'), 'pg_class')`;
@@ -108,24 +108,20 @@ export const EMPTYING = `${INSIDE}, foreign_keys AS (
 export const FILLED_TABLES = `${INSIDE}
   SELECT relname::text FROM own_tables WHERE pg_relation_size(oid) > 0 ORDER BY 1`;
 
-/** How many transactions ago the tables have taken their last erasure. The mask keeps an age from turning negative. */
-export const ERASURE_AGE = `SELECT age(xmin) & 4294967295 FROM leat_erased ORDER BY 1 LIMIT 1`;
-
 /**
- * The materialized views of others that read the schema, also indirectly, and are older than the erasure with the
- * age `$2`, or than a relation or SQL view on the way. Each refresh, `TRUNCATE` and replacement rewrites a row of
- * the catalog.
+ * The populated materialized views of others that read the schema, also indirectly. Each is JSON with two spellings of
+ * its name: that of SQL, and one without quotes.
  */
-export const STALE_COPIES = `${INSIDE}, readers (oid, age_max) AS (
-    SELECT oid, $2::text::bigint FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
+export const COPIES = `${INSIDE}, readers (oid) AS (
+    SELECT oid FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
     UNION
-    SELECT r.ev_class, least(age_max, age(c.xmin) & 4294967295, age(r.xmin) & 4294967295)
-    FROM readers JOIN pg_class c USING (oid) JOIN pg_depend d ON (d.refclassid, d.refobjid) = (c.tableoid, c.oid)
+    SELECT r.ev_class FROM readers JOIN pg_depend d ON (d.refclassid, d.refobjid) = ('pg_class'::regclass, readers.oid)
       JOIN pg_rewrite r ON (r.tableoid, r.oid) = (d.classid, d.objid)
   )
-  SELECT DISTINCT format('%s.%I', relnamespace::regnamespace, relname) FROM readers JOIN pg_class c USING (oid)
-  WHERE relkind = 'm' AND relispopulated AND age(c.xmin) & 4294967295 > age_max
-    AND (to_regclass('leat_view') IS NULL OR oid NOT IN (SELECT oid FROM own_tables))
+  SELECT json_build_array(format('%I.%I', nspname, relname), nspname || '.' || relname)::text
+  FROM readers JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace
+  WHERE relkind = 'm' AND relispopulated
+    AND (to_regclass('leat_view') IS NULL OR c.oid NOT IN (SELECT oid FROM own_tables))
   ORDER BY 1`;
 
 /** The objects that depend on the SQL view `$1`, or on the type of its rows. */
@@ -137,6 +133,26 @@ export const USERS_OF_VIEW = `
   WHERE c.oid = $1::text::regclass AND d.deptype != 'i' AND NOT EXISTS (
     SELECT FROM pg_rewrite r WHERE (r.tableoid, r.oid, r.ev_class, r.rulename) = (d.classid, d.objid, c.oid, '_RETURN')
   ) ORDER BY 1`;
+
+/** The objects that depend on the column `$2` of the SQL view `$1`. */
+export const USERS_OF_COLUMN = `
+  SELECT DISTINCT ${DESCRIPTION}
+  FROM pg_attribute a
+    JOIN pg_depend d ON (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, attrelid, attnum)
+  WHERE attrelid = $1::text::regclass AND attname = $2 ORDER BY 1`;
+
+/**
+ * The statement, if one is needed, that gives the client's own tables a replica identity. Without one, PostgreSQL
+ * refuses to update a table that logical replication covers.
+ */
+export const SETTING_REPLICA_IDENTITY = `
+  SELECT string_agg(
+    format('ALTER TABLE %I.%I REPLICA IDENTITY FULL', nspname, relname), '; ' ORDER BY relname != 'leat_view'
+  )
+  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+  WHERE nspname = $1 AND relreplident != 'f'
+    AND relname IN ('leat_view', 'leat_caught_up', 'leat_erased', 'leat_set_aside', 'leat_guard')
+  HAVING count(*) > 0`;
 
 /** The schemas whose names begin with `$1`, unless their comment names another owner than `$2`. */
 export const RETIRED_SCHEMAS = `

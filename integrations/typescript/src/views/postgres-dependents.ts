@@ -14,8 +14,6 @@ import * as sql from "./postgres-dependents-sql.js";
 const RETIRED = "retired_";
 /** A retired schema has this much of its former name, which leaves room for a random end. */
 const KEPT_CHARACTERS = 52;
-/** No transaction is older. */
-const AGE_MAX = String(2 ** 32);
 
 export class Dependents {
   readonly #session: Queries;
@@ -60,14 +58,15 @@ export class Dependents {
     }
   }
 
-  /** Fails if a materialized view can have erased data. Only a read-only transaction has no negative ages. */
-  async checkCopies(): Promise<void> {
-    const olderThan = (age: string) => textsOf(this.#session, sql.STALE_COPIES, this.#schema, age);
-    if ((await olderThan("0")).length === 0) return;
-    const hasErasures = (await this.#ask(sql.FILLED_TABLES)).includes("leat_erased");
-    const [age = AGE_MAX] = hasErasures ? await textsOf(this.#session, sql.ERASURE_AGE) : [];
-    const copies = (await olderThan(age)).map((copy) => `materialized view ${copy}`);
-    if (copies.length > 0) throw new Error(`Refresh or drop these, which keep its former rows: ${copies.join(", ")}.`);
+  /** The materialized views of others that can have erased data, apart from the listed ones. */
+  async unlistedCopies(listed: readonly string[]): Promise<string[]> {
+    const copies = (await this.#ask(sql.COPIES)).map((text): [string, string] => JSON.parse(text));
+    return copies.filter((spellings) => !spellings.some((name) => listed.includes(name))).map(([name]) => name);
+  }
+
+  /** Lets the client write to its own tables although logical replication covers them. */
+  setReplicaIdentity(): Promise<void> {
+    return this.#runResultOf(sql.SETTING_REPLICA_IDENTITY);
   }
 
   /** Returns the objects because of which the schema was only emptied. */

@@ -1,201 +1,171 @@
 // Publishes the tables of a view under a stable name, as a schema with an SQL view for each table.
 //
-// Grants and other people's objects belong to those SQL views, so they are replaced in place whenever PostgreSQL allows
-// that. Before the tables are dropped, the SQL views are *detached*: they keep their columns, and fail each query. The
-// first catch-up that completes the new tables points them there again. Each step is one transaction. See
-// docs/design/views.md.
+// Before the tables are dropped, the SQL views are *detached*: they keep their columns, and fail each query. A
+// publication belongs to the name and version of its view, whatever the hash of the code. So after a catch-up, complete
+// tables *take over* those publications of their version that are detached, or whose tables nobody keeps current. Each
+// step is one transaction. See docs/design/views.md.
 
-import { LeatError } from "../errors.js";
+import type { Identity } from "./definition.js";
 import { quoted } from "./driver.js";
-import type { Publication, Publications } from "./driver.js";
+import type { Publication, Publications, Takeovers } from "./driver.js";
 import { textsOf } from "./postgres-catalog.js";
 import type { Queries } from "./postgres-catalog.js";
-import { USERS_OF_VIEW } from "./postgres-dependents-sql.js";
+import type { LockAttempts } from "./postgres-locks.js";
 import * as sql from "./postgres-publications-sql.js";
+import { refusal, SqlViews } from "./postgres-sql-views.js";
+import type { Occasion, Step } from "./postgres-sql-views.js";
 
-const STATUS = "leat_status";
 const NAME_BYTES_MAX = 63;
-/** Only published tables have this one beside them. It gets its row when the SQL views point to them. */
-const CREATE_CAUGHT_UP = "CREATE TABLE IF NOT EXISTS leat_caught_up (at TIMESTAMPTZ NOT NULL)";
-export const IS_PUBLISHED = "to_regclass('leat_caught_up') IS NOT NULL";
-/** A reader's snapshot can be older than the build. The tables of an empty stream have no `built_up_to`. */
-const IS_BUILT = `EXISTS (SELECT FROM leat_view WHERE built_up_to <= (checkpoint::json ->> 'position')::bigint)
-  OR EXISTS (SELECT FROM leat_caught_up)`;
-const SELECT_STATUS = `SELECT (SELECT (checkpoint::json ->> 'position')::bigint FROM leat_view) AS position,
-  (SELECT at FROM leat_caught_up) AS caught_up_at`;
+/** A daily job may be two hours late. */
+const DEFAULT_MAX_AGE_MS = 26 * 3_600_000;
+/** Only published tables have this one beside them. It gets its row when SQL views point to them. */
+const CREATE_CAUGHT_UP = `CREATE TABLE leat_caught_up (at TIMESTAMPTZ NOT NULL);
+  ALTER TABLE leat_caught_up REPLICA IDENTITY FULL`;
 
-/** The type includes the collation. */
-type Column = { name: string; type: string };
-type Grant = { column: string | null; privilege: string; grantee: string; option: string };
+/** A publication of the same version that does not read these tables. It is due if they should take it over. */
+type Candidate = Publication & { source: string; isDue: boolean };
 
 /** The publications of one schema. The search path of the session must be that schema. */
 export class PostgresPublications implements Publications {
   readonly #session: Queries;
   readonly #source: string;
+  readonly #attempts: LockAttempts;
 
-  constructor(session: Queries, source: string) {
+  constructor(session: Queries, source: string, attempts: LockAttempts) {
     this.#session = session;
     this.#source = source;
+    this.#attempts = attempts;
   }
 
-  async lock(): Promise<void> {
+  async lock(name: string): Promise<void> {
+    await this.#attempts.begin(this.#session, [name, this.#source]);
     await this.#lock(`source ${this.#source}`);
+    await this.#lock(`name ${name}`);
   }
 
   names(): Promise<string[]> {
     return textsOf(this.#session, sql.NAMES, this.#source);
   }
 
-  async noteCatchUp(): Promise<boolean> {
-    const rows = await this.#session.query("UPDATE leat_caught_up SET at = greatest(at, now()) RETURNING 1");
-    return rows.length > 0;
+  async checkRole(name: string): Promise<void> {
+    const [owner] = await textsOf(this.#session, sql.OTHER_OWNER, this.#source);
+    if (owner === undefined) return;
+    const reason = `its tables belong to the role ${owner}, which could no longer rebuild them`;
+    throw refusal(name, reason, "Give the pool that role.");
   }
 
-  async publish(publication?: Publication): Promise<void> {
-    await this.#session.query(CREATE_CAUGHT_UP);
-    const isAttached = (await this.#session.query("TABLE leat_caught_up")).length > 0;
-    const names = new Set(isAttached ? [] : await this.#lockedNames());
-    if (publication) {
-      await this.#claim(publication);
-      names.add(publication.name);
+  async publish(publication: Publication, identity: Identity): Promise<void> {
+    const { name } = publication;
+    await this.checkRole(name);
+    const [content] = await textsOf(this.#session, sql.OTHER_CONTENT, name, identity.viewId);
+    if (content !== undefined) {
+      throw refusal(name, `it has ${content}`, "Choose another name, or move that out of the schema.");
     }
-    for (const name of names) await this.#attach(name);
-    if (!(await this.noteCatchUp())) await this.#session.query("INSERT INTO leat_caught_up VALUES (now())");
+    await this.#attach(publication, identity, "call");
   }
 
-  /** Tells the catch-ups of new tables that they are published. */
+  async noteCatchUp(identity: Identity): Promise<Takeovers> {
+    if (await this.#hasCaughtUp(this.#source)) await this.#noteTime();
+    const candidates = await this.#candidates(identity);
+    return { due: candidates.filter(({ isDue }) => isDue).map(({ name }) => name), areExpected: candidates.length > 0 };
+  }
+
+  async takeOver(name: string, identity: Identity): Promise<void> {
+    // Another process can have changed the publication during the wait for its lock.
+    const candidate = (await this.#candidates(identity)).find((other) => other.name === name);
+    if (!candidate?.isDue) return;
+    if (candidate.source === this.#source) return this.#attach(candidate, identity, "rebuild");
+    await this.checkRole(name);
+    await this.#attach(candidate, identity, "takeover");
+  }
+
+  /** Gives the new tables of a published view `leat_caught_up`, so that it has the same owner. */
   async prepare(): Promise<void> {
     if ((await this.names()).length > 0) await this.#session.query(CREATE_CAUGHT_UP);
   }
 
   /** Readers lock an SQL view before its tables, so this must come before the locks of a drop. */
   async detach(): Promise<void> {
-    await this.lock();
-    for (const name of await this.#lockedNames()) {
-      for (const [view, columns] of await this.#relations(sql.SQL_VIEWS, name)) {
-        const nulls = columns.map((column) => `NULL::${column.type} AS ${quoted(column.name)}`);
-        // Without OFFSET, the planner would see that no row passes a reader's filter, and skip the function.
-        const query = `SELECT ${nulls} WHERE ${gate(name, String(view === STATUS))} OFFSET 0`;
-        await this.#session.query(`CREATE OR REPLACE VIEW ${quoted(name)}.${quoted(view)} AS ${query}`);
-      }
-    }
+    await this.#lock(`source ${this.#source}`);
+    const former = await this.names();
+    if (former.length === 0) return;
+    await this.#attempts.begin(this.#session, [...former, this.#source]);
+    for (const name of former) await this.#lock(`name ${name}`);
+    // Other tables can have taken a name during the wait for its lock.
+    const steps: Step[] = [];
+    for (const name of await this.names()) steps.push(...(await this.#viewsIn(name).detaching()));
+    await this.#lockViews(steps);
+    for (const step of steps) await step.run();
   }
 
-  /** Another version can take a name during the wait for its lock. */
-  async #lockedNames(): Promise<string[]> {
-    const names = await this.names();
-    for (const name of names) await this.#lock(`name ${name}`);
-    return names.length > 0 ? this.names() : [];
+  async #attach(publication: Publication, { viewId, versionId }: Identity, occasion: Occasion): Promise<void> {
+    const { name, maxAgeMs = DEFAULT_MAX_AGE_MS } = publication;
+    const views = this.#viewsIn(name);
+    let steps = await views.attaching(occasion);
+    // Until the SQL views are locked, others can create objects that depend on them.
+    if (await this.#lockViews(steps)) steps = await views.attaching(occasion);
+    if (!(await this.#hasCaughtUp(this.#source))) await this.#session.query(CREATE_CAUGHT_UP);
+    const values = [name, viewId, this.#source, versionId, String(maxAgeMs)];
+    for (const statement of await textsOf(this.#session, sql.DEFINING_GATE, ...values)) {
+      await this.#session.query(statement);
+    }
+    for (const step of steps) await step.run();
+    if (!(await this.#noteTime())) await this.#session.query("INSERT INTO leat_caught_up VALUES (now())");
+  }
+
+  async #candidates({ viewId, versionId, family }: Identity): Promise<Candidate[]> {
+    const candidates: Candidate[] = [];
+    for (const text of await textsOf(this.#session, sql.CANDIDATES, this.#source, viewId, versionId, family)) {
+      const [name, source, maxAge, isDetached] = JSON.parse(text);
+      const isDue = isDetached || !(await this.#isKeptCurrent(source));
+      candidates.push({ name, source, maxAgeMs: maxAge === null ? undefined : Number(maxAge), isDue });
+    }
+    return candidates;
+  }
+
+  async #isKeptCurrent(schema: string): Promise<boolean> {
+    const recent = `SELECT FROM ${quoted(schema)}.leat_caught_up WHERE at > now() - interval '1 minute'`;
+    return (await this.#hasCaughtUp(schema)) && (await this.#session.query(recent)).length > 0;
+  }
+
+  async #hasCaughtUp(schema: string): Promise<boolean> {
+    return (await textsOf(this.#session, sql.HAS_CAUGHT_UP, schema)).length > 0;
+  }
+
+  /** Returns false if no SQL view has pointed to these tables yet. */
+  async #noteTime(): Promise<boolean> {
+    const rows = await this.#session.query("UPDATE leat_caught_up SET at = greatest(at, now()) RETURNING 1");
+    return rows.length > 0;
+  }
+
+  /** Returns whether the steps need a lock. */
+  async #lockViews(steps: readonly Step[]): Promise<boolean> {
+    const views = steps.flatMap(({ locks }) => locks ?? []);
+    if (views.length > 0) await this.#attempts.lockViews(this.#session, views);
+    return views.length > 0;
   }
 
   async #lock(subject: string): Promise<void> {
     await this.#session.query("SELECT pg_advisory_xact_lock(hashtext($1))", `leat publication ${subject}`);
   }
 
-  /** Makes the schema with this name a publication of the source. */
-  async #claim({ name, viewId }: Publication): Promise<void> {
-    await this.#lock(`name ${name}`);
-    const [content] = await textsOf(this.#session, sql.OTHER_CONTENT, name, viewId);
-    if (content !== undefined) {
-      throw refusal(name, `it has ${content}`, "Choose another name, or move that out of the schema.");
-    }
-    const signature = `${quoted(name)}.leat_require_tables(are_built boolean)`;
-    await this.#session.query(`
-      CREATE SCHEMA IF NOT EXISTS ${quoted(name)};
-      CREATE OR REPLACE FUNCTION ${signature} RETURNS boolean LANGUAGE plpgsql STABLE PARALLEL SAFE AS $$
-      BEGIN
-        -- Leat view ${viewId} in schema ${this.#source}
-        IF are_built THEN RETURN true; END IF;
-        RAISE object_not_in_prerequisite_state USING
-          MESSAGE = 'The published tables are being built again, or were dropped',
-          HINT = 'Try again later. If the error lasts, publish the view again.';
-      END $$;
-      GRANT EXECUTE ON FUNCTION ${signature} TO PUBLIC`);
-  }
-
-  async #attach(name: string): Promise<void> {
-    const views = await this.#relations(sql.SQL_VIEWS, name);
-    const tables = await this.#relations(sql.TABLES, this.#source);
-    for (const view of views.keys()) {
-      if (view !== STATUS && !tables.has(view)) await this.#dropView(name, view, `the table ${view} is gone`);
-    }
-    for (const [table, columns] of tables) await this.#attachTable(name, table, columns, views.get(table));
-    const create = views.has(STATUS) ? "CREATE OR REPLACE" : "CREATE";
-    await this.#session.query(
-      `${create} VIEW ${quoted(name)}.${STATUS} AS ${SELECT_STATUS} WHERE ${gate(name, "true")}`,
-    );
-  }
-
-  /** PostgreSQL replaces an SQL view only if all its columns keep their order and type. */
-  async #attachTable(name: string, table: string, columns: Column[], former: Column[] | undefined): Promise<void> {
-    const view = `${quoted(name)}.${quoted(table)}`;
-    const define = (create: string, shown: Column[]) => {
-      const list = shown.map((column) => `${quoted(column.name)}::${column.type} AS ${quoted(column.name)}`);
-      // The subquery keeps PostgreSQL from passing writes on to the table.
-      const rows = `(TABLE ${quoted(this.#source)}.${quoted(table)}) AS leat_rows`;
-      return this.#session.query(`${create} VIEW ${view} AS SELECT ${list} FROM ${rows} WHERE ${gate(name, IS_BUILT)}`);
-    };
-    if (!former) return void (await define("CREATE", columns));
-    const lost = former.find((column) => !isAmong(column, columns));
-    const added = columns.filter((column) => !isAmong(column, former));
-    if (!lost) return void (await define("CREATE OR REPLACE", [...former, ...added]));
-    const grants = await this.#grants(view);
-    await this.#dropView(name, table, `the column ${table}.${lost.name} is gone or has another type`);
-    await define("CREATE", columns);
-    const kept = [null, ...columns.map((column) => column.name)];
-    const keptGrants = grants.filter(({ column }) => kept.includes(column));
-    await this.#replaceGrants(view, keptGrants);
-  }
-
-  async #replaceGrants(view: string, grants: readonly Grant[]): Promise<void> {
-    // Default privileges could give back what was revoked.
-    for (const { grantee } of await this.#grants(view)) {
-      await this.#session.query(`REVOKE ALL ON ${view} FROM ${grantee}`);
-    }
-    for (const { column, privilege, grantee, option } of grants) {
-      const target = column === null ? "" : `(${quoted(column)})`;
-      await this.#session.query(`GRANT ${privilege} ${target} ON ${view} TO ${grantee} ${option}`);
-    }
-  }
-
-  async #dropView(name: string, table: string, reason: string): Promise<void> {
-    const view = `${quoted(name)}.${quoted(table)}`;
-    const users = await textsOf(this.#session, USERS_OF_VIEW, view);
-    if (users.length > 0) {
-      const remedy = "Drop those objects, publish the view, and create them again.";
-      throw refusal(name, `${reason}, and these depend on its SQL view: ${users.join(", ")}`, remedy);
-    }
-    await this.#session.query(`DROP VIEW ${view}`);
-  }
-
-  async #grants(view: string): Promise<Grant[]> {
-    const texts = await textsOf(this.#session, sql.GRANTS, view);
-    return texts.map((text) => JSON.parse(text));
-  }
-
-  async #relations(query: string, schema: string): Promise<Map<string, Column[]>> {
-    const texts = await textsOf(this.#session, query, schema);
-    return new Map(texts.map((text) => JSON.parse(text)));
+  #viewsIn(name: string): SqlViews {
+    return new SqlViews(this.#session, name, this.#source);
   }
 }
 
-export function checkPublishedName(name: string): void {
+/** It is part of the query for the checkpoint, so that a view without publications needs no further round trip. */
+export function isPublishedSql({ viewId }: Identity): string {
+  return `to_regclass('leat_caught_up') IS NOT NULL
+    OR EXISTS (SELECT FROM pg_proc WHERE proname = 'leat_require_tables' AND strpos(prosrc, '${viewId}') > 0)`;
+}
+
+export function checkPublication({ name, maxAgeMs = DEFAULT_MAX_AGE_MS }: Publication): void {
+  if (maxAgeMs !== Infinity && !(Number.isSafeInteger(maxAgeMs) && maxAgeMs >= 1)) {
+    throw new TypeError(`maxAgeMs must be a whole number of at least 1, or Infinity, but is ${maxAgeMs}.`);
+  }
   const hasLength = typeof name === "string" && name !== "" && Buffer.byteLength(name) <= NAME_BYTES_MAX;
   if (hasLength && !name.includes("\0") && !/^(pg|leat|retired)_/.test(name)) return;
   const rule = `must have 1 to ${NAME_BYTES_MAX} bytes, and not begin with pg_, leat_ or retired_`;
   throw new TypeError(`The name of a published schema ${rule}, but is ${JSON.stringify(name)}.`);
-}
-
-/** A filter that PostgreSQL evaluates once for each query. It fails the query unless the condition holds. */
-function gate(name: string, condition: string): string {
-  return `${quoted(name)}.leat_require_tables(${condition})`;
-}
-
-function isAmong({ name, type }: Column, columns: readonly Column[]): boolean {
-  return columns.some((other) => other.name === name && other.type === type);
-}
-
-function refusal(name: string, reason: string, remedy: string): LeatError {
-  const fact = `The view cannot be published in the schema ${JSON.stringify(name)}, because ${reason}.`;
-  return new LeatError("publish_refused", `${fact} ${remedy}`);
 }

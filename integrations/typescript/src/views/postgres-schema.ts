@@ -8,15 +8,17 @@ import type { Mode, Place } from "./driver.js";
 import { isPassing, judged, Repeatable, within } from "./failures.js";
 import { textsOf } from "./postgres-catalog.js";
 import { retiredSchemas } from "./postgres-dependents.js";
-import { DETACHED_NAMES } from "./postgres-publications-sql.js";
-import { checkPublishedName, IS_PUBLISHED } from "./postgres-publications.js";
-import { isFromServer, PostgresSession, stateOf } from "./postgres-session.js";
+import { FIRST_WAIT_MS, LockAttempts, lockedOut } from "./postgres-locks.js";
+import { DETACHED_NAMES, NAMES_OF_VIEW } from "./postgres-publications-sql.js";
+import { checkPublication, isPublishedSql } from "./postgres-publications.js";
+import { isFromServer, PostgresSession, QUERY_CANCELED, stateOf } from "./postgres-session.js";
 import type { Connection, Db, Pool } from "./postgres-session.js";
 
 /** A read holds nobody up, and can be a long report. So it may take this many times as long. */
 const READ_FACTOR = 10;
 const UNDEFINED_TABLE = "42P01";
 const LOCK_NOT_AVAILABLE = "55P03";
+const NOT_IN_PREREQUISITE_STATE = "55000";
 const DEADLOCK = "40P01";
 /** Reports lock published tables in any order, so a change of those can lose a deadlock. It gets this many retries. */
 const DEADLOCKS_MAX = 3;
@@ -25,8 +27,10 @@ const DENIED_STATES = ["42501", UNDEFINED_TABLE];
 /** The states for a wrong role, password or database. */
 const LOGIN_STATES = /^(28|3D)/;
 
+type Work<Result> = (session: PostgresSession) => Promise<Result>;
+
 export class PostgresSchema implements Place<Db> {
-  readonly publishing = { isPublishedSql: IS_PUBLISHED, checkName: checkPublishedName };
+  readonly publishing = { isPublishedSql, check: checkPublication };
   readonly #pool: Pool;
   readonly #name: string;
   readonly #timeoutMs: number;
@@ -43,37 +47,46 @@ export class PostgresSchema implements Place<Db> {
     return { schema: this.#name };
   }
 
-  async transaction<Result>(mode: Mode, work: (session: PostgresSession) => Promise<Result>): Promise<Result> {
-    for (let deadlocks = 0; ; deadlocks++) {
-      const session = await this.#begin(mode);
+  /** A transaction that has run no code of the user begins again if a lock or a replica identity was in its way. */
+  async transaction<Result>(mode: Mode, work: Work<Result>): Promise<Result> {
+    const attempts = new LockAttempts();
+    let deadlocks = 0;
+    let hasSetIdentity = false;
+    for (;;) {
+      const session = await this.#begin(mode, attempts);
       try {
-        if (mode === "schema") await session.query("SELECT pg_advisory_xact_lock(hashtext($1))", this.#name);
-        const result = await work(session);
-        if (session.outage instanceof Repeatable) throw session.outage;
-        await session.query("COMMIT");
-        if (session.warning) console.warn(session.warning);
-        return result;
+        return await this.#finish(session, mode, work);
       } catch (error) {
-        await session.rollBack();
-        if (session.outage instanceof Repeatable) throw session.outage;
-        if (stateOf(error) === DEADLOCK && !session.hasLent && deadlocks < DEADLOCKS_MAX) continue;
-        throw mode === "schema" ? this.#explained(error) : error;
-      } finally {
-        session.release();
-        if (session.isReadOnly) this.#drain();
+        const state = stateOf(error);
+        if (session.hasLent) throw error;
+        if (state === DEADLOCK && deadlocks++ < DEADLOCKS_MAX) continue;
+        if (lacksReplicaIdentity(error) && !hasSetIdentity) {
+          hasSetIdentity = true;
+          await this.#setReplicaIdentity(mode === "brief" ? mode : "write");
+          continue;
+        }
+        const isBlocked = state === LOCK_NOT_AVAILABLE || state === QUERY_CANCELED;
+        if (isBlocked && mode === "brief") throw lockedOut(error);
+        if (!isBlocked || !attempts.hasBegun) throw mode === "schema" ? this.#explained(error) : error;
+        if (!(await attempts.pause())) throw await this.transaction("read", (other) => attempts.failure(other, error));
       }
     }
   }
 
-  async checkDependents({ viewPrefix, owner, viewId }: Identity): Promise<string[]> {
+  async checkDependents({ viewPrefix, owner, viewId }: Identity, listed: readonly string[]): Promise<string[]> {
     const other = (name: string) => new PostgresSchema(this.#pool, name, this.#timeoutMs);
     const retired = await this.transaction("read", (session) => retiredSchemas(session, viewPrefix, owner));
     for (const name of retired) await other(name).transaction("schema", (session) => session.dependents.clearRetired());
-    const detached = await this.transaction("read", (session) => textsOf(session, DETACHED_NAMES, viewId));
-    // Other published schemas are reached through their tables.
-    for (const name of [this.#name, ...retired, ...detached]) {
-      await other(name).transaction("read", (session) => session.dependents.checkCopies());
+    const published = await this.transaction("read", (session) => textsOf(session, NAMES_OF_VIEW, viewId));
+    const copies: string[] = [];
+    for (const name of [this.#name, ...retired, ...published]) {
+      copies.push(...(await other(name).transaction("read", (session) => session.dependents.unlistedCopies(listed))));
     }
+    if (copies.length > 0) {
+      const fact = `These materialized views can keep its former rows: ${[...new Set(copies)].join(", ")}.`;
+      throw new Error(`${fact} List them in the option materializedViews, and refresh them after each erasure.`);
+    }
+    const detached = await this.transaction("read", (session) => textsOf(session, DETACHED_NAMES, viewId));
     return detached.map((name) => `the schema ${name} fails all queries until its version is read or published`);
   }
 
@@ -95,10 +108,36 @@ export class PostgresSchema implements Place<Db> {
     return new PostgresSchema(this.#pool, this.#name.slice(0, -suffix.length) + suffix, this.#timeoutMs);
   }
 
+  /** Runs the work, ends the transaction, and returns its connection to the pool. */
+  async #finish<Result>(session: PostgresSession, mode: Mode, work: Work<Result>): Promise<Result> {
+    try {
+      if (mode === "schema") await session.query("SELECT pg_advisory_xact_lock(hashtext($1))", this.#name);
+      const result = await work(session);
+      if (session.outage instanceof Repeatable) throw session.outage;
+      await session.query("COMMIT");
+      if (session.warning) console.warn(session.warning);
+      return result;
+    } catch (error) {
+      await session.rollBack();
+      throw session.outage instanceof Repeatable ? session.outage : error;
+    } finally {
+      session.release();
+      if (session.isReadOnly) this.#drain();
+    }
+  }
+
+  /** Tables from 0.3.0 lack it. They get it only when they need it, because that waits for reports. */
+  #setReplicaIdentity(mode: Mode): Promise<void> {
+    return this.transaction(mode, async (session) => {
+      await session.attempts.begin(session, [this.#name]);
+      await session.dependents.setReplicaIdentity();
+    });
+  }
+
   /** A connection can have died in the pool without notice, so a second one gets a chance. */
-  async #begin(mode: Mode): Promise<PostgresSession> {
+  async #begin(mode: Mode, attempts: LockAttempts): Promise<PostgresSession> {
     const statementMs = mode === "read" ? READ_FACTOR * this.#timeoutMs : this.#timeoutMs;
-    const setup = { pool: this.#pool, schema: this.#name, timeoutMs: this.#timeoutMs, userMs: statementMs };
+    const setup = { pool: this.#pool, schema: this.#name, timeoutMs: this.#timeoutMs, userMs: statementMs, attempts };
     for (let attempt = 1; ; attempt++) {
       const session = new PostgresSession({ ...setup, connection: await this.#connect() });
       try {
@@ -131,7 +170,7 @@ export class PostgresSchema implements Place<Db> {
       SELECT set_config(name, ms, true)
         FROM (VALUES ('lock_timeout', '${lockMs}'), ('statement_timeout', '${statementMs}')) AS defaults (name, ms)
         WHERE current_setting(name) = '0';
-      ${this.#moreSettings}`;
+      ${mode === "brief" ? `SET LOCAL lock_timeout = ${FIRST_WAIT_MS}` : this.#moreSettings}`;
   }
 
   async #connect(): Promise<Connection> {
@@ -158,4 +197,9 @@ export class PostgresSchema implements Place<Db> {
     const remedy = "Grant it CREATE on the database, and use the same role in all processes.";
     return judged(errorWith(`${fact} ${remedy}`), "lasting");
   }
+}
+
+/** The message is in the language of the server, so only the name of the table can be recognised. */
+function lacksReplicaIdentity(error: unknown): boolean {
+  return stateOf(error) === NOT_IN_PREREQUISITE_STATE && /\bleat_(view|caught_up)\b/.test(messageOf(error));
 }

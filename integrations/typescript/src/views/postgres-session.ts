@@ -2,14 +2,15 @@
 
 import { hash } from "../common/code-hash.js";
 import { shared } from "../common/shared.js";
-import { messageOf } from "../errors.js";
+import { hasCode, messageOf } from "../errors.js";
 import { quoted } from "./driver.js";
 import type { Row, Session } from "./driver.js";
-import { judged, Repeatable, within } from "./failures.js";
+import { judged, Repeatable, withCauses, within } from "./failures.js";
 import { checkStatements, checkValuesOfErase } from "./guards.js";
 import type { Lease } from "./guards.js";
 import { COMPARED_AS_TEXT, CREATED_OUTSIDE, textsOf, WRITTEN_OUTSIDE } from "./postgres-catalog.js";
 import { Dependents } from "./postgres-dependents.js";
+import type { LockAttempts } from "./postgres-locks.js";
 import { PostgresPublications } from "./postgres-publications.js";
 import { BrokenRule } from "./view.js";
 
@@ -36,7 +37,14 @@ export type Connection = Db & {
 };
 
 /** `timeoutMs` limits the statements of the client, and `userMs` those of the user. */
-type Setup = { pool: Pool; connection: Connection; schema: string; timeoutMs: number; userMs: number };
+type Setup = {
+  pool: Pool;
+  connection: Connection;
+  schema: string;
+  timeoutMs: number;
+  userMs: number;
+  attempts: LockAttempts;
+};
 
 /**
  * The states for wrong data, constraints, statements and routines. All others pass, such as those for connections,
@@ -49,6 +57,14 @@ const REFUSALS = /^(circular reference|Query values must|A query must have|Prepa
 const POOLER_STATES = ["26000", "42P05"];
 /** The state for a write in a read-only transaction. After a failover, all those of the former primary are. */
 const READ_ONLY = "25006";
+/** The state for a statement that has met `statement_timeout`. */
+export const QUERY_CANCELED = "57014";
+/** The state for a transaction that has waited too long for the client. */
+const IDLE_TOO_LONG = "25P03";
+/** The protocol counts them in 16 bits. `pg` lets that number overflow, and the server reports a broken connection. */
+const PARAMETERS_MAX = 65_535;
+
+class TooManyParameters extends RangeError {}
 
 /** Behind a pooler such as PgBouncer, each transaction can get another connection to the server. */
 const poolsWithoutNames = new WeakSet<Pool>();
@@ -65,6 +81,7 @@ export class PostgresSession implements Session<Db> {
   warning: string | undefined;
   readonly publications: PostgresPublications;
   readonly dependents: Dependents;
+  readonly attempts: LockAttempts;
   readonly #pool: Pool;
   readonly #connection: Connection;
   readonly #schema: string;
@@ -78,13 +95,14 @@ export class PostgresSession implements Session<Db> {
   /** The last statement of the user. A connection runs them in order. */
   #last: Promise<unknown> | undefined;
 
-  constructor({ pool, connection, schema, timeoutMs, userMs }: Setup) {
+  constructor({ pool, connection, schema, timeoutMs, userMs, attempts }: Setup) {
     this.#pool = pool;
     this.#connection = connection;
     this.#schema = schema;
     this.#timeoutMs = timeoutMs;
     this.#userMs = userMs;
-    this.publications = new PostgresPublications(this, schema);
+    this.attempts = attempts;
+    this.publications = new PostgresPublications(this, schema, attempts);
     this.dependents = new Dependents(this, schema);
     // Without a listener, a broken connection would end the process.
     connection.on("error", this.#noteBreak);
@@ -115,6 +133,7 @@ export class PostgresSession implements Session<Db> {
 
   async create(statements: string): Promise<void> {
     await this.#run(`CREATE SCHEMA IF NOT EXISTS ${quoted(this.#schema)}; ${statements}`);
+    await this.dependents.setReplicaIdentity();
     await this.publications.prepare();
   }
 
@@ -159,6 +178,7 @@ export class PostgresSession implements Session<Db> {
       }
       checkStatements(typeof statement === "string" ? statement : String(statement.text));
       checkValuesOfErase(values ?? Object(statement).values);
+      checkParameters(values ?? Object(statement).values);
       const result = this.#run(this.#withOwnName(statement, build), values, this.#userMs);
       this.#last = result;
       // `settle` reports the failure if the user does not await it.
@@ -174,6 +194,16 @@ export class PostgresSession implements Session<Db> {
     const last = this.#last;
     this.#last = undefined;
     return last?.then(() => undefined);
+  }
+
+  overloadOf(error: unknown): "refused" | "abandoned" | undefined {
+    for (const cause of withCauses(error)) {
+      if (cause instanceof TooManyParameters || stateOf(cause) === QUERY_CANCELED) return "refused";
+      // That message comes from the option `query_timeout` of a pool.
+      const isTimeout = hasCode(cause, "timed_out") || cause.message === "Query read timeout";
+      if (isTimeout || stateOf(cause) === IDLE_TOO_LONG) return "abandoned";
+    }
+    return undefined;
   }
 
   /** A prepared statement keeps the types of its values, which the tables of another build may not have. */
@@ -222,6 +252,12 @@ function isLasting(error: unknown): boolean {
   if (isFromServer(error)) return LASTING_STATES.test(stateOf(error));
   // A value that has no JSON, such as an object with a `BigInt`, causes an error of the language.
   return ["TypeError", "RangeError"].includes(Object(error).name) || REFUSALS.test(messageOf(error));
+}
+
+function checkParameters(values: unknown): void {
+  if (!Array.isArray(values) || values.length <= PARAMETERS_MAX) return;
+  const fact = `A statement has ${values.length} parameters, but PostgreSQL takes at most ${PARAMETERS_MAX}.`;
+  throw new TooManyParameters(`${fact} Pass an array for each column, and use unnest.`);
 }
 
 function refuseOutside([name]: readonly string[]): void {

@@ -27,6 +27,7 @@ const DAMAGE_CODES = [11, 26];
 const BEGIN: Record<Mode, string> = {
   read: "PRAGMA query_only = ON; BEGIN",
   write: "PRAGMA foreign_keys = ON; BEGIN IMMEDIATE",
+  brief: "PRAGMA foreign_keys = ON; BEGIN IMMEDIATE",
   // Tables can then be dropped in any order.
   schema: "PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE",
 };

@@ -6,9 +6,10 @@ import { messageOf } from "../errors.js";
 import type { Found } from "../events/found.js";
 import { Applier, maySetAside, NotErasable, Rejection, stopped } from "./applier.js";
 import type { Decode } from "./applier.js";
+import { BatchSize } from "./batch-size.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
-import type { Mode, Place, Publication, Session } from "./driver.js";
+import type { Mode, Place, Publication, Publications, Session, Takeovers } from "./driver.js";
 import { isPassing, Repeatable } from "./failures.js";
 import type { ViewStatus } from "./view.js";
 
@@ -49,19 +50,22 @@ export class Tables<Db> {
   readonly place: Place<Db>;
   /** Whether this object has found no tables, and has created them. */
   isNew = false;
-  /** Whether the last call of `status` has found that the tables are or were published. */
+  /** Whether the last call of `status` has found that the view has or had a publication. */
   isPublished = false;
+  readonly batchSize: BatchSize;
   readonly #definition: Definition<Db>;
   readonly #identity: Identity;
 
-  constructor(place: Place<Db>, definition: Definition<Db>, identity: Identity) {
+  constructor(place: Place<Db>, definition: Definition<Db>, identity: Identity, batchSize = new BatchSize()) {
     this.place = place;
+    this.batchSize = batchSize;
     this.#definition = definition;
     this.#identity = identity;
   }
 
   async status(): Promise<Status | undefined> {
-    const status = await this.#inTables("read", (session) => statusIn(session, this.place.publishing?.isPublishedSql));
+    const isPublishedSql = this.place.publishing?.isPublishedSql(this.#identity);
+    const status = await this.#inTables("read", (session) => statusIn(session, isPublishedSql));
     this.isPublished = status?.isPublished ?? false;
     return status;
   }
@@ -130,7 +134,7 @@ export class Tables<Db> {
     const work = async (session: Session<Db>) => {
       // This comes first, because it also makes other writers wait.
       if (!(await this.#move(session, from, change))) return undefined;
-      const applier = new Applier(this.#definition, session, from.id, decode);
+      const applier = new Applier(this.#definition, session, { build: from.id, decode, batchSize: this.batchSize });
       const count = await applier.run(await withoutSetAside(session, erasures), events);
       await noteErased(session, [...erasures, ...events.slice(0, count).filter((event) => event.erased)]);
       const part = firstPartOf(change, count);
@@ -172,22 +176,30 @@ export class Tables<Db> {
     await this.#inTables("write", (session) => session.query("UPDATE leat_view SET used_at_ms = $1", Date.now()));
   }
 
-  /** Points published schemas at the tables. It returns false, and changes nothing, unless they continue `reached`. */
-  async publish(reached: Checkpoint, publication?: Publication): Promise<boolean> {
-    return this.place.transaction("write", async (session) => {
-      await session.publications?.lock();
-      if (!(await this.#continues(session, reached))) return false;
-      await session.publications?.publish(publication);
-      return true;
+  /** It must precede the catch-up, in which another role could rebuild the tables, and so become their owner. */
+  async checkRole({ name }: Publication): Promise<void> {
+    await this.place.transaction("read", async (session) => session.publications?.checkRole(name));
+  }
+
+  /** Points a published schema at the tables. It returns false, and changes nothing, unless they continue `reached`. */
+  publish(reached: Checkpoint, publication: Publication, signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#changePublication("write", reached, publication.name, (publications) => {
+      signal?.throwIfAborted();
+      return publications.publish(publication, this.#identity);
     });
   }
 
-  /** Stores the time of a catch-up for the readers of published tables. The first one of a build lets them in again. */
-  async noteCatchUp(reached: Checkpoint): Promise<void> {
-    const isAwaited = await this.place.transaction("write", async (session) => {
-      return (await this.#continues(session, reached)) && !(await session.publications?.noteCatchUp());
+  /** Stores the time of a catch-up for the readers of published tables. It returns nothing after a rebuild. */
+  noteCatchUp(reached: Checkpoint): Promise<Takeovers | undefined> {
+    return this.place.transaction("brief", async (session) => {
+      return (await this.#continues(session, reached)) ? session.publications?.noteCatchUp(this.#identity) : undefined;
     });
-    if (isAwaited) await this.publish(reached);
+  }
+
+  async takeOver(reached: Checkpoint, name: string): Promise<void> {
+    await this.#changePublication("brief", reached, name, (publications) =>
+      publications.takeOver(name, this.#identity),
+    );
   }
 
   async publishedNames(): Promise<string[]> {
@@ -227,6 +239,21 @@ export class Tables<Db> {
     const moving = session.query(sql, textOf(to), Date.now(), textOf(from));
     const rows = await moving.catch((error: unknown) => this.#ignoreMissing(error));
     return rows?.length === 1;
+  }
+
+  #changePublication(
+    mode: Mode,
+    reached: Checkpoint,
+    name: string,
+    change: (publications: Publications) => Promise<void>,
+  ): Promise<boolean> {
+    return this.place.transaction(mode, async (session) => {
+      const { publications } = session;
+      await publications?.lock(name);
+      if (!publications || !(await this.#continues(session, reached))) return false;
+      await change(publications);
+      return true;
+    });
   }
 
   async #continues(session: Session<Db>, reached: Checkpoint): Promise<boolean> {

@@ -1,7 +1,7 @@
-// The work after a catch-up: it notes the time for published tables, and removes erased bytes and unused tables.
+// The work after a catch-up: it keeps publications current, and removes erased bytes and unused tables.
 
 import type { Warnings } from "../common/warnings.js";
-import { messageOf } from "../errors.js";
+import { hasCode, messageOf } from "../errors.js";
 import { titleOf } from "./definition.js";
 import type { Definition, Identity } from "./definition.js";
 import type { Place } from "./driver.js";
@@ -12,6 +12,8 @@ import type { Checkpoint } from "./tables.js";
 const SWEEP_EVERY_MS = 3_600_000;
 /** The shortest time between two updates of `leat_status`, so that not every read of a published view writes. */
 const NOTE_CATCH_UP_EVERY_MS = 1_000;
+/** Each attempt to take a publication over can delay a read and the reports. */
+const RETRY_AFTER_MS = 1_000;
 const DAY_MS = 24 * 3_600_000;
 /** Until then, a former program can return without a build. */
 const UNUSED_MS_MAX = 30 * DAY_MS;
@@ -25,6 +27,7 @@ export class Upkeep<Db> {
   readonly #setup: Setup<Db>;
   #sweptAtMs = -Infinity;
   #noted = { checkpoint: "", atMs: -Infinity };
+  #failedAtMs = -Infinity;
 
   constructor(setup: Setup<Db>) {
     this.#setup = setup;
@@ -34,19 +37,24 @@ export class Upkeep<Db> {
     return this.#attempt(async () => this.#setup.tables.place.scrub?.());
   }
 
+  /** Stores the time of a catch-up, and takes over the publications that wait for these tables. */
   async noteCatchUp(reached: Checkpoint): Promise<void> {
-    const { definition, tables, warnings } = this.#setup;
-    if (!tables.isPublished) return;
+    const { tables } = this.#setup;
     const note = { checkpoint: textOf(reached), atMs: Date.now() };
+    if (!tables.isPublished || Math.abs(note.atMs - this.#failedAtMs) < RETRY_AFTER_MS) return;
     const isRecent = Math.abs(note.atMs - this.#noted.atMs) < NOTE_CATCH_UP_EVERY_MS;
     if (isRecent && note.checkpoint === this.#noted.checkpoint) return;
-    try {
-      await tables.noteCatchUp(reached);
-      this.#noted = note;
-    } catch (error) {
-      const fact = `${titleOf(definition)} could not update its published schema, and will try again`;
-      warnings.once(`publication of ${definition.name}`, `${fact}: ${messageOf(error)}`);
-    }
+    const noteFailure = (error: unknown) => this.#noteFailure(error);
+    const takeovers = await tables.noteCatchUp(reached).catch(noteFailure);
+    if (!takeovers) return;
+    if (!takeovers.areExpected) this.#noted = note;
+    for (const name of takeovers.due) await tables.takeOver(reached, name).catch(noteFailure);
+  }
+
+  /** Lets the next catch-up look after publications at once, because tables were dropped. */
+  expectTakeover(): void {
+    this.#noted.atMs = -Infinity;
+    this.#failedAtMs = -Infinity;
   }
 
   /** Notes that this view is in use, and looks after the other tables of its stream. */
@@ -64,6 +72,15 @@ export class Upkeep<Db> {
         place.close?.();
       }
     });
+  }
+
+  #noteFailure(error: unknown): undefined {
+    const { definition, warnings } = this.#setup;
+    this.#failedAtMs = Date.now();
+    // A lock is no fault: it belongs to a report, or to a process that does the same work.
+    if (hasCode(error, "timed_out")) return;
+    const fact = `${titleOf(definition)} could not update its published schema, and will try again`;
+    warnings.once(`publication of ${definition.name}`, `${fact}: ${messageOf(error)}`);
   }
 
   /** Whether other tables have the name and the version of this view, but were built by other code. */

@@ -16,8 +16,9 @@ export type ViewDefinition<E extends AnyEvent, Db> = {
   /** The statements that create the tables. */
   schema: string;
   /**
-   * Changes the tables for an event, and must have no other effect. If it returns a promise, that is awaited. An
-   * `UnavailableError` only fails the current read, as an outage of the database does.
+   * Changes the tables for an event, and must have no other effect. A promise or query builder that it returns is
+   * awaited once, also in an array. An `UnavailableError` only fails the current read, as an outage of the database
+   * does.
    */
   apply(db: Db, event: StoredEvent<E>): unknown;
   /**
@@ -62,7 +63,8 @@ export type BatchViewDefinition<E extends AnyEvent, Db> = Omit<ViewDefinition<E,
   apply?: undefined;
   /**
    * Like `apply`, for 1 to 10,000 events in their order. The tables must not depend on how the events are divided into
-   * batches. If it fails, it is called again with smaller batches, until one event is left as the bad one.
+   * batches. If it fails, it is called again with smaller batches, until one event is left as the bad one. After a
+   * timeout, or a statement with too many parameters, the batches stay smaller until a catch-up succeeds.
    */
   applyBatch(db: Db, events: StoredEvent<E>[]): unknown;
 };
@@ -83,6 +85,13 @@ export type SelectOptions = {
   signal?: AbortSignal;
 };
 
+/** The options of `publishView`. */
+export type PublishOptions = {
+  /** Queries fail when the tables have had no catch-up for this long. It can be `Infinity`. Default: 26 hours. */
+  maxAgeMs?: number;
+  signal?: AbortSignal;
+};
+
 /** The options of `erase`. */
 export type EraseWithViewsOptions<E extends AnyEvent> = EraseOptions & {
   /**
@@ -90,6 +99,11 @@ export type EraseWithViewsOptions<E extends AnyEvent> = EraseOptions & {
    * database are dropped.
    */
   views?: readonly View<E, unknown>[];
+  /**
+   * The materialized views of PostgreSQL, as `schema.name`, that you refresh yourself, or that have no personal data.
+   * Any other that reads the tables of `views` fails the call with `erasure_incomplete`, after the events are erased.
+   */
+  materializedViews?: readonly string[];
 };
 
 /** How far the tables of a view are. */
@@ -121,7 +135,7 @@ export type OpenView<Db> = {
   select<Result>(read: (db: Db) => Result | PromiseLike<Result>, options: SelectOptions): Promise<Result>;
   follow(waitSecs: number, signal: AbortSignal | undefined): Promise<void>;
   rebuild(signal: AbortSignal | undefined): Promise<void>;
-  publish(name: string, signal: AbortSignal | undefined): Promise<void>;
+  publish(publication: { name: string; maxAgeMs?: number }, signal: AbortSignal | undefined): Promise<void>;
   /** Loads the copy, which the erasure may end. It reads no events. */
   beforeErasure(signal: AbortSignal | undefined): Promise<void>;
   /** Whether the view has tables for this stream. It creates none. */
@@ -135,7 +149,7 @@ export type OpenView<Db> = {
   /** Catches up, and replaces a copy that the erasure has ended. */
   afterErasure(signal: AbortSignal | undefined): Promise<void>;
   /** Fails or warns if the erasure has not reached other people's objects. It must follow `locate`. */
-  checkDependents(signal: AbortSignal | undefined): Promise<void>;
+  checkDependents(materializedViews: readonly string[], signal: AbortSignal | undefined): Promise<void>;
   check(signal: AbortSignal | undefined): Promise<void>;
   status(options: { signal?: AbortSignal }): Promise<ViewStatus>;
   close(): Promise<void>;
@@ -189,9 +203,12 @@ export class OpenViews {
 
   /** No view can keep events from being erased: erasing a bad event is one way to get a stopped view going. */
   async erase<E extends AnyEvent>(selection: Query | Positions, given: EraseWithViewsOptions<E>): Promise<Erasure> {
-    checkOptions("erase", given, ["dryRun", "confirmAll", "copiesOnly", "views", "signal"]);
-    const { views = [], ...options } = given;
+    checkOptions("erase", given, ["dryRun", "confirmAll", "copiesOnly", "views", "materializedViews", "signal"]);
+    const { views = [], materializedViews = [], ...options } = given;
     checkArray(views, "The views of an erasure");
+    if (!Array.isArray(materializedViews) || materializedViews.some((name) => typeof name !== "string")) {
+      throw new TypeError('materializedViews must be an array of names such as "public.debtors".');
+    }
     const opened = views.map((view) => this.open("erase", view));
     if (options.dryRun) return erase(this.#client, selection, options);
     const { signal } = options;
@@ -203,9 +220,10 @@ export class OpenViews {
       const noteFailure = (cause: unknown) => void failures.push(incompleteErasure(view.name, cause));
       // This must follow the erasure, or a process that runs another version could store the data again.
       await this.#dropOtherVersions(view, views, signal).catch(noteFailure);
-      const hasFeedTables = this.#ofFeed && (await this.#ofFeed.#reachFeed(view, views, signal).catch(noteFailure));
+      const reaching = this.#ofFeed && this.#ofFeed.#reachFeed(view, { views, materializedViews, signal });
+      const hasFeedTables = await reaching?.catch(noteFailure);
       await this.#afterErasure(view, { hasFeedTables: hasFeedTables === true, signal }).catch(noteFailure);
-      await this.open("erase", view).checkDependents(signal).catch(noteFailure);
+      await this.open("erase", view).checkDependents(materializedViews, signal).catch(noteFailure);
     }
     if (failures[0]) throw failures[0];
     return erasure;
@@ -236,8 +254,7 @@ export class OpenViews {
    */
   async #reachFeed<E extends AnyEvent>(
     view: View<E, unknown>,
-    named: readonly View<E, unknown>[],
-    signal: AbortSignal | undefined,
+    { views = [], materializedViews = [], signal }: EraseWithViewsOptions<E>,
   ): Promise<boolean> {
     const opened = this.open("erase", view);
     try {
@@ -247,10 +264,10 @@ export class OpenViews {
       if (hasCode(error, "permission_denied")) return false;
       throw error;
     }
-    await this.#dropOtherVersions(view, named, signal);
+    await this.#dropOtherVersions(view, views, signal);
     const hasTables = await opened.hasTables(signal);
     if (hasTables) await this.#catchUp(view.name, opened, signal);
-    await opened.checkDependents(signal);
+    await opened.checkDependents(materializedViews, signal);
     return hasTables;
   }
 

@@ -1,6 +1,7 @@
 // Other people's objects on the tables of a view survive its rebuilds and erasures.
 
 import assert from "node:assert/strict";
+import pg from "pg";
 import { ANN, ask, putClockForward, setUpAnalyst } from "./analyst.js";
 import { sql } from "./places.js";
 import { names, PEOPLE, schemaOf, test } from "./support.js";
@@ -88,20 +89,56 @@ test("a schema without a list of its objects keeps those of another role", async
   assert.deepEqual([await ask(`TABLE ${retired}.notes`), await ask(`TABLE ${retired}.people`)], [["mine"], []]);
 });
 
-test("materialized views on current tables fail an erasure until each is refreshed in turn", async (context) => {
-  const { client, view, add, analyst } = await setUpAnalyst(context);
+test("an erasure does its work, and fails for each populated materialized view that it does not list", async (context) => {
+  const { client, view, analyst } = await setUpAnalyst(context);
   await names(client, view);
-  await ask(`CREATE MATERIALIZED VIEW ${analyst}.one AS TABLE ${await schemaOf(client, view)}.people;
-    CREATE UNIQUE INDEX ON ${analyst}.one (at); CREATE MATERIALIZED VIEW ${analyst}.two AS TABLE ${analyst}.one`);
-  const erase = () => client.erase(ANN, { views: [view] });
-  await assert.rejects(erase(), { code: "erasure_incomplete", message: /materialized view analyst_\w+\.one/ });
-  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.two`);
-  await ask(`REFRESH MATERIALIZED VIEW CONCURRENTLY ${analyst}.one`);
-  await assert.rejects(erase(), { code: "erasure_incomplete", message: /materialized view analyst_\w+\.two/ });
-  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.two`);
+  const people = `${await schemaOf(client, view)}.people`;
+  await ask(`CREATE MATERIALIZED VIEW ${analyst}.one AS TABLE ${people};
+    CREATE MATERIALIZED VIEW ${analyst}."Two" AS TABLE ${analyst}.one;
+    CREATE MATERIALIZED VIEW ${analyst}.empty AS TABLE ${people} WITH NO DATA`);
+  const erase = (...listed: string[]) =>
+    client.erase(ANN, { views: [view], materializedViews: listed.map((name) => `${analyst}.${name}`) });
+  await assert.rejects(client.erase(ANN, { materializedViews: "a.b" as never }), /must be an array/);
+  await assert.rejects(erase(), { code: "erasure_incomplete", message: /rows: \w+\."Two", \w+\.one\. / });
+  assert.deepEqual(await ask(`SELECT name FROM ${people}`), ["bob"]);
+  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.one; REFRESH MATERIALIZED VIEW ${analyst}."Two"`);
+  await assert.rejects(erase("one"), { code: "erasure_incomplete", message: /rows: \w+\."Two"\. / });
+  await erase("one", '"Two"');
+  await erase("one", "Two");
+});
+
+test("logical replication stops no view, and only then are the tables from 0.3.0 altered", async (context) => {
+  // The publication would also cover the tables of the other tests.
+  const { open, define, add, analyst } = await setUpAnalyst(context, { schema: KEYED });
+  await ask(`CREATE DATABASE ${analyst}`);
+  const pool = new pg.Pool({ database: analyst, allowExitOnIdle: true });
+  const [client, view] = [open(), define({ pool })];
+  await client.publishView(view, "reports");
+  const schema = await schemaOf(client, view);
+  const lacking = "SELECT FROM pg_class WHERE relname ~ '^leat_' AND relkind = 'r' AND relreplident != 'f'";
+  assert.equal((await pool.query(lacking)).rowCount, 0);
+  const asReleased = (table: string) => pool.query(`ALTER TABLE ${schema}.${table} REPLICA IDENTITY DEFAULT`);
+  await asReleased("leat_view");
   await add("cy");
-  await erase();
-  assert.deepEqual(await ask(`SELECT name FROM ${analyst}.two`), ["bob"]);
+  await names(client, view);
+  assert.equal((await pool.query(lacking)).rowCount, 1);
+  await pool.query("CREATE PUBLICATION everything FOR ALL TABLES");
+  await client.erase(ANN, { views: [view] });
+  assert.deepEqual(await names(client, view), ["bob", "cy"]);
+  await asReleased("leat_caught_up");
+  await names(open(), define({ pool }));
+  assert.equal((await pool.query(lacking)).rowCount, 0);
+});
+
+test("a view may advance a sequence in another schema, but not change it", async (context) => {
+  const { client, define, analyst } = await setUpAnalyst(context);
+  await ask(`CREATE SEQUENCE ${analyst}.revision`);
+  const advancing = `SELECT nextval('${analyst}.revision')`;
+  const view = define({ schema: `${PEOPLE.schema}; ${advancing}`, apply: (db) => sql(db, advancing) });
+  await names(client, view);
+  assert.deepEqual(await ask(advancing), ["4"]);
+  const changing = define({ version: 2, apply: (db) => sql(db, `ALTER SEQUENCE ${analyst}.revision RESTART`) });
+  await assert.rejects(names(client, changing), /outside its own schema/);
 });
 
 test("an erasure and the cleanup keep an SQL view on a former version", async (context) => {
@@ -119,18 +156,17 @@ test("an erasure and the cleanup keep an SQL view on a former version", async (c
   assert.match(warnings(), /analyst_\w+\.people.*\n.*analyst_\w+\.unused/);
 });
 
-test("a materialized view fails each erasure of its view until it is refreshed", async (context) => {
+test("a materialized view on retired tables fails each erasure of its view that does not list it", async (context) => {
   const { client, view, define, analyst, warnings } = await setUpAnalyst(context, { erase: undefined });
   await names(client, view);
   await ask(`CREATE VIEW ${analyst}.between AS TABLE ${await schemaOf(client, view)}.people;
     CREATE MATERIALIZED VIEW ${analyst}.yesterday AS TABLE ${analyst}.between`);
-  const refusal = { code: "erasure_incomplete", message: new RegExp(`materialized view ${analyst}.yesterday`) };
+  const refusal = { code: "erasure_incomplete", message: new RegExp(`${analyst}.yesterday`) };
   await assert.rejects(client.erase(ANN, { views: [view] }), refusal);
   await assert.rejects(client.erase(ANN, { views: [define({ version: 2 })] }), refusal);
   assert.deepEqual(await names(client, view), ["bob"]);
   await client.erase(ANN, { views: [define({ name: "people_by_day" })] });
-  await ask(`REFRESH MATERIALIZED VIEW ${analyst}.yesterday`);
-  await client.erase(ANN, { views: [view] });
+  await client.erase(ANN, { views: [view], materializedViews: [`${analyst}.yesterday`] });
   await ask(`DROP SCHEMA ${analyst} CASCADE`);
   await client.erase(ANN, { views: [view] });
   assert.deepEqual(await ask(`SELECT to_regnamespace('${retiredIn(warnings())}')`), [null]);

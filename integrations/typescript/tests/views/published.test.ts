@@ -1,44 +1,13 @@
 // A view in PostgreSQL can be published under a name.
 
 import assert from "node:assert/strict";
-import type { TestContext } from "node:test";
+import { execFileSync } from "node:child_process";
+import pg from "pg";
 import { ANN, ask, putClockForward, setUpAnalyst } from "./analyst.js";
-import { pool, sql } from "./places.js";
-import { barrier, follow, names, pagesOf, PEOPLE, setUpView, test } from "./support.js";
+import { pool } from "./places.js";
+import { setUpReports, UNBUILT, until, whileRead, withColumns } from "./reports.js";
+import { barrier, follow, names, pagesOf, PEOPLE, schemaOf, setUpView, test } from "./support.js";
 import type { Definition } from "./support.js";
-
-const UNBUILT = { code: "55000", message: /being built again, or were dropped/ };
-
-/** Publishes the view, and lets the analyst's role read it. */
-async function setUpReports(context: TestContext, changes: Partial<Definition> = {}) {
-  const setup = await setUpAnalyst(context, changes);
-  const { client, view, analyst, poolOfRole } = setup;
-  const name = `Reports "$1" %s? of ${analyst}`;
-  const reports = `"${name.replaceAll('"', '""')}"`;
-  await client.publishView(view, name);
-  await ask(
-    `GRANT USAGE ON SCHEMA ${reports} TO ${analyst}; GRANT SELECT ON ALL TABLES IN SCHEMA ${reports} TO ${analyst}`,
-  );
-  const read = async (rest = "ORDER BY at") => {
-    const { rows } = await poolOfRole.query(`SELECT name FROM ${reports}.people ${rest}`);
-    return rows.map((row) => row.name);
-  };
-  const status = async () => (await poolOfRole.query(`TABLE ${reports}.leat_status`)).rows[0];
-  return { ...setup, name, reports, read, status };
-}
-
-function withColumns(version: number, columns: string, before = ""): Partial<Definition> {
-  return {
-    version,
-    schema: `${before} CREATE TABLE people (${columns})`,
-    apply: (db, { position, data }) =>
-      sql(db, "INSERT INTO people (at, name) VALUES ($1, $2)", position, data + version),
-  };
-}
-
-async function until(condition: () => Promise<boolean>): Promise<void> {
-  while (!(await condition())) await new Promise((resolve) => setTimeout(resolve, 10));
-}
 
 test("grants and dependent objects survive new versions, rebuilds and erasures, and the last call wins", async (context) => {
   const { client, open, define, analyst, name, reports, read, warnings } = await setUpReports(context);
@@ -59,7 +28,7 @@ test("grants and dependent objects survive new versions, rebuilds and erasures, 
   await assert.rejects(ask(`DELETE FROM ${reports}.people`), /cannot delete from view/);
 });
 
-test("a lost column or table keeps the grants, but is refused while an object depends on it", async (context) => {
+test("a lost column or table keeps the grants, but is refused while an object uses it", async (context) => {
   const first = withColumns(1, "at INTEGER, name TEXT, extra DATE", "CREATE TABLE more ();");
   const { client, define, analyst, name, reports, read, poolOfRole } = await setUpReports(context, first);
   const second = define(withColumns(2, "at BIGINT, name TEXT"));
@@ -69,8 +38,8 @@ test("a lost column or table keeps the grants, but is refused while an object de
     ALTER DEFAULT PRIVILEGES IN SCHEMA ${reports} GRANT SELECT ON TABLES TO PUBLIC`);
   const grants = () => ask(`SELECT relacl::text FROM pg_class WHERE oid = '${reports}.people'::regclass`);
   const before = await grants();
-  for (const table of ["more", "people"]) {
-    await ask(`CREATE VIEW ${analyst}.total AS SELECT count(*) FROM ${reports}.${table}`);
+  for (const [table, used] of Object.entries({ more: "*", people: "extra" })) {
+    await ask(`CREATE VIEW ${analyst}.total AS SELECT count(${used}) FROM ${reports}.${table}`);
     const message = new RegExp(`${table}.* is gone.*view ${analyst}.total`);
     await assert.rejects(client.publishView(second, name), { code: "publish_refused", message });
     assert.deepEqual(await read(), ["ann1", "bob1"]);
@@ -78,7 +47,7 @@ test("a lost column or table keeps the grants, but is refused while an object de
   }
   await client.publishView(second, name);
   assert.deepEqual([await read(), await grants()], [["ann2", "bob2"], before]);
-  await assert.rejects(poolOfRole.query(`TABLE ${reports}.more`), /does not exist/);
+  await assert.rejects(poolOfRole.query(`TABLE ${reports}.more`), UNBUILT);
 });
 
 test("own types are published as text, others keep their modifiers, and indexes are used", async (context) => {
@@ -95,6 +64,16 @@ test("own types are published as text, others keep their modifiers, and indexes 
     const plan = await ask(`EXPLAIN SELECT * FROM ${reports}.people WHERE ${filter}`);
     assert.match(plan.join(), /One-Time Filter.*Index Cond/);
   }
+});
+
+test("own domains are published as their base types", async (context) => {
+  const types = `CREATE DOMAIN amount AS NUMERIC(9, 2); CREATE DOMAIN price AS amount; CREATE DOMAIN list AS price[];
+    CREATE TYPE mood AS ENUM ('glad'); CREATE DOMAIN feeling AS mood; CREATE DOMAIN code AS VARCHAR(9) COLLATE "C";`;
+  const changes = withColumns(1, "at price, name code, a amount[], b list, c feeling, d feeling[], e list[]", types);
+  const { client, view, read, columns, warnings } = await setUpReports(context, changes);
+  await client.rebuild(view);
+  const expected = "at numeric(9,2), name character varying(9), a numeric(9,2)[], b numeric(9,2)[], c text, d text[]";
+  assert.deepEqual([await columns(), await read(), warnings()], [`${expected}, e text[]`, ["ann1", "bob1"], ""]);
 });
 
 test("a reader gets no half table, not even with an old snapshot", async (context) => {
@@ -145,18 +124,16 @@ test("an erasure warns if its rebuild stops", async (context) => {
   assert.match(warnings(), /fails all queries/);
 });
 
-test("a materialized view on published tables fails an erasure until it is refreshed", async (context) => {
+test("a materialized view on published tables fails an erasure unless that lists it", async (context) => {
   for (const changes of [{}, { erase: undefined }, { version: 2 }]) {
-    const { client, view: published, define, analyst, name, reports } = await setUpReports(context, changes);
+    const { client, view: published, define, analyst, reports } = await setUpReports(context, changes);
     const view = "version" in changes ? define({ version: 3 }) : published;
     await ask(`CREATE MATERIALIZED VIEW ${analyst}.yesterday AS SELECT name FROM ${reports}.people`);
-    const refusal = { code: "erasure_incomplete", message: /materialized view analyst_\w+\.yesterday/ };
+    const refusal = { code: "erasure_incomplete", message: /analyst_\w+\.yesterday.*materializedViews/ };
     await assert.rejects(client.erase(ANN, { views: [view] }), refusal);
+    await ask(`VACUUM FULL ${analyst}.yesterday`);
     await assert.rejects(client.erase(ANN, { views: [view] }), refusal);
-    await client.publishView(view, name);
-    await ask(`REFRESH MATERIALIZED VIEW ${analyst}.yesterday`);
-    await client.erase(ANN, { views: [view] });
-    assert.deepEqual(await ask(`TABLE ${analyst}.yesterday`), ["bob"]);
+    await client.erase(ANN, { views: [view], materializedViews: [`${analyst}.yesterday`] });
   }
 });
 
@@ -230,4 +207,168 @@ test("a schema with other content, a wrong name and a view in SQLite are refused
   }
   const inSqlite = await setUpView("temporary");
   await assert.rejects(inSqlite.client.publishView(inSqlite.view, name), /is in SQLite/);
+});
+
+test("other code with the same version takes a publication over when its tables are abandoned or gone", async (context) => {
+  const { client, open, view, define, add, name, reports, read, age, warnings } = await setUpReports(context);
+  const bundled = define({ apply: withColumns(1, "").apply });
+  await client.publishView(view, name, { maxAgeMs: 3_600_000 });
+  await age("50 seconds");
+  await names(open(), bundled);
+  assert.deepEqual(await read(), ["ann", "bob"]);
+  await age("61 seconds");
+  await names(open(), define({ version: 2 }));
+  await whileRead(`${reports}.people`, () => names(open(), bundled));
+  assert.deepEqual(await read(), ["ann", "bob"]);
+  await add("cy");
+  const server = open();
+  await names(server, bundled);
+  assert.deepEqual(await read(), ["ann1", "bob1", "cy1"]);
+  await client.erase(ANN, { views: [view] });
+  assert.deepEqual([await read(), warnings().replace(/.*code has changed.*\n?/g, "")], [["bob", "cy"], ""]);
+  await age("2 hours");
+  await assert.rejects(read(), /no catch-up/);
+  await ask(`DROP SCHEMA ${await schemaOf(client, view)} CASCADE`);
+  await names(open(), bundled);
+  assert.deepEqual(await ask(`SELECT name FROM ${reports}.people`), ["bob1", "cy1"]);
+});
+
+test("other tables, columns or types take no publication over", async (context) => {
+  const { open, define, read, age, warnings } = await setUpReports(context);
+  await age("2 minutes");
+  const others = [
+    withColumns(1, "at BIGINT, name TEXT"),
+    withColumns(1, "at INTEGER, name TEXT, extra DATE"),
+    withColumns(1, "at INTEGER, name TEXT", "CREATE TABLE more ();"),
+  ];
+  for (const changes of others) await names(open(), define(changes));
+  assert.deepEqual([await read(), warnings().match(/differs.*Call publishView/g)?.length], [["ann", "bob"], 3]);
+});
+
+test("old tables fail their reports, but not their status or the restore of a dump", async (context) => {
+  const { client, open, view, analyst, name, reports, read, status, age } = await setUpReports(context);
+  await ask(`CREATE MATERIALIZED VIEW ${analyst}.kept AS TABLE ${reports}.people`);
+  await age("25 hours");
+  assert.deepEqual(await read(), ["ann", "bob"]);
+  await age("27 hours");
+  await assert.rejects(read(), { code: "55000", message: /no catch-up since \d{4}-.*Read or follow/ });
+  assert.equal((await status()).position, "1");
+  const schemas = [await schemaOf(client, view), reports, analyst].map((schema) => `--schema=${schema}`);
+  const input = execFileSync("pg_dump", ["--format=custom", ...schemas]);
+  await ask(`CREATE DATABASE ${analyst}`);
+  execFileSync("pg_restore", ["--exit-on-error", `--dbname=${analyst}`], { input, stdio: "pipe" });
+  assert.equal(String(execFileSync("psql", ["-XAtc", `SELECT count(*) FROM ${analyst}.kept`, analyst])), "2\n");
+  await names(open(), view);
+  assert.deepEqual(await read(), ["ann", "bob"]);
+  await client.publishView(view, name, { maxAgeMs: Infinity });
+  await client.rebuild(view);
+  await age("10 years");
+  assert.deepEqual(await read(), ["ann", "bob"]);
+  for (const maxAgeMs of [0, -1, NaN, "1" as never]) {
+    await assert.rejects(client.publishView(view, name, { maxAgeMs }), /maxAgeMs must be/);
+  }
+});
+
+test("an open report delays only a change, which lets readers through and names that report", async (context) => {
+  const { client, open, view, define, name, reports, read } = await setUpReports(context);
+  const impatient = new pg.Pool({ lock_timeout: 250, allowExitOnIdle: true });
+  const second = withColumns(2, "at INTEGER, name TEXT");
+  let publishing: Promise<void> | undefined;
+  await whileRead(`${reports}.people`, async (processId) => {
+    await client.publishView(view, name, { maxAgeMs: 60_000 });
+    const failure = { name: "LeatError", code: "timed_out", message: new RegExp(`locked: ${processId}\\.`) };
+    await assert.rejects(open().publishView(define({ ...second, pool: impatient }), name), failure);
+    await assert.rejects(open().rebuild(define({ pool: impatient })), failure);
+    publishing = client.publishView(define(second), name);
+    const waiting = `SELECT FROM pg_locks WHERE relation = '${reports}.people'::regclass AND NOT granted`;
+    await until(async () => (await ask(waiting)).length > 0);
+    assert.deepEqual(await read(), ["ann", "bob"]);
+  });
+  await publishing;
+  assert.deepEqual(await read(), ["ann2", "bob2"]);
+});
+
+test("a column that no object uses stays as a placeholder, and gets its name and grants back", async (context) => {
+  const first = withColumns(1, `at INTEGER, name TEXT, "it's \\" DATE`);
+  const { client, open, view, define, analyst, name, reports, read, columns, age } = await setUpReports(context, first);
+  await ask(`CREATE VIEW ${analyst}.total AS SELECT count(name)::integer FROM ${reports}.people;
+    REVOKE ALL ON ${reports}.people FROM ${analyst}; GRANT SELECT (at, name) ON ${reports}.people TO ${analyst}`);
+  const second = define(withColumns(2, "at BIGINT, name TEXT"));
+  await client.publishView(second, name);
+  await client.rebuild(second);
+  await age("2 minutes", second);
+  await names(open(), define({ ...withColumns(2, "at BIGINT, name TEXT"), apply: PEOPLE.apply }));
+  assert.equal(await columns(), "leat_gone_1 integer, name text, leat_gone_2 date, at bigint");
+  assert.deepEqual([await read(), await ask(`TABLE ${analyst}.total`)], [["ann", "bob"], [2]]);
+  await ask(`REVOKE SELECT (at) ON ${reports}.people FROM ${analyst}`);
+  await client.publishView(view, name);
+  assert.equal(await columns(), "at integer, name text, it's \\ date, leat_gone_3 bigint");
+  await assert.rejects(read(), /permission denied/);
+  assert.deepEqual(await read("ORDER BY name"), ["ann1", "bob1"]);
+  await ask(`DROP VIEW ${analyst}.total`);
+  await client.publishView(second, name);
+  assert.equal(await columns(), "at bigint, name text");
+});
+
+test("a table that is gone keeps its revocations, and hinders no takeover", async (context) => {
+  const first = withColumns(1, "at INTEGER, name TEXT", "CREATE TABLE more ();");
+  const { client, open, view, define, analyst, name, reports, read, age, poolOfRole } = await setUpReports(
+    context,
+    first,
+  );
+  await ask(`ALTER DEFAULT PRIVILEGES IN SCHEMA ${reports} GRANT SELECT ON TABLES TO ${analyst};
+    REVOKE ALL ON ${reports}.more FROM ${analyst}`);
+  const second = define(withColumns(2, "at INTEGER, name TEXT"));
+  await client.publishView(second, name);
+  await age("2 minutes", second);
+  await names(open(), define({ ...PEOPLE, version: 2 }));
+  assert.deepEqual(await read(), ["ann", "bob"]);
+  await client.publishView(view, name);
+  assert.deepEqual(await ask(`TABLE ${reports}.more`), []);
+  await assert.rejects(poolOfRole.query(`TABLE ${reports}.more`), /permission denied/);
+});
+
+test("row security, and a role that does not own the tables, are refused", async (context) => {
+  const { client, open, define, forget, analyst, poolOfRole } = await setUpAnalyst(context, { erase: undefined });
+  const name = `${analyst}_reports`;
+  const secured = define({ version: 2, schema: `${PEOPLE.schema}; ALTER TABLE people ENABLE ROW LEVEL SECURITY` });
+  await assert.rejects(client.publishView(secured, name), { code: "publish_refused", message: /row security/ });
+  await ask(`GRANT CREATE ON DATABASE "${await ask("SELECT current_database()")}" TO ${analyst}`);
+  const own = define({ pool: poolOfRole });
+  await names(client, own);
+  // A catch-up would now rebuild the tables with the other role.
+  await forget("ann");
+  await assert.rejects(open().publishView(define(), name), { code: "publish_refused", message: new RegExp(analyst) });
+  await client.publishView(own, name);
+  assert.deepEqual(await ask(`SELECT name FROM ${name}.people`), ["bob"]);
+});
+
+test("a publication from 0.3.0 is rebuilt and taken over with its text, until the next call", async (context) => {
+  const changes = withColumns(1, "at amount, name TEXT", "CREATE DOMAIN amount AS NUMERIC;");
+  const { client, open, view, define, analyst, name, reports, columns, status, age } = await setUpReports(
+    context,
+    changes,
+  );
+  const schema = await schemaOf(client, view);
+  const [marker] = await ask(`SELECT substring(prosrc FROM 'Leat view .* in schema ${schema}') FROM pg_proc
+    WHERE prosrc ~ '${schema}'`);
+  const asReleased = `DROP VIEW ${reports}.people;
+    CREATE OR REPLACE FUNCTION ${reports}.leat_require_tables(are_built boolean) RETURNS boolean LANGUAGE plpgsql
+      AS $$ BEGIN /* ${marker} */ RETURN true; END $$;
+    CREATE VIEW ${reports}.people AS SELECT at::text, name FROM ${schema}.people
+      WHERE ${reports}.leat_require_tables(true);
+    CREATE OR REPLACE VIEW ${reports}.leat_status AS SELECT 1::bigint AS position, at AS caught_up_at
+      FROM ${schema}.leat_caught_up WHERE ${reports}.leat_require_tables(true)`;
+  await ask(asReleased);
+  await client.publishView(view, name);
+  await age("27 hours");
+  assert.deepEqual([await columns(), (await status()).position], ["at numeric, name text", "1"]);
+  await ask(asReleased);
+  await ask(`CREATE VIEW ${analyst}.everybody AS SELECT at, name FROM ${reports}.people`);
+  const bundled = define({ apply: PEOPLE.apply });
+  const server = open();
+  await names(server, bundled);
+  await server.rebuild(bundled);
+  assert.deepEqual(await ask(`SELECT at || name FROM ${analyst}.everybody`), ["0ann", "1bob"]);
+  assert.equal(await columns(), "at text, name text");
 });
