@@ -547,12 +547,12 @@ class AsyncEventStream(Handlers):
         """
         await self._views().open(view, "rebuild").rebuild(view)
 
-    async def publish_view(self, view: "View[Any]", name: str) -> None:
+    async def publish_view(self, view: "View[Any]", name: str, *, max_age: timedelta | float | None = None) -> None:
         """Builds a view in PostgreSQL, and then points the schema `name` at it, as `EventStream.publish_view` does.
 
-        Raises `LeatError` with `publish_refused`, and what `select` does.
+        Raises `LeatError` with `publish_refused` or `timed_out`, and what `select` does.
         """
-        await self._views().open(view, "publish_view").publish(view, name)
+        await self._views().open(view, "publish_view").publish(view, name, max_age)
 
     async def check_view(self, view: "View[Any]") -> None:
         """Fails with `view_differs` unless the current tables of a view equal those of a new build.
@@ -659,12 +659,16 @@ class AsyncEventStream(Handlers):
         confirm_all: bool = False,
         copies_only: bool = False,
         views: "Sequence[View[Any]] | None" = None,
+        materialized_views: Sequence[str] = (),
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
         Name the `views` that have these events. The call brings them up to date, saves their copies, and drops the
         tables of their other versions. A client from `for_stream` does that for its stream, and for `$all` if it comes
         from there. It builds no view that both lack, and warns instead.
+
+        List the `materialized_views` of PostgreSQL, as `schema.name`, that you refresh yourself, or that have no
+        personal data. Any other that reads the tables of `views` fails the call, after the events are erased.
 
         A feed has only copies, so it refuses the call without `copies_only`. `for_stream(name).erase` reaches both the
         events and their copies.
@@ -678,6 +682,9 @@ class AsyncEventStream(Handlers):
         for flag, value in flags.items():
             if not isinstance(value, bool):
                 raise TypeError(f"{flag} must be True or False, but is {value!r}")
+        is_list = isinstance(materialized_views, Sequence) and not isinstance(materialized_views, str)
+        if not is_list or not all(isinstance(name, str) for name in materialized_views):
+            raise TypeError(f"materialized_views must be a list of names, but is {materialized_views!r}")
         bound = self._routes.bind(() if query is None else query)
         selection: Json
         if query is not None and positions is None:
@@ -688,7 +695,11 @@ class AsyncEventStream(Handlers):
         else:
             raise TypeError("erase needs either a query or positions")
         feed = self._feed._views() if views and self._feed else None
-        async with nullcontext() if views is None else self._views().erasing(views, feed, dry_run=dry_run):
+        async with (
+            nullcontext()
+            if views is None
+            else self._views().erasing(views, feed, dry_run=dry_run, listed=materialized_views)
+        ):
             with explaining_denial(bound.items):
                 erasure = await self._routes.erase(selection | flags)
         types = Counter[str]()

@@ -82,7 +82,8 @@ def view(
 
     `apply_batch` can replace `apply`. It gets 1 to 10,000 events in their order, and the tables must not depend on how
     the events are divided into batches. If it fails, it is called again with smaller batches, until one event is left
-    as the bad one.
+    as the bad one. After a timeout, or a statement with too many parameters, the batches stay smaller until a catch-up
+    succeeds.
 
     `timeout` limits each wait for a connection or a statement. A wait for a lock gets half of it, unless the pool sets
     `lock_timeout`, and a statement in `select` gets ten times as much. It cannot interrupt a plain function that hangs

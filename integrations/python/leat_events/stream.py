@@ -474,24 +474,28 @@ class EventStream(Handlers):
         """
         finish(self._core.rebuild(view))
 
-    def publish_view(self, view: "View[Any]", name: str) -> None:
+    def publish_view(self, view: "View[Any]", name: str, *, max_age: timedelta | float | None = None) -> None:
         """Builds a view in PostgreSQL, and then points the schema `name` at it in one transaction.
 
         That schema has an SQL view for each table, and `leat_status` with the `position` and the time `caught_up_at` of
-        the last catch-up. The last call wins. Grants and dependent objects survive new versions, rebuilds and erasures.
-        While the tables are being built again, or were dropped, queries fail with the SQLSTATE 55000, and `leat_status`
-        has nulls. The view's own types, such as enums, are published as `text`. The call waits for running queries of
-        that schema.
+        the last catch-up. The last call wins, and tables with the same name and version take the schema over when its
+        own are abandoned. Grants and dependent objects survive new versions, rebuilds and erasures. The view's own
+        domains are published as their base types, and its other types, such as enums, as `text`.
 
-        Raises `LeatError` with `publish_refused` if the schema has other content, or if an object depends on an SQL
-        view that would lose a column or change its type. Then nothing has changed. Raises what `select` does, too.
+        Queries fail with the SQLSTATE 55000 while the tables are being built again, or have had no catch-up for
+        `max_age`. That is 26 hours by default, and can be `math.inf`.
+
+        Raises `LeatError` with `publish_refused` if the schema has other content, an object depends on a table or
+        column that is gone, a table has row security, or another role owns the tables. Raises `timed_out` if a report
+        keeps the schema locked. Then the schema has not changed. Raises what `select` does, too.
         """
-        finish(self._core.publish_view(view, name))
+        finish(self._core.publish_view(view, name, max_age=max_age))
 
     def check_view(self, view: "View[Any]") -> None:
         """Fails with `view_differs` unless the current tables of a view equal those of a new build.
 
         It is meant for tests, and holds all rows in memory. To test `erase`, call it before and after an erasure.
+        A view with `apply_batch` is built twice: from whole batches, and from single events.
 
         Raises what `select` does, too.
         """
@@ -609,6 +613,7 @@ class EventStream(Handlers):
         confirm_all: bool = False,
         copies_only: bool = False,
         views: "Sequence[View[Any]] | None" = None,
+        materialized_views: Sequence[str] = (),
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
@@ -619,6 +624,9 @@ class EventStream(Handlers):
         tables of their other versions. A client from `for_stream` does that for its stream, and for `$all` if it comes
         from there. It builds no view that both lack, and warns instead.
 
+        List the `materialized_views` of PostgreSQL, as `schema.name`, that you refresh yourself, or that have no
+        personal data. Any other that reads the tables of `views` fails the call, after the events are erased.
+
         A feed has only copies, so it refuses the call without `copies_only`. `for_stream(name).erase` reaches both the
         events and their copies.
 
@@ -628,7 +636,13 @@ class EventStream(Handlers):
             shop.erase([{"tags": ["customer:7"]}])
         """
         erasing = self._core.erase(
-            query, positions=positions, dry_run=dry_run, confirm_all=confirm_all, copies_only=copies_only, views=views
+            query,
+            positions=positions,
+            dry_run=dry_run,
+            confirm_all=confirm_all,
+            copies_only=copies_only,
+            views=views,
+            materialized_views=materialized_views,
         )
         return finish(erasing)
 

@@ -1,7 +1,8 @@
 """What the engine of views needs from a database."""
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
@@ -10,8 +11,11 @@ from ..reactions.answers import UnavailableError
 
 T = TypeVar("T")
 # A glance is a read and a cleanup a write that nobody needs, so they hardly wait for locks.
-# A transaction that publishes can wait long for a report, so it holds no write up.
-Mode = Literal["read", "glance", "write", "cleanup", "publish"]
+# A transaction that publishes can wait long for a report, so it holds no write up. A brief one serves
+# publications while a read waits, so it hardly waits for locks, and then fails with `timed_out`.
+Mode = Literal["read", "glance", "write", "cleanup", "publish", "brief"]
+# The database has refused a batch for its size or duration, or the client has given up on it.
+Overload = Literal["refused", "abandoned"]
 Row = tuple[Any, ...]
 
 READS = ("read", "glance")
@@ -83,10 +87,27 @@ class Copier(Protocol):
 
 
 class Publication(NamedTuple):
-    """The name of a published schema, and the view that it belongs to."""
+    """The name of a published schema, and how long its queries succeed without a catch-up."""
 
     name: str
+    max_age_ms: str
+    """A whole number, or `Infinity`."""
+
+
+class VersionKey(NamedTuple):
+    """What all tables with the same stream, name and version have in common."""
+
     view_id: str
+    version_id: str
+    prefix: str
+    """How their names begin."""
+
+
+class Takeovers(NamedTuple):
+    due: list[str]
+    """The names that the tables should take over now."""
+    are_expected: bool
+    """Whether any publication of their version reads other tables."""
 
 
 class Publications(Protocol):
@@ -94,31 +115,42 @@ class Publications(Protocol):
 
     async def names(self) -> list[str]: ...
 
-    async def lock(self) -> None:
+    async def check_role(self, name: str) -> None:
+        """Refuses a role that would leave objects beside the tables which their owner cannot drop."""
+
+    async def lock(self, name: str) -> None:
         """Keeps the tables from being dropped. It must be the first statement of a transaction that publishes."""
 
-    async def publish(self, publication: Publication | None) -> None:
-        """Points the schemas that wait for these tables at them, and also the given one. They must be complete."""
+    async def publish(self, publication: Publication, key: VersionKey) -> None:
+        """Points a schema at the tables, which must be complete."""
 
-    async def note_catch_up(self) -> bool:
-        """Stores the time of a catch-up. Returns `False` if the schemas still wait for these tables."""
+    async def take_over(self, name: str, key: VersionKey) -> None:
+        """Like `publish`, for a name that `note_catch_up` has returned. The publication keeps its maximum age."""
+
+    async def note_catch_up(self, key: VersionKey) -> Takeovers:
+        """Stores the time of a catch-up, if the tables are published."""
 
 
 class Publisher(Protocol):
     """Serves the programs that read the tables without Leat."""
 
-    is_published_sql: str
-    """An expression for whether catch-ups must note their time, because the tables are or were published."""
+    def is_published_sql(self, view_id: str) -> str:
+        """An expression for whether catch-ups must look after publications, because the view has or had one."""
 
-    def check_name(self, name: str) -> None: ...
+    def checked(self, name: str, max_age: timedelta | float | None) -> Publication: ...
 
-    async def run_publishing(self, name: str, work: Callable[[Transaction, Publications], Awaitable[T]]) -> T:
+    async def run_publishing(
+        self, name: str, mode: Mode, work: Callable[[Transaction, Publications], Awaitable[T]]
+    ) -> T:
         """Runs one transaction."""
 
-    async def check_dependents(self, name: str, *, prefix: str, owner: str, view_id: str) -> list[str]:
+    async def check_dependents(
+        self, name: str, *, prefix: str, owner: str, view_id: str, listed: Collection[str]
+    ) -> list[str]:
         """Looks at other people's objects after an erasure.
 
-        It fails if one keeps erased data, and returns warnings about published schemas that have lost their tables.
+        It fails if one that is not listed can keep erased data, and returns warnings about published schemas that have
+        lost their tables.
         """
 
 
@@ -154,6 +186,9 @@ class Database(Protocol):
 
     def is_outage(self, error: BaseException) -> bool:
         """Whether this is an error of the driver that the same statement may not get again."""
+
+    def overload_of(self, error: BaseException) -> Overload | None:
+        """What the error of a batch says about its size."""
 
     def is_unusable(self, error: BaseException) -> bool:
         """Whether an outage lasts until somebody changes the setup, so that a follower should report it."""

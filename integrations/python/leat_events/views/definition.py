@@ -15,7 +15,7 @@ from ..events.queries import checked_query, normal_query, without_copied_tag
 from ..events.routes import Routes
 from ..http.api import compact
 from ..models.model import NAME_BYTES_MAX
-from .database import Client, Database
+from .database import Client, Database, VersionKey
 
 DB = TypeVar("DB")
 BadEvents = Literal["stop", "set-aside"]
@@ -197,6 +197,12 @@ class Identity(NamedTuple):
     def view_id(self) -> str:
         """It stands for the real stream and the name of the view, and is the same in the client for TypeScript."""
         return sha256(f"{self.basin}\0{self.stream}\0{self.namespace}\0{self.view}".encode()).hexdigest()
+
+    @property
+    def version_key(self) -> VersionKey:
+        """Its two ids are the same in the client for TypeScript."""
+        version_id = sha256(self.version.encode(errors="backslashreplace")).hexdigest()
+        return VersionKey(self.view_id, version_id, self.of_version)
 
     def has_version_named(self, name: str) -> bool:
         """Whether the name of some tables shows that they are of this view. Tables from 0.1.15 lack an owner.

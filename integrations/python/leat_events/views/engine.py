@@ -17,6 +17,7 @@ from ..errors import LeatError
 from ..events.event_json import is_reference
 from ..events.routes import Routes, count_up_to
 from ..reactions.answers import BadEventError
+from .batch_size import warn_about_split
 from .copies import Copies
 from .database import OutdatedError, RuleError, causes_of
 from .definition import Progress, View
@@ -169,13 +170,20 @@ class CatchUp:
             # Erasures commit first, so that an event that keeps failing with a temporary error cannot delay them.
             first = whole.events[0]["position"]
             steps = [whole.rest_from(first), whole.cut_before(first)]
+        # The error of a batch whose parts have all succeeded so far.
+        split_by: BaseException | None = None
         while steps:
             step = steps.pop()
             try:
                 if rest := await self._tables.take(step):
                     steps.append(rest)
+                if step.set_aside:
+                    split_by = None
             except FunctionError as error:
                 steps += reversed(await self._after_failure(step, error))
+                split_by = split_by or error.__cause__
+        if split_by and self._view.takes_batches:
+            warn_about_split(self._routes, self._view.name, split_by)
         if self._copies:
             self._copies.unsaved_events += len(whole.events)
 

@@ -13,10 +13,12 @@ def quoted(name: str) -> str:
 
 
 # A transaction keeps a stronger lock on each relation that it has created, changed, or tied to a foreign key.
+# To advance a sequence, as an event trigger of the database may, stores none of the view's data.
 SELECT_WRITTEN_OUTSIDE = """
 SELECT DISTINCT relation::regclass::text FROM pg_locks JOIN pg_class ON pg_class.oid = relation
 WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock') AND relpersistence != 't'
     AND relnamespace::regnamespace::text NOT IN (?, 'pg_catalog', 'pg_toast')
+    AND (relkind, mode) != ('S', 'RowExclusiveLock')
 """
 
 # Types and functions leave no lock. A row that is visible although its transaction is in progress is our own.

@@ -37,7 +37,13 @@ def is_outage(error: BaseException) -> bool:
         return False
     if error.sqlstate:
         return not LASTING_STATES.match(error.sqlstate)
-    return not isinstance(error, LASTING_CLASSES) and "number of parameters must be between" not in str(error)
+    return not isinstance(error, LASTING_CLASSES) and not has_too_many_parameters(error)
+
+
+def has_too_many_parameters(error: BaseException) -> bool:
+    """libpq counts them before it sends a statement."""
+    is_from_libpq = isinstance(error, psycopg.Error) and not error.sqlstate
+    return is_from_libpq and "number of parameters must be between" in str(error)
 
 
 class Watch:

@@ -5,7 +5,9 @@ block every rebuild. So a schema on which others depend is *retired* instead: it
 another name. Both happen in the caller's transaction. See docs/design/views.md.
 """
 
+import json
 import os
+from collections.abc import Collection
 
 from . import postgres_dependents_sql as sql
 from .postgres_catalog import Texts, quoted
@@ -14,8 +16,6 @@ from .postgres_catalog import Texts, quoted
 RETIRED = "retired_"
 # A retired schema has this much of its former name, which leaves room for a random end.
 KEPT_CHARACTERS = 52
-# No transaction is older.
-AGE_MAX = str(2**32)
 
 
 class Dependents:
@@ -53,15 +53,14 @@ class Dependents:
             fact = f"The former tables in the schema {self._schema} cannot be emptied"
             raise RuntimeError(f"{fact} until you drop the foreign key among these: {', '.join(foreign)}")
 
-    async def check_copies(self) -> None:
-        """Fails if a materialized view can have erased data. Only a read-only transaction has no negative ages."""
-        if not await self._texts(sql.STALE_COPIES, self._schema, "0"):
-            return
-        has_erasures = "leat_erased" in await self._ask(sql.FILLED_TABLES)
-        ages = await self._texts(sql.ERASURE_AGE) if has_erasures else []
-        if copies := await self._texts(sql.STALE_COPIES, self._schema, ages[0] if ages else AGE_MAX):
-            names = ", ".join(f"materialized view {copy}" for copy in copies)
-            raise RuntimeError(f"Refresh or drop these, which keep its former rows: {names}")
+    async def unlisted_copies(self, listed: Collection[str]) -> list[str]:
+        """The materialized views of others that can have erased data, apart from the listed ones."""
+        copies = map(json.loads, await self._ask(sql.COPIES))
+        return [name for name, unquoted in copies if name not in listed and unquoted not in listed]
+
+    async def set_replica_identity(self) -> None:
+        """Lets the client write to its own tables although logical replication covers them."""
+        await self._run_result_of(sql.SETTING_REPLICA_IDENTITY)
 
     async def _drop_or_empty(self) -> list[str]:
         """Returns the objects because of which the schema was only emptied."""

@@ -1,6 +1,6 @@
 """The queries that find other people's objects in and around the schema of a view, whose name is `$1`.
 
-Each returns one column of text. The client for TypeScript has the same queries.
+Each returns one column of text. `integrations/views_sql_test.py` compares them with those of the other client.
 """
 
 # The comment on `leat_view` has a line for each object of the view. Schemas from 0.2.0 have no such list.
@@ -57,8 +57,8 @@ SELECT format('COMMENT ON TABLE %I.leat_view IS %L', $1, 'Created with:' || chr(
 FROM listed
 """
 
-# The statement, if one is needed, that adds the relations which this transaction has created, and the tables to
-# which it has written. Its locks show them.
+# The statement, if one is needed, that adds the relations which this transaction has created, and the tables to which
+# it has written. Its locks show them.
 EXTENDING_LIST = f"""
 SELECT format('COMMENT ON TABLE %I.leat_view IS %L', $1::text, {LIST} || string_agg(DISTINCT line, ''))
 FROM pg_locks l JOIN pg_class c ON c.oid = l.relation,
@@ -84,9 +84,8 @@ SELECT DISTINCT {DESCRIPTION} FROM (
 ) AS d ORDER BY 1
 """
 
-# The statement that empties the tables. `TRUNCATE` refuses a table to which a foreign key refers, and `DELETE`
-# could cascade to the rows of others. So such a key is lifted meanwhile. If the role cannot do that, nothing
-# changes.
+# The statement that empties the tables. `TRUNCATE` refuses a table to which a foreign key refers, and `DELETE` could
+# cascade to the rows of others. So such a key is lifted meanwhile. If the role cannot do that, nothing changes.
 EMPTYING = f"""{INSIDE}, foreign_keys AS (
   SELECT oid, conname, conrelid::regclass AS source FROM pg_constraint
   WHERE contype = 'f' AND conparentid = 0
@@ -111,22 +110,18 @@ FILLED_TABLES = f"""{INSIDE}
 SELECT relname::text FROM own_tables WHERE pg_relation_size(oid) > 0 ORDER BY 1
 """
 
-# How many transactions ago the tables have taken their last erasure. The mask keeps an age from turning negative.
-ERASURE_AGE = "SELECT age(xmin) & 4294967295 FROM leat_erased ORDER BY 1 LIMIT 1"
-
-# The materialized views of others that read the schema, also indirectly, and are older than the erasure with the
-# age `$2`, or than a relation or SQL view on the way. Each refresh, `TRUNCATE` and replacement rewrites a row of
-# the catalog.
-STALE_COPIES = f"""{INSIDE}, readers (oid, age_max) AS (
-  SELECT oid, $2::text::bigint FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
+# The populated materialized views of others that read the schema, also indirectly. Each is JSON with two spellings of
+# its name: that of SQL, and one without quotes.
+COPIES = f"""{INSIDE}, readers (oid) AS (
+  SELECT oid FROM pg_class WHERE (tableoid, oid) IN (TABLE inside) AND relname !~ '^leat_'
   UNION
-  SELECT r.ev_class, least(age_max, age(c.xmin) & 4294967295, age(r.xmin) & 4294967295)
-  FROM readers JOIN pg_class c USING (oid) JOIN pg_depend d ON (d.refclassid, d.refobjid) = (c.tableoid, c.oid)
+  SELECT r.ev_class FROM readers JOIN pg_depend d ON (d.refclassid, d.refobjid) = ('pg_class'::regclass, readers.oid)
     JOIN pg_rewrite r ON (r.tableoid, r.oid) = (d.classid, d.objid)
 )
-SELECT DISTINCT format('%s.%I', relnamespace::regnamespace, relname) FROM readers JOIN pg_class c USING (oid)
-WHERE relkind = 'm' AND relispopulated AND age(c.xmin) & 4294967295 > age_max
-  AND (to_regclass('leat_view') IS NULL OR oid NOT IN (SELECT oid FROM own_tables))
+SELECT json_build_array(format('%I.%I', nspname, relname), nspname || '.' || relname)::text
+FROM readers JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE relkind = 'm' AND relispopulated
+  AND (to_regclass('leat_view') IS NULL OR c.oid NOT IN (SELECT oid FROM own_tables))
 ORDER BY 1
 """
 
@@ -139,6 +134,26 @@ FROM pg_class c JOIN pg_type t ON t.oid = c.reltype
 WHERE c.oid = $1::text::regclass AND d.deptype != 'i' AND NOT EXISTS (
   SELECT FROM pg_rewrite r WHERE (r.tableoid, r.oid, r.ev_class, r.rulename) = (d.classid, d.objid, c.oid, '_RETURN')
 ) ORDER BY 1
+"""
+
+# The objects that depend on the column `$2` of the SQL view `$1`.
+USERS_OF_COLUMN = f"""
+SELECT DISTINCT {DESCRIPTION}
+FROM pg_attribute a
+  JOIN pg_depend d ON (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, attrelid, attnum)
+WHERE attrelid = $1::text::regclass AND attname = $2 ORDER BY 1
+"""
+
+# The statement, if one is needed, that gives the client's own tables a replica identity. Without one, PostgreSQL
+# refuses to update a table that logical replication covers.
+SETTING_REPLICA_IDENTITY = """
+SELECT string_agg(
+  format('ALTER TABLE %I.%I REPLICA IDENTITY FULL', nspname, relname), '; ' ORDER BY relname != 'leat_view'
+)
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE nspname = $1 AND relreplident != 'f'
+  AND relname IN ('leat_view', 'leat_caught_up', 'leat_erased', 'leat_set_aside', 'leat_guard')
+HAVING count(*) > 0
 """
 
 # The schemas whose names begin with `$1`, unless their comment names another owner than `$2`.

@@ -3,8 +3,10 @@
 import asyncio
 import os
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from itertools import count
 from typing import Any, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
@@ -14,6 +16,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool, PoolClosed
 
+from ..errors import LeatError
 from .database import (
     ENDED_TRANSACTION,
     NEEDLESS,
@@ -23,6 +26,8 @@ from .database import (
     Database,
     Mode,
     OutdatedError,
+    Overload,
+    Publication,
     Publications,
     Publisher,
     Row,
@@ -33,10 +38,11 @@ from .database import (
 )
 from .definition import hash_of
 from .postgres_catalog import SELECT_CREATED_OUTSIDE, SELECT_FOREIGN_STRINGS, SELECT_WRITTEN_OUTSIDE, quoted
-from .postgres_connections import Pool, Watch, is_outage, settled, transaction_of
+from .postgres_connections import Pool, Watch, has_too_many_parameters, is_outage, settled, transaction_of
 from .postgres_dependents import Dependents, retired_schemas
-from .postgres_publications import IS_PUBLISHED, PostgresPublications, check_published_name
-from .postgres_publications_sql import DETACHED_NAMES
+from .postgres_locks import FIRST_WAIT_MS, LockAttempts, locked_out
+from .postgres_publications import PostgresPublications, checked_publication, is_published_sql
+from .postgres_publications_sql import DETACHED_NAMES, NAMES_OF_VIEW
 
 T = TypeVar("T")
 
@@ -83,7 +89,6 @@ class PostgresPlace(NamedTuple):
 
 class PostgresDatabase:
     copier = None
-    is_published_sql = IS_PUBLISHED
 
     def __init__(self, pool: Pool, client: Client) -> None:
         self._pool = pool
@@ -95,12 +100,15 @@ class PostgresDatabase:
         return self
 
     async def run(self, name: str, mode: Mode, work: Callable[["PostgresTransaction"], Awaitable[T]]) -> T:
+        """Unless it has run code of the user, a transaction begins again after a lock or a missing replica identity."""
+        attempts = LockAttempts()
         deadlocks = count()
+        has_set_identity = False
         while True:
             transaction = None
             try:
                 async with transaction_of(self._pool, self._timeout) as watch:
-                    transaction = PostgresTransaction(watch, name, mode, self._timeout)
+                    transaction = PostgresTransaction(watch, name, mode, self._timeout, attempts)
                     await transaction.begin()
                     result = await work(transaction)
             except psycopg.errors.InsufficientPrivilege as error:
@@ -110,25 +118,58 @@ class PostgresDatabase:
             except psycopg.errors.DeadlockDetected:
                 if not transaction or transaction.has_lent or next(deadlocks) == DEADLOCKS_MAX:
                     raise
+            except psycopg.errors.ObjectNotInPrerequisiteState as error:
+                if not transaction or has_set_identity or not lacks_replica_identity(error):
+                    raise
+                has_set_identity = True
+                await self.run(
+                    name, "brief" if mode == "brief" else "publish", PostgresTransaction.set_replica_identity
+                )
+                if transaction.has_lent:
+                    raise
+            except (psycopg.errors.LockNotAvailable, psycopg.errors.QueryCanceled) as error:
+                if mode == "brief":
+                    raise locked_out() from error
+                if not transaction or transaction.has_lent or not attempts.has_begun:
+                    raise
+                await self._pause_or_give_up(attempts, error)
             else:
                 if transaction.warning:
                     self._warn(transaction.warning)
                 return result
 
-    def check_name(self, name: str) -> None:
-        check_published_name(name)
+    async def _pause_or_give_up(self, attempts: LockAttempts, cause: Exception) -> None:
+        seconds = attempts.next_pause()
+        if seconds is None:
+            raise await self.run("pg_catalog", "read", lambda other: attempts.failure(other.texts)) from cause
+        sleep = asyncio.sleep if isinstance(self._pool, AsyncConnectionPool) else time.sleep
+        await settled(sleep(seconds))
 
-    async def run_publishing(self, name: str, work: Callable[[Transaction, Publications], Awaitable[T]]) -> T:
-        return await self.run(name, "publish", lambda transaction: work(transaction, transaction.publications))
+    def is_published_sql(self, view_id: str) -> str:
+        return is_published_sql(view_id)
 
-    async def check_dependents(self, name: str, *, prefix: str, owner: str, view_id: str) -> list[str]:
+    def checked(self, name: str, max_age: timedelta | float | None) -> Publication:
+        return checked_publication(name, max_age)
+
+    async def run_publishing(
+        self, name: str, mode: Mode, work: Callable[[Transaction, Publications], Awaitable[T]]
+    ) -> T:
+        return await self.run(name, mode, lambda transaction: work(transaction, transaction.publications))
+
+    async def check_dependents(
+        self, name: str, *, prefix: str, owner: str, view_id: str, listed: Collection[str]
+    ) -> list[str]:
         retired = await self.run(name, "read", lambda transaction: retired_schemas(transaction.texts, prefix, owner))
         for schema in retired:
             await self.run(schema, "write", lambda transaction: transaction.dependents.clear_retired())
+        published = await self.run(name, "read", lambda transaction: transaction.texts(NAMES_OF_VIEW, view_id))
+        copies = []
+        for schema in [name, *retired, *published]:
+            copies += await self.run(schema, "read", lambda transaction: transaction.dependents.unlisted_copies(listed))
+        if copies:
+            fact = f"These materialized views can keep its former rows: {', '.join(dict.fromkeys(copies))}"
+            raise RuntimeError(f"{fact}. List them in materialized_views, and refresh them after each erasure")
         detached = await self.run(name, "read", lambda transaction: transaction.texts(DETACHED_NAMES, view_id))
-        # Other published schemas are reached through their tables.
-        for schema in [name, *retired, *detached]:
-            await self.run(schema, "read", lambda transaction: transaction.dependents.check_copies())
         return [f"the schema {schema} fails all queries until its version is read or published" for schema in detached]
 
     async def names(self, prefix: str) -> list[str]:
@@ -161,6 +202,15 @@ class PostgresDatabase:
     def is_outage(self, error: BaseException) -> bool:
         return is_outage(error)
 
+    def overload_of(self, error: BaseException) -> Overload | None:
+        for cause in causes_of(error):
+            if isinstance(cause, psycopg.errors.QueryCanceled) or has_too_many_parameters(cause):
+                return "refused"
+            is_timeout = isinstance(cause, LeatError) and cause.code == "timed_out"
+            if is_timeout or isinstance(cause, psycopg.errors.IdleInTransactionSessionTimeout):
+                return "abandoned"
+        return None
+
     def is_unusable(self, error: BaseException) -> bool:
         # `run` adds the note.
         lacks_schema = isinstance(error, psycopg.errors.InsufficientPrivilege) and hasattr(error, "__notes__")
@@ -168,12 +218,13 @@ class PostgresDatabase:
 
 
 class PostgresTransaction:
-    def __init__(self, watch: Watch, schema: str, mode: Mode, timeout: float) -> None:
+    def __init__(self, watch: Watch, schema: str, mode: Mode, timeout: float, attempts: LockAttempts) -> None:
         self._watch = watch
         self._connection = watch.connection
         self._schema = schema
         self._mode = mode
         self._timeout = timeout
+        self._attempts = attempts
         self._is_read = mode in READS
         self._is_async = isinstance(watch.connection, psycopg.AsyncConnection)
         self._time_limit: asyncio.Timeout | None = None
@@ -182,7 +233,7 @@ class PostgresTransaction:
         self.has_lent = False
         self.warning: str | None = None
         """What to tell the user if the transaction commits."""
-        self.publications = PostgresPublications(self.texts, schema)
+        self.publications = PostgresPublications(self.texts, schema, attempts)
         self.dependents = Dependents(self.texts, schema)
 
     async def begin(self) -> None:
@@ -194,15 +245,18 @@ class PostgresTransaction:
             # A process that is frozen or cut off must lose its locks, also in a statement that it has given up.
             f"SET LOCAL idle_in_transaction_session_timeout = {limit_ms(seconds)}",
             unless_set("statement_timeout", seconds + 1),
-            f"SET LOCAL lock_timeout = {CLEANUP_WAIT_MS}"
-            if self._mode in NEEDLESS
-            else unless_set("lock_timeout", self._timeout * LOCK_TIMEOUTS),
+            self._lock_timeout(),
         ]
-        if not self._is_read and self._mode != "publish":
+        if self._mode in ("write", "cleanup"):
             # Without the lock, two processes that create or drop the schema would fail each other.
             statements.append(f"SELECT pg_advisory_xact_lock({int(hash_of(self._schema)[:15], 16)})")
         self._watch.seconds = self._timeout
         await self._execute("; ".join(statements))
+
+    async def set_replica_identity(self) -> None:
+        """Tables from 0.3.0 lack it. They get it only when they need it, because that waits for reports."""
+        await self._attempts.begin(self.texts, [self._schema])
+        await self.dependents.set_replica_identity()
 
     async def sql(self, statement: str, *parameters: object) -> list[Row]:
         try:
@@ -225,10 +279,12 @@ class PostgresTransaction:
         return bool(await self._execute(f"SELECT 1 FROM {quoted(self._schema)}.leat_view"))
 
     async def create(self, script: str) -> None:
-        if not await self.sql("SELECT 1 FROM pg_namespace WHERE nspname = ?", self._schema):
-            await self._execute(f"CREATE SCHEMA {quoted(self._schema)}; {GUARD_TABLE}")
-            await self.publications.prepare()
-        await self._execute(script)
+        if await self.sql("SELECT 1 FROM pg_namespace WHERE nspname = ?", self._schema):
+            await self._execute(script)
+            return
+        await self._execute(f"CREATE SCHEMA {quoted(self._schema)}; {GUARD_TABLE}; {script}")
+        await self.dependents.set_replica_identity()
+        await self.publications.prepare()
 
     async def finish_schema(self) -> None:
         for (name,) in await self.sql(SELECT_CREATED_OUTSIDE, self._schema):
@@ -266,7 +322,9 @@ class PostgresTransaction:
         await self.dependents.extend_list()
 
     async def result(self, returned: object) -> Any:
-        if isinstance(returned, Awaitable) != self._is_async:
+        # As from `[db.execute(…) for event in events]`, whose items the caller awaits.
+        is_list = isinstance(returned, list) and all(isinstance(item, Awaitable) for item in returned)
+        if isinstance(returned, Awaitable) != self._is_async and (self._is_read or not is_list):
             if isinstance(returned, Coroutine):
                 returned.close()
             # A plain function cannot await its statements, which would silently do nothing.
@@ -294,6 +352,13 @@ class PostgresTransaction:
             rows = await self._execute(f"SELECT ROW(leat_row.*)::text FROM {table} leat_row")
             tables[name] = [text for (text,) in rows]
         return tables
+
+    def _lock_timeout(self) -> str:
+        if self._mode == "brief":
+            return f"SET LOCAL lock_timeout = {FIRST_WAIT_MS}"
+        if self._mode in NEEDLESS:
+            return f"SET LOCAL lock_timeout = {CLEANUP_WAIT_MS}"
+        return unless_set("lock_timeout", self._timeout * LOCK_TIMEOUTS)
 
     @asynccontextmanager
     async def _limiting_functions(self) -> AsyncIterator[None]:
@@ -349,6 +414,11 @@ def limit_ms(seconds: float) -> int:
 
 def unless_set(setting: str, seconds: float) -> str:
     return f"SELECT set_config('{setting}', '{limit_ms(seconds)}', true) WHERE current_setting('{setting}') = '0'"
+
+
+def lacks_replica_identity(error: psycopg.Error) -> bool:
+    """The message is in the language of the server, so only the name of the table can be recognised."""
+    return bool(re.search(r"\bleat_(view|caught_up|guard)\b", error.diag.message_primary or ""))
 
 
 def is_refused_end(error: BaseException) -> bool:

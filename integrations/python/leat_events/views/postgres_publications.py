@@ -1,186 +1,171 @@
 """Publishes the tables of a view under a stable name, as a schema with an SQL view for each table.
 
-Grants and other people's objects belong to those SQL views, so they are replaced in place whenever PostgreSQL allows
-that. Before the tables are dropped, the SQL views are *detached*: they keep their columns, and fail each query. The
-first catch-up that completes the new tables points them there again. Each step is one transaction. See
-docs/design/views.md.
+Before the tables are dropped, the SQL views are *detached*: they keep their columns, and fail each query. A publication
+belongs to the name and version of its view, whatever the hash of the code. So after a catch-up, complete tables *take
+over* those publications of their version that are detached, or whose tables nobody keeps current. Each step is one
+transaction. See docs/design/views.md.
 """
 
 import json
+import math
+from collections.abc import Sequence
+from datetime import timedelta
 from typing import NamedTuple
 
-from ..errors import LeatError
+from ..common.checks import milliseconds
 from . import postgres_publications_sql as sql
-from .database import Publication
+from .database import Publication, Takeovers, VersionKey
 from .postgres_catalog import Texts, quoted
-from .postgres_dependents_sql import USERS_OF_VIEW
+from .postgres_locks import LockAttempts
+from .postgres_sql_views import Occasion, SqlViews, Step, refusal
 
-STATUS = "leat_status"
 NAME_BYTES_MAX = 63
-# Only published tables have this one beside them. It gets its row when the SQL views point to them.
-CREATE_CAUGHT_UP = "CREATE TABLE IF NOT EXISTS leat_caught_up (at TIMESTAMPTZ NOT NULL)"
-IS_PUBLISHED = "to_regclass('leat_caught_up') IS NOT NULL"
-# A reader's snapshot can be older than the build. The tables of an empty stream never get `is_built`.
-IS_BUILT = "EXISTS (SELECT FROM leat_view WHERE is_built = 1) OR EXISTS (SELECT FROM leat_caught_up)"
-SELECT_STATUS = """
-SELECT (SELECT nullif((cursor_json::json ->> 1)::bigint, 0) - 1 FROM leat_view) AS position,
-    (SELECT at FROM leat_caught_up) AS caught_up_at
+# A daily job may be two hours late.
+DEFAULT_MAX_AGE_MS = str(26 * 3_600_000)
+# Only published tables have this one beside them. It gets its row when SQL views point to them.
+CREATE_CAUGHT_UP = """
+CREATE TABLE leat_caught_up (at TIMESTAMPTZ NOT NULL); ALTER TABLE leat_caught_up REPLICA IDENTITY FULL
 """
 
 
-class Column(NamedTuple):
-    name: str
-    type: str
-    """It includes the collation."""
+class Candidate(NamedTuple):
+    """A publication of the same version that does not read these tables."""
 
-
-class Grant(NamedTuple):
-    column: str | None
-    privilege: str
-    grantee: str
-    option: str
+    publication: Publication
+    source: str
+    is_due: bool
+    """Whether these tables should take it over."""
 
 
 class PostgresPublications:
     """The publications of one schema. The search path of the transaction must be that schema."""
 
-    def __init__(self, texts: Texts, source: str) -> None:
+    def __init__(self, texts: Texts, source: str, attempts: LockAttempts) -> None:
         self._texts = texts
         self._source = source
+        self._attempts = attempts
 
-    async def lock(self) -> None:
+    async def lock(self, name: str) -> None:
+        await self._attempts.begin(self._texts, [name, self._source])
         await self._lock(f"source {self._source}")
+        await self._lock(f"name {name}")
 
     async def names(self) -> list[str]:
         return await self._texts(sql.NAMES, self._source)
 
-    async def note_catch_up(self) -> bool:
-        return bool(await self._texts("UPDATE leat_caught_up SET at = greatest(at, now()) RETURNING 1"))
+    async def check_role(self, name: str) -> None:
+        for owner in await self._texts(sql.OTHER_OWNER, self._source):
+            reason = f"its tables belong to the role {owner}, which could no longer rebuild them"
+            raise refusal(name, reason, "Give the pool that role")
 
-    async def publish(self, publication: Publication | None) -> None:
-        await self._texts(CREATE_CAUGHT_UP)
-        is_attached = await self._texts("SELECT 1 FROM leat_caught_up")
-        names = set() if is_attached else set(await self._locked_names())
-        if publication:
-            await self._claim(publication)
-            names.add(publication.name)
-        for name in sorted(names):
-            await self._attach(name)
-        if not await self.note_catch_up():
-            await self._texts("INSERT INTO leat_caught_up VALUES (now())")
+    async def publish(self, publication: Publication, key: VersionKey) -> None:
+        name = publication.name
+        await self.check_role(name)
+        for content in await self._texts(sql.OTHER_CONTENT, name, key.view_id):
+            raise refusal(name, f"it has {content}", "Choose another name, or move that out of the schema")
+        await self._attach(publication, key, "call")
+
+    async def note_catch_up(self, key: VersionKey) -> Takeovers:
+        if await self._has_caught_up(self._source):
+            await self._note_time()
+        candidates = await self._candidates(key)
+        return Takeovers([each.publication.name for each in candidates if each.is_due], bool(candidates))
+
+    async def take_over(self, name: str, key: VersionKey) -> None:
+        # Another process can have changed the publication during the wait for its lock.
+        for publication, source, is_due in await self._candidates(key):
+            if publication.name != name or not is_due:
+                continue
+            if source != self._source:
+                await self.check_role(name)
+            await self._attach(publication, key, "rebuild" if source == self._source else "takeover")
 
     async def prepare(self) -> None:
-        """Tells the catch-ups of new tables that they are published."""
+        """Gives the new tables of a published view `leat_caught_up`, so that it has the same owner."""
         if await self.names():
             await self._texts(CREATE_CAUGHT_UP)
 
     async def detach(self) -> None:
         """Readers lock an SQL view before its tables, so this must come before the locks of a drop."""
-        await self.lock()
-        for name in await self._locked_names():
-            for view, columns in (await self._relations(sql.SQL_VIEWS, name)).items():
-                nulls = ", ".join(f"NULL::{column.type} AS {quoted(column.name)}" for column in columns)
-                # Without OFFSET, the planner would see that no row passes a reader's filter, and skip the function.
-                query = f"SELECT {nulls} WHERE {gate(name, str(view == STATUS))} OFFSET 0"
-                await self._texts(f"CREATE OR REPLACE VIEW {quoted(name)}.{quoted(view)} AS {query}")
-
-    async def _locked_names(self) -> list[str]:
-        """Another version can take a name during the wait for its lock."""
-        names = await self.names()
-        for name in names:
+        await self._lock(f"source {self._source}")
+        former = await self.names()
+        if not former:
+            return
+        await self._attempts.begin(self._texts, [*former, self._source])
+        for name in former:
             await self._lock(f"name {name}")
-        return await self.names() if names else []
+        # Other tables can have taken a name during the wait for its lock.
+        steps = [step for name in await self.names() for step in await self._views_in(name).detaching()]
+        await self._lock_views(steps)
+        for step in steps:
+            await step.run()
+
+    async def _attach(self, publication: Publication, key: VersionKey, occasion: Occasion) -> None:
+        name, max_age_ms = publication
+        views = self._views_in(name)
+        steps = await views.attaching(occasion)
+        # Until the SQL views are locked, others can create objects that depend on them.
+        if await self._lock_views(steps):
+            steps = await views.attaching(occasion)
+        if not await self._has_caught_up(self._source):
+            await self._texts(CREATE_CAUGHT_UP)
+        values = name, key.view_id, self._source, key.version_id, max_age_ms
+        for statement in await self._texts(sql.DEFINING_GATE, *values):
+            await self._texts(statement)
+        for step in steps:
+            await step.run()
+        if not await self._note_time():
+            await self._texts("INSERT INTO leat_caught_up VALUES (now())")
+
+    async def _candidates(self, key: VersionKey) -> list[Candidate]:
+        candidates = []
+        for text in await self._texts(sql.CANDIDATES, self._source, *key):
+            name, source, max_age_ms, is_detached = json.loads(text)
+            is_due = is_detached or not await self._is_kept_current(source)
+            candidates.append(Candidate(Publication(name, max_age_ms or DEFAULT_MAX_AGE_MS), source, is_due))
+        return candidates
+
+    async def _is_kept_current(self, schema: str) -> bool:
+        recent = f"SELECT 1 FROM {quoted(schema)}.leat_caught_up WHERE at > now() - interval '1 minute'"
+        return await self._has_caught_up(schema) and bool(await self._texts(recent))
+
+    async def _has_caught_up(self, schema: str) -> bool:
+        return bool(await self._texts(sql.HAS_CAUGHT_UP, schema))
+
+    async def _note_time(self) -> bool:
+        """Returns `False` if no SQL view has pointed to these tables yet."""
+        return bool(await self._texts("UPDATE leat_caught_up SET at = greatest(at, now()) RETURNING 1"))
+
+    async def _lock_views(self, steps: Sequence[Step]) -> bool:
+        """Returns whether the steps need a lock."""
+        views = [step.locks for step in steps if step.locks]
+        if views:
+            await self._attempts.lock_views(self._texts, views)
+        return bool(views)
 
     async def _lock(self, subject: str) -> None:
         await self._texts("SELECT pg_advisory_xact_lock(hashtext($1))", f"leat publication {subject}")
 
-    async def _claim(self, publication: Publication) -> None:
-        """Makes the schema with this name a publication of the source."""
-        name, view_id = publication
-        await self._lock(f"name {name}")
-        for content in await self._texts(sql.OTHER_CONTENT, name, view_id):
-            raise refusal(name, f"it has {content}", "Choose another name, or move that out of the schema")
-        signature = f"{quoted(name)}.leat_require_tables(are_built boolean)"
-        await self._texts(f"""
-            CREATE SCHEMA IF NOT EXISTS {quoted(name)};
-            CREATE OR REPLACE FUNCTION {signature} RETURNS boolean LANGUAGE plpgsql STABLE PARALLEL SAFE AS $$
-            BEGIN
-                -- Leat view {view_id} in schema {self._source}
-                IF are_built THEN RETURN true; END IF;
-                RAISE object_not_in_prerequisite_state USING
-                    MESSAGE = 'The published tables are being built again, or were dropped',
-                    HINT = 'Try again later. If the error lasts, publish the view again.';
-            END $$;
-            GRANT EXECUTE ON FUNCTION {signature} TO PUBLIC
-        """)
-
-    async def _attach(self, name: str) -> None:
-        views = await self._relations(sql.SQL_VIEWS, name)
-        tables = await self._relations(sql.TABLES, self._source)
-        for view in sorted(views.keys() - tables.keys() - {STATUS}):
-            await self._drop_view(name, view, f"the table {view} is gone")
-        for table, columns in tables.items():
-            await self._attach_table(name, table, columns, views.get(table))
-        create = "CREATE OR REPLACE" if STATUS in views else "CREATE"
-        await self._texts(f"{create} VIEW {quoted(name)}.{STATUS} AS {SELECT_STATUS} WHERE {gate(name, 'true')}")
-
-    async def _attach_table(self, name: str, table: str, columns: list[Column], former: list[Column] | None) -> None:
-        """PostgreSQL replaces an SQL view only if all its columns keep their order and type."""
-        view = f"{quoted(name)}.{quoted(table)}"
-
-        async def define(create: str, shown: list[Column]) -> None:
-            listed = ", ".join(f"{quoted(column.name)}::{column.type} AS {quoted(column.name)}" for column in shown)
-            # The subquery keeps PostgreSQL from passing writes on to the table.
-            rows = f"(TABLE {quoted(self._source)}.{quoted(table)}) AS leat_rows"
-            await self._texts(f"{create} VIEW {view} AS SELECT {listed} FROM {rows} WHERE {gate(name, IS_BUILT)}")
-
-        if former is None:
-            await define("CREATE", columns)
-        elif lost := next((column for column in former if column not in columns), None):
-            grants = await self._grants(view)
-            await self._drop_view(name, table, f"the column {table}.{lost.name} is gone or has another type")
-            await define("CREATE", columns)
-            kept = [None, *(column.name for column in columns)]
-            await self._replace_grants(view, [grant for grant in grants if grant.column in kept])
-        else:
-            await define("CREATE OR REPLACE", [*former, *(column for column in columns if column not in former)])
-
-    async def _drop_view(self, name: str, table: str, reason: str) -> None:
-        view = f"{quoted(name)}.{quoted(table)}"
-        if users := await self._texts(USERS_OF_VIEW, view):
-            remedy = "Drop those objects, publish the view, and create them again"
-            raise refusal(name, f"{reason}, and these depend on its SQL view: {', '.join(users)}", remedy)
-        await self._texts(f"DROP VIEW {view}")
-
-    async def _replace_grants(self, view: str, grants: list[Grant]) -> None:
-        # Default privileges could give back what was revoked.
-        for grant in await self._grants(view):
-            await self._texts(f"REVOKE ALL ON {view} FROM {grant.grantee}")
-        for column, privilege, grantee, option in grants:
-            target = "" if column is None else f"({quoted(column)})"
-            await self._texts(f"GRANT {privilege} {target} ON {view} TO {grantee} {option}")
-
-    async def _grants(self, view: str) -> list[Grant]:
-        return [Grant(**json.loads(text)) for text in await self._texts(sql.GRANTS, view)]
-
-    async def _relations(self, query: str, schema: str) -> dict[str, list[Column]]:
-        relations = map(json.loads, await self._texts(query, schema))
-        return {name: [Column(**column) for column in columns] for name, columns in relations}
+    def _views_in(self, name: str) -> SqlViews:
+        return SqlViews(self._texts, name, self._source)
 
 
-def check_published_name(name: str) -> None:
+def is_published_sql(view_id: str) -> str:
+    """It is part of the query for the checkpoint, so that a view without publications needs no further round trip."""
+    return f"""to_regclass('leat_caught_up') IS NOT NULL
+        OR EXISTS (SELECT FROM pg_proc WHERE proname = 'leat_require_tables' AND strpos(prosrc, '{view_id}') > 0)"""
+
+
+def checked_publication(name: str, max_age: timedelta | float | None) -> Publication:
     if not isinstance(name, str):
         raise TypeError(f"The name of a published schema must be a string, but is {name!r}")
     if not 1 <= len(name.encode()) <= NAME_BYTES_MAX or "\0" in name or name.startswith(("pg_", "leat_", "retired_")):
         rule = f"must have 1 to {NAME_BYTES_MAX} bytes, and not begin with pg_, leat_ or retired_"
         raise ValueError(f"The name of a published schema {rule}, but is {name!r}")
-
-
-def gate(name: str, condition: str) -> str:
-    """A filter that PostgreSQL evaluates once for each query. It fails the query unless the condition holds."""
-    return f"{quoted(name)}.leat_require_tables({condition})"
-
-
-def refusal(name: str, reason: str, remedy: str) -> LeatError:
-    fact = f"The view cannot be published in the schema {name!r}, because {reason}"
-    return LeatError(f"{fact}. {remedy}", code="publish_refused")
+    if max_age is None:
+        return Publication(name, DEFAULT_MAX_AGE_MS)
+    if max_age == math.inf:
+        return Publication(name, "Infinity")
+    if max_age_ms := milliseconds(max_age, "max_age"):
+        return Publication(name, str(max_age_ms))
+    raise ValueError(f"max_age must be at least a millisecond, but is {max_age!r}")

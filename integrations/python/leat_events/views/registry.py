@@ -6,15 +6,17 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from copy import copy
+from datetime import timedelta
 from itertools import count
 from typing import Any, NamedTuple
 
 from ..common.turns import Turns
 from ..errors import LeatError
 from ..events.routes import Routes, log
+from .batch_size import BatchSize, warn_about_split
 from .binding import BoundView
 from .copies import Copies
-from .database import Client, Database, OutdatedError, Publication, is_passing
+from .database import Client, Database, OutdatedError, is_passing
 from .definition import Failure, Identity, SetAside, View, ViewStatus
 from .engine import RESTARTS_MAX, CatchUp, Parts
 from .nesting import check_outside_views
@@ -70,10 +72,13 @@ class Views:
         return opened
 
     @asynccontextmanager
-    async def erasing(self, views: Sequence[View[Any]], feed: "Views | None", *, dry_run: bool) -> AsyncIterator[None]:
+    async def erasing(
+        self, views: Sequence[View[Any]], feed: "Views | None", *, dry_run: bool, listed: Collection[str]
+    ) -> AsyncIterator[None]:
         """No view can keep events from being erased: erasing a bad event is one way to get a stopped view going.
 
-        `feed` has the views of `$all`, whose copies of the events are erased, too.
+        `feed` has the views of `$all`, whose copies of the events are erased, too. `listed` has the materialized views
+        that the caller takes charge of.
         """
         if not isinstance(views, Sequence):
             raise TypeError(f"The views of an erasure must be a list, but are {views!r}")
@@ -90,7 +95,7 @@ class Views:
         spared = {opened.real_identity().name for _, of_streams in targets for opened in of_streams}
         failures: list[LeatError] = []
         for view, of_streams in targets:
-            failures += await self._after_erasure(view, of_streams, spared)
+            failures += await self._after_erasure(view, of_streams, spared, listed)
         if failures:
             for further in failures[1:]:
                 failures[0].add_note(str(further))
@@ -110,7 +115,7 @@ class Views:
         return opened if opened and opened.is_of(bound) else self._open_anew(bound)
 
     async def _after_erasure(
-        self, view: View[Any], of_streams: Sequence["OpenView"], spared: Collection[str]
+        self, view: View[Any], of_streams: Sequence["OpenView"], spared: Collection[str], listed: Collection[str]
     ) -> list[LeatError]:
         """A view does not know its stream, so a client from `for_stream` may have been given a view of the feed.
 
@@ -129,7 +134,7 @@ class Views:
                     missing += 1
             except Exception as error:  # noqa: BLE001 (the other tables must still get the erasure)
                 failures += await self._judge_failure(opened, error)
-            failures += await opened.check_dependents()
+            failures += await opened.check_dependents(listed)
         if missing == len(of_streams):
             self._routes.warn_once(
                 f"no tables of {view.name}",
@@ -219,16 +224,18 @@ class OpenView:
         # Somebody can have advanced the tables after the answer.
         return ViewStatus(position, max(head, position or 0), not status.is_built, set_aside, place, saved, stop)
 
-    async def publish(self, view: View[Any], name: str) -> None:
+    async def publish(self, view: View[Any], name: str, max_age: timedelta | float | None) -> None:
         publisher = self._database.publisher
         if not publisher:
             raise TypeError(f"The view {view.name!r} is in SQLite, but publish_view needs one of leat_events.postgres")
-        publisher.check_name(name)
+        publication = publisher.checked(name, max_age)
+        await self._find_tables()
+        await self._tables.check_role(publisher, name)
         while True:
             checkpoint = await self._catch_up(view)
             # Another call can have begun a new build.
             with suppress(OutdatedError):
-                await self._tables.publish(publisher, checkpoint, Publication(name, self.identity.view_id))
+                await self._tables.publish(publisher, checkpoint, publication, self.identity.version_key)
                 return
 
     async def rebuild(self, view: View[Any]) -> None:
@@ -289,16 +296,18 @@ class OpenView:
         return status.checkpoint.mark == page.get("mark")
 
     async def drop_other_versions(self, spared: Collection[str]) -> list[LeatError]:
-        return await OtherVersions(self._routes, self.view, self.identity, self._database).drop(spared)
+        failures = await OtherVersions(self._routes, self.view, self.identity, self._database).drop(spared)
+        self._upkeep.expect_takeover()
+        return failures
 
-    async def check_dependents(self) -> list[LeatError]:
+    async def check_dependents(self, listed: Collection[str]) -> list[LeatError]:
         """Warns, or returns an error, if an erasure has not reached other people's objects."""
         publisher, identity = self._database.publisher, self.identity
         if not publisher:
             return []
         try:
             facts = await publisher.check_dependents(
-                identity.name, prefix=identity.of_view, owner=identity.owner, view_id=identity.view_id
+                identity.name, prefix=identity.of_view, owner=identity.owner, view_id=identity.view_id, listed=listed
             )
         except Exception as error:  # noqa: BLE001 (it is returned)
             return [left_in(self.view.name, "other people's objects", error)]
@@ -313,6 +322,11 @@ class OpenView:
             raise LeatError("Another erasure came before each attempt to save its copy", code="other_edition")
 
     async def check(self, view: View[Any]) -> None:
+        await self._compare_with_build(view, None)
+        if view.takes_batches:
+            await self._compare_with_build(view, 1)
+
+    async def _compare_with_build(self, view: View[Any], batch_events: int | None) -> None:
         for seconds in self._routes.api.pauses_after_first(lambda: 0):
             await self._routes.api.pause(seconds)
             caught_up = await self._catch_up_and_save(view)
@@ -322,22 +336,28 @@ class OpenView:
                 continue
             if not checkpoint.continues(caught_up):
                 continue
-            rebuilt, built = await self._build_elsewhere(view, checkpoint.end)
+            rebuilt, built = await self._build_elsewhere(view, checkpoint.end, BatchSize(batch_events))
             # Otherwise, an erasure has come between the two.
             if checkpoint.end == 0 or (rebuilt.history, rebuilt.mark) == (checkpoint.history, checkpoint.mark):
                 for difference in differences(kept, built):
-                    fact = f"The view {view.name!r} differs from a new build: {difference}"
+                    build = "a new build from single events" if batch_events else "a new build"
+                    fact = f"The view {view.name!r} differs from {build}: {difference}"
                     remedy = "Check that erase leaves what a build would, and that apply uses only the event and db"
+                    if view.takes_batches:
+                        remedy += ". The tables must not depend on how events are divided into batches"
                     raise LeatError(f"{fact}. {remedy}. After a change, raise the version", code="view_differs")
                 return
         raise self._routes.other_edition()
 
-    async def _build_elsewhere(self, view: View[Any], end: int) -> tuple[Checkpoint, dict[str, list[str]]]:
+    async def _build_elsewhere(
+        self, view: View[Any], end: int, batch_size: BatchSize
+    ) -> tuple[Checkpoint, dict[str, list[str]]]:
         name = f"{self.identity.of_stream}check_{os.urandom(8).hex()}"
         view = copy(view)
         view.on_progress = None
         async with self._database.throwaway(name) as database:
             tables = Tables(database, name, self.view)
+            tables.batch_size = batch_size
             await tables.create()
             if end > 0:
                 pages = Pages(self._routes, self.view, before=end)
@@ -400,6 +420,8 @@ class OpenView:
             raise
         self._latest = began, checkpoint
         self._failure = self._stop = None
+        if overload := self._tables.batch_size.reset():
+            warn_about_split(self._routes, view.name, overload)
         await self._upkeep.note_catch_up(self._tables, checkpoint)
         return checkpoint
 
@@ -429,7 +451,7 @@ class OpenView:
 
     def _use_tables_of(self, namespace: str) -> None:
         self.identity = self.view.identity._replace(namespace=namespace)
-        self._tables = Tables(self._database, self.identity.name, self.view)
+        self._tables = Tables(self._database, self.identity.name, self.view, self.identity.view_id)
         self._upkeep = Upkeep(self._routes, self.view, self.identity, self._database)
         self._parts = Parts(self._routes, self._pages, self._tables, self._copies, self._upkeep)
 

@@ -120,6 +120,9 @@ class SqliteDatabase:
     def is_outage(self, error: BaseException) -> bool:
         return is_outage(error)
 
+    def overload_of(self, error: BaseException) -> None:
+        """Views in SQLite take no batches."""
+
     def is_unusable(self, error: BaseException) -> bool:
         return False
 

@@ -16,17 +16,31 @@ import time
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from copy import deepcopy
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ..common.types import START, Cursor
 from ..errors import LeatError
 from ..http.api import Json, compact
+from .batch_size import BatchSize
 from .binding import BoundView
-from .database import Database, Mode, OutdatedError, Publication, Publications, Publisher, Row, Transaction, is_passing
+from .database import (
+    Database,
+    Mode,
+    OutdatedError,
+    Publication,
+    Publications,
+    Publisher,
+    Row,
+    Takeovers,
+    Transaction,
+    VersionKey,
+    is_passing,
+)
 from .definition import SetAside, SetAsideEvent
 from .nesting import APPLYING, running
+from .returned import complete
 
 # `dirty_since` is set while the files can have erased values. `leat_erased` has the events that were seen erased.
 OWN_TABLES = """
@@ -139,16 +153,18 @@ class NeedsBuildError(Exception):
 
 
 class Tables:
-    def __init__(self, database: Database, name: str, view: BoundView) -> None:
+    def __init__(self, database: Database, name: str, view: BoundView, view_id: str = "") -> None:
         self.database = database
         self.name = name
         self.is_published = False
-        """Whether the last call of `status` has found that the tables are or were published."""
+        """Whether the last call of `status` has found that the view with `view_id` has or had a publication."""
+        self.batch_size = BatchSize()
         self._view = view
+        self._view_id = view_id or view.identity.view_id
 
     async def status(self, mode: Mode = "read") -> Status | None:
         publisher = self.database.publisher
-        statement = f"SELECT {publisher.is_published_sql if publisher else 0}, * FROM leat_view"
+        statement = f"SELECT {publisher.is_published_sql(self._view_id) if publisher else 0}, * FROM leat_view"
         try:
             row = await self.database.run(self.name, mode, lambda transaction: row_in(transaction, statement))
         except OutdatedError:
@@ -156,31 +172,44 @@ class Tables:
         self.is_published = bool(row[0])
         return status_of(row[1:])
 
-    async def publish(self, publisher: Publisher, reached: Checkpoint, publication: Publication | None = None) -> None:
-        """Points published schemas at the tables. Raises `OutdatedError` unless they continue the checkpoint."""
+    async def check_role(self, publisher: Publisher, name: str) -> None:
+        """It must precede the catch-up, in which another role could rebuild the tables, and so become their owner."""
+        await publisher.run_publishing(self.name, "read", lambda _, publications: publications.check_role(name))
+
+    async def publish(
+        self, publisher: Publisher, reached: Checkpoint, publication: Publication, key: VersionKey
+    ) -> None:
+        """Points a published schema at the tables. Raises `OutdatedError` unless they continue the checkpoint."""
 
         async def work(transaction: Transaction, publications: Publications) -> None:
-            await publications.lock()
+            await publications.lock(publication.name)
             await check_continues(transaction, reached)
-            await publications.publish(publication)
+            await publications.publish(publication, key)
 
-        await publisher.run_publishing(self.name, work)
+        await publisher.run_publishing(self.name, "publish", work)
 
-    async def note_catch_up(self, publisher: Publisher, reached: Checkpoint) -> None:
-        """Stores its time for the readers of published tables. The first catch-up of a build lets them in again."""
+    async def note_catch_up(self, publisher: Publisher, reached: Checkpoint, key: VersionKey) -> Takeovers:
+        """Stores its time for the readers of published tables."""
 
-        async def work(transaction: Transaction, publications: Publications) -> bool:
+        async def work(transaction: Transaction, publications: Publications) -> Takeovers:
             await check_continues(transaction, reached)
-            return await publications.note_catch_up()
+            return await publications.note_catch_up(key)
 
-        if not await publisher.run_publishing(self.name, work):
-            await self.publish(publisher, reached)
+        return await publisher.run_publishing(self.name, "brief", work)
+
+    async def take_over(self, publisher: Publisher, reached: Checkpoint, name: str, key: VersionKey) -> None:
+        async def work(transaction: Transaction, publications: Publications) -> None:
+            await publications.lock(name)
+            await check_continues(transaction, reached)
+            await publications.take_over(name, key)
+
+        await publisher.run_publishing(self.name, "brief", work)
 
     async def published_names(self) -> list[str]:
         publisher = self.database.publisher
         if not publisher or not self.is_published:
             return []
-        return await publisher.run_publishing(self.name, lambda _, publications: publications.names())
+        return await publisher.run_publishing(self.name, "read", lambda _, publications: publications.names())
 
     async def report(self) -> tuple[Status, SetAside] | None:
         async def work(transaction: Transaction) -> tuple[Status, SetAside]:
@@ -227,6 +256,7 @@ class Tables:
     async def take(self, step: Step) -> Step | None:
         """Commits the erasures and the first events, and returns what is left of the step."""
         has_applied = False
+        running_batch: list[Json] = []
 
         async def work(transaction: Transaction) -> Step | None:
             nonlocal has_applied
@@ -237,7 +267,7 @@ class Tables:
                     async with transaction.lend() as db:
                         await self._erase(transaction, db, step.erased)
                         events = map(deepcopy, step.events) if step.is_repeatable else step.events
-                        first_left = await self._apply(transaction, db, events)
+                        first_left = await self._apply(transaction, db, events, running_batch)
                         has_applied = True
             if first_left is not None:
                 rest = step.rest_from(first_left)
@@ -254,6 +284,7 @@ class Tables:
         try:
             return await self.database.run(self.name, "write", work)
         except Exception as error:
+            self._halve_if_overloaded(len(running_batch), error)
             if not has_applied or is_passing(error, self.database):
                 raise
             raise CommitError((step.events or step.erased)[0]) from error
@@ -323,11 +354,16 @@ class Tables:
                     raise NeedsBuildError
             await transaction.sql(NOTE_DIRTY, now())
 
-    async def _apply(self, transaction: Transaction, db: object, events: Iterable[Json]) -> int | None:
-        """Applies events for up to `TRANSACTION_SECONDS`, and returns the position of the first one that is left."""
+    async def _apply(
+        self, transaction: Transaction, db: object, events: Iterable[Json], running_batch: list[Json]
+    ) -> int | None:
+        """Applies events for up to `TRANSACTION_SECONDS`, and returns the position of the first one that is left.
+
+        After a failure, `running_batch` has the events of that call. A timeout cancels it, so no error can tell them.
+        """
         definition, decode = self._view.definition, self._view.decode
         apply, takes_batches = definition.apply, definition.takes_batches
-        batches = batches_of(events) if takes_batches else ([found] for found in events)
+        batches = batches_of(events, self.batch_size.events_max) if takes_batches else ([found] for found in events)
         deadline = time.monotonic() + TRANSACTION_SECONDS
         is_vague = False
         try:
@@ -344,7 +380,9 @@ class Tables:
                     await transaction.sql(NOTE_ERASED, found["position"])
                     await self._call_erase(transaction, db, found)
                 else:
-                    await transaction.result(apply(db, list(map(decode, batch)) if takes_batches else decode(found)))
+                    running_batch += batch
+                    await complete(transaction, apply(db, list(map(decode, batch)) if takes_batches else decode(found)))
+                    running_batch.clear()
         except Exception as error:  # noqa: BLE001 (it is raised again)
             raise FunctionError(found, is_vague=is_vague) from self._lasting_cause(transaction, error)
         return None
@@ -361,10 +399,19 @@ class Tables:
                 raise
             # The declarations refuse its type, so `apply` has never got it.
             return True
-        outcome = await transaction.result(erase(db, event))
+        outcome = await complete(transaction, erase(db, event))
         if isinstance(outcome, str) and outcome != "rebuild":
             raise TypeError(f'erase may return "rebuild", but has returned {outcome!r}')
         return not isinstance(outcome, str)
+
+    def _halve_if_overloaded(self, events: int, error: Exception) -> None:
+        """After a timeout of the client, the read has waited long enough, so only the next takes smaller batches."""
+        cause = error.__cause__ if isinstance(error, FunctionError) and error.__cause__ else error
+        overload = self.database.overload_of(cause) if events > 1 else None
+        if overload:
+            self.batch_size.halve(events, cause)
+        if overload == "refused":
+            raise OutdatedError from error
 
     def _lasting_cause(self, transaction: Transaction, error: Exception) -> Exception:
         """Returns the cause of a permanent failure. A temporary one is raised, because it must not stop the view."""
@@ -381,13 +428,11 @@ async def move_cursor(transaction: Transaction, before: Checkpoint, after: Check
         raise OutdatedError
 
 
-def batches_of(events: Iterable[Json]) -> Iterator[list[Json]]:
+def batches_of(events: Iterable[Json], events_max: int | None) -> Iterator[list[Json]]:
     """An erased or lost event stands alone, so that `apply_batch` and `erase` see the order of the stream."""
     for has_no_data, group in groupby(events, lambda found: bool(found.get("erased") or found.get("lost"))):
-        if has_no_data:
-            yield from ([found] for found in group)
-        else:
-            yield list(group)
+        while batch := list(islice(group, 1 if has_no_data else events_max)):
+            yield batch
 
 
 async def check_continues(transaction: Transaction, reached: Checkpoint) -> None:

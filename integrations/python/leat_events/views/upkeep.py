@@ -1,10 +1,11 @@
-"""The work after a catch-up: it notes the time for published tables, and looks after the tables of other code."""
+"""The work after a catch-up: it keeps publications current, and looks after the tables of other code."""
 
 import random
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 
+from ..errors import LeatError
 from ..events.routes import Routes
 from .binding import BoundView
 from .database import Database, OutdatedError
@@ -17,6 +18,8 @@ BEHIND_SECONDS_MAX = 24 * 3_600
 SEARCH_EVERY_SECONDS = 3_600
 # The shortest time between two updates of `leat_status`, so that not every read of a published view writes.
 NOTE_CATCH_UP_EVERY_SECONDS = 1
+# Each attempt to take a publication over can delay a read and the reports.
+RETRY_AFTER_SECONDS = 1
 # A read waits for the search, and a stream can have a view for each of many tenants.
 NEIGHBOURS_MAX = 20
 
@@ -30,19 +33,27 @@ class Upkeep:
         self._searched_at = 0
         self._noted: Checkpoint | None = None
         self._noted_at = 0.0
+        self._failed_at = 0.0
 
     async def note_catch_up(self, tables: Tables, reached: Checkpoint) -> None:
+        """Stores the time of a catch-up, and takes over the publications that wait for these tables."""
         publisher = self._database.publisher
-        is_recent = reached == self._noted and abs(time.time() - self._noted_at) < NOTE_CATCH_UP_EVERY_SECONDS
-        if not publisher or not tables.is_published or is_recent:
+        if not publisher or not tables.is_published or abs(time.time() - self._failed_at) < RETRY_AFTER_SECONDS:
             return
-        try:
-            with suppress(OutdatedError):
-                await tables.note_catch_up(publisher, reached)
+        if reached == self._noted and abs(time.time() - self._noted_at) < NOTE_CATCH_UP_EVERY_SECONDS:
+            return
+        key = self._identity.version_key
+        with self._noting_failure():
+            takeovers = await tables.note_catch_up(publisher, reached, key)
+            if not takeovers.are_expected:
                 self._noted, self._noted_at = reached, time.time()
-        except Exception as error:  # noqa: BLE001 (the tables are right, and the next catch-up tries again)
-            fact = f"The view {self._view.name!r} could not update its published schema, and will try again"
-            self._routes.warn_once(f"publication of {self._view.name}", f"{fact}: {error}")
+            for name in takeovers.due:
+                with self._noting_failure():
+                    await tables.take_over(publisher, reached, name, key)
+
+    def expect_takeover(self) -> None:
+        """Lets the next catch-up look after publications at once, because tables were dropped."""
+        self._noted_at = self._failed_at = 0
 
     async def warn_about_other_code(self) -> None:
         # The tables of others can be damaged or locked, which `drop_abandoned` reports.
@@ -66,6 +77,18 @@ class Upkeep:
         if plain != self._identity.of_stream:
             # Tables from 0.1.5 lack the namespace in their names, and can have the rows of all tenants.
             await self._search(plain, None)
+
+    @contextmanager
+    def _noting_failure(self) -> Iterator[None]:
+        try:
+            with suppress(OutdatedError):
+                yield
+        except Exception as error:  # noqa: BLE001 (the tables are right, and a later catch-up tries again)
+            self._failed_at = time.time()
+            # A lock is no fault: it belongs to a report, or to a process that does the same work.
+            if not (isinstance(error, LeatError) and error.code == "timed_out"):
+                fact = f"The view {self._view.name!r} could not update its published schema, and will try again"
+                self._routes.warn_once(f"publication of {self._view.name}", f"{fact}: {error}")
 
     async def _search(self, prefix: str, mark: str | None) -> None:
         try:

@@ -4,7 +4,7 @@ import re
 from unittest.mock import patch
 
 from analyst import ANN, AnalystCase
-from places import DAY, SCHEMA, join, new_pool
+from places import DAY, SCHEMA, join, joined, new_pool
 
 
 class Dependents(AnalystCase):
@@ -56,31 +56,60 @@ class Dependents(AnalystCase):
         self.assertEqual(self.ask(f"TABLE {self.analyst}.unused"), [])
         self.assertRegex(self.warnings(), r"analyst_\w+\.people.*\n.*analyst_\w+\.unused")
 
-    def test_a_materialized_view_fails_each_erasure_of_its_view_until_it_is_refreshed(self):
+    def test_a_materialized_view_on_retired_tables_fails_each_erasure_of_its_view_that_does_not_list_it(self):
         view = self.view(erase=None)
         self.ask(f"CREATE MATERIALIZED VIEW {self.analyst}.yesterday AS TABLE {self.schema_of(view)}.people")
         for named in [view, self.view(version=2)]:
             error = self.assert_fails("erasure_incomplete", self.stream.erase, ANN, views=[named])
-            self.assertIn(f"materialized view {self.analyst}.yesterday", str(error))
+            self.assertIn(f"{self.analyst}.yesterday", str(error))
         self.assertEqual(self.names(view), ["bob"])
         self.stream.erase(ANN, views=[self.view("people_by_day")])
-        self.ask(f"REFRESH MATERIALIZED VIEW {self.analyst}.yesterday")
-        self.stream.erase(ANN, views=[view])
+        self.stream.erase(ANN, views=[view], materialized_views=[f"{self.analyst}.yesterday"])
         self.ask(f"DROP SCHEMA {self.analyst} CASCADE")
         self.stream.erase(ANN, views=[view])
         self.assertEqual(self.ask(f"SELECT to_regnamespace('{self.retired()}')"), [None])
 
-    def test_a_materialized_view_on_published_tables_fails_an_erasure_until_it_is_refreshed(self):
-        view, name = self.view(), f"Reports; of {self.analyst}"
+    def test_a_materialized_view_on_published_tables_fails_an_erasure_unless_that_lists_it(self):
+        view, name, copy = self.view(), f"Reports; of {self.analyst}", f"{self.analyst}.yesterday"
         self.stream.publish_view(view, name)
-        self.ask(f'CREATE MATERIALIZED VIEW {self.analyst}.yesterday AS SELECT name FROM "{name}".people')
+        self.ask(f'CREATE MATERIALIZED VIEW {copy} AS SELECT name FROM "{name}".people')
+        self.assertRaisesRegex(TypeError, "must be a list", self.stream.erase, ANN, materialized_views=copy)
         for named in [view, self.view(version=2)]:
-            error = self.assert_fails("erasure_incomplete", self.stream.erase, ANN, views=[named])
-            self.assertIn(f"materialized view {self.analyst}.yesterday", str(error))
-            self.stream.publish_view(named, name)
-            self.ask(f"REFRESH MATERIALIZED VIEW {self.analyst}.yesterday")
-            self.stream.erase(ANN, views=[named])
-        self.assertEqual(self.ask(f"TABLE {self.analyst}.yesterday"), ["bob"])
+            for _ in range(2):
+                error = self.assert_fails("erasure_incomplete", self.stream.erase, ANN, views=[named])
+                self.assertRegex(str(error), f"{copy}.*materialized_views")
+                self.ask(f"VACUUM FULL {copy}")
+            self.stream.erase(ANN, views=[named], materialized_views=[copy])
+
+    def test_logical_replication_stops_no_view_and_only_then_are_the_tables_from_0_3_0_altered(self):
+        view = self.view(schema=f"{SCHEMA}; ALTER TABLE counts REPLICA IDENTITY FULL")
+        self.stream.publish_view(view, f"{self.analyst}_reports")
+        schema = self.schema_of(view)
+        own = f"SELECT relname FROM pg_class WHERE relnamespace = '{schema}'::regnamespace AND relname ~ '^leat_'"
+        lacking = f"{own} AND relkind = 'r' AND relreplident != 'f'"
+        self.assertEqual(self.ask(lacking), [])
+        for table in ["leat_view", "leat_guard"]:
+            self.ask(f"ALTER TABLE {schema}.{table} REPLICA IDENTITY DEFAULT")
+        self.stream.append(joined("cy", tag="other"))
+        self.names(view)
+        self.assertEqual(len(self.ask(lacking)), 2)
+        self.ask(f"CREATE PUBLICATION {self.analyst} FOR ALL TABLES")
+        self.addCleanup(self.ask, f"DROP PUBLICATION {self.analyst}")
+        self.stream.erase(ANN, views=[view])
+        self.assertEqual(self.names(view), ["bob", "cy"])
+        self.ask(f"ALTER TABLE {schema}.leat_caught_up REPLICA IDENTITY DEFAULT")
+        self.names(view, self.new_stream())
+        self.assertEqual((self.ask(lacking), self.warnings()), ([], ""))
+
+    def test_a_view_may_advance_a_sequence_in_another_schema_but_not_change_it(self):
+        self.ask(f"CREATE SEQUENCE {self.analyst}.revision")
+        advancing = f"SELECT nextval('{self.analyst}.revision')"
+        self.names(self.view(schema=f"{SCHEMA}; {advancing}", apply=lambda db, _: db.execute(advancing)))
+        self.assertEqual(self.ask(advancing), [4])
+        changing = self.view(
+            version=2, apply=lambda db, _: db.execute(f"ALTER SEQUENCE {self.analyst}.revision RESTART")
+        )
+        self.assertIn("own schema", str(self.assert_fails("view_stopped", self.names, changing)))
 
     def test_a_schema_without_a_list_of_its_objects_keeps_those_of_another_role(self):
         schema = self.schema_of(self.view())
