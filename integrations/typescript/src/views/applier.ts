@@ -95,13 +95,14 @@ export class Applier<Db> {
       const stored = events[count]!;
       const end = this.#endOfBatch(events, count);
       const batch = this.#decoded(events, count, end);
+      const startMs = performance.now();
       try {
         const outcome = batch.length > 0 && this.#call(batch);
         // To await each event would take as long as a simple statement.
         if (isThenable(outcome)) await outcome;
         if (this.#session.outage) throw this.#session.outage;
       } catch (cause) {
-        if (end - count > 1) this.#halveIfOverloaded(end - count, cause);
+        if (end - count > 1) this.#halveIfOverloaded(end - count, startMs, cause);
         this.#throwIfPassing(cause);
         // The events before the batch are committed first. Then a bisection finds the bad one.
         const index = count === 0 && end > 1 ? undefined : count;
@@ -167,11 +168,13 @@ export class Applier<Db> {
   }
 
   /** After a timeout of the client, the read has waited long enough, so only the next one takes smaller batches. */
-  #halveIfOverloaded(events: number, error: unknown): void {
+  #halveIfOverloaded(events: number, startMs: number, error: unknown): void {
     const cause = this.#session.outage ?? error;
     const overload = this.#session.overloadOf?.(cause);
     if (overload) this.#batchSize.halve(events, cause);
-    if (overload === "refused") throw new Repeatable(messageOf(cause));
+    // The client also sets its timeout on the server, which can report it first.
+    const hasTime = performance.now() - startMs < this.#definition.timeoutMs;
+    if (overload === "refused" && hasTime) throw new Repeatable(messageOf(cause));
   }
 
   #throwIfPassing(error: unknown): void {

@@ -7,7 +7,7 @@ import type { View } from "leat-events";
 import * as postgres from "leat-events/postgres";
 import * as sqlite from "leat-events/sqlite";
 import { pool } from "./places.js";
-import { names, PEOPLE, setUpView, test } from "./support.js";
+import { fastClock, names, PEOPLE, setUpView, test } from "./support.js";
 import type { Joined } from "./support.js";
 
 /** `calls` shows the batches and erasures. The table refuses the name "bad". */
@@ -135,6 +135,17 @@ test("after a timeout of the client, the read fails, and the next one takes half
   };
   const { client, view, sizes } = await setUpLimited(context, hang, timeoutMs);
   for (let read = 0; read < 2; read++) await assert.rejects(names(client, view), { code: "timed_out" });
+  assert.deepEqual([await names(client, view), sizes], [[..."abcdefgh"], [8, 4, 2, 2, 2, 2]]);
+});
+
+test("the client's timeout also fails the read if the server reports it first", async (context) => {
+  const pass = fastClock(context);
+  const timeOut = (db: postgres.Db) => {
+    pass(30_000);
+    return db.query("SET LOCAL statement_timeout = 1; SELECT pg_sleep(100)");
+  };
+  const { client, view, sizes } = await setUpLimited(context, timeOut, 30_000);
+  for (let read = 0; read < 2; read++) await assert.rejects(names(client, view), { code: "57014" });
   assert.deepEqual([await names(client, view), sizes], [[..."abcdefgh"], [8, 4, 2, 2, 2, 2]]);
 });
 
