@@ -99,6 +99,20 @@ fn the_console_cuts_and_doubles_nothing() {
     ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 16);
 }
 
+#[test]
+fn the_console_shows_nothing_outdated_as_live() {
+    let (script, _closed) = script("outdated.mjs");
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 11);
+}
+
+#[test]
+fn the_console_names_the_effect_of_each_change() {
+    let (mut script, _closed) = script("effects.mjs");
+    let python = tools::python_script("s2_sessions");
+    script.env("LEAT_PYTHON", python.get_program());
+    ReplaceableServer::start(&ServerOptions::on("memory:"), Replacement::Never).run(script, 15);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_of_a_function_on_s3_drops_what_is_gone() {
     let s3 = S3::shared().await;

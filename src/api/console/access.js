@@ -3,6 +3,7 @@
 import { base, call, hasToken } from "./api.js"
 import { refused } from "./containers.js"
 import { badge, button, check, confirmName, copy, count, dialog, empty, field, h, onThisPage, select, since, single, time, toast, visible } from "./dom.js"
+import { change } from "./outcome.js"
 import { formatQuery, parseQuery, queryInput } from "./query.js"
 
 const DAY_MS = 86_400_000
@@ -61,7 +62,7 @@ function row({ id, expires_at: expires, scope, auto_prefix_streams: isPrefixed }
   })
   const operations = [...(scope.ops ?? []).map((name) => badge(name)), scope.erase && badge("erase", "accent")]
   const remove = async () => {
-    await call("DELETE", `v1/access-tokens/${encodeURIComponent(id)}`)
+    await change("DELETE", `v1/access-tokens/${encodeURIComponent(id)}`)
     toast(`Revoked ${id}`)
     show()
   }
@@ -129,7 +130,7 @@ function issue(done) {
           erase: data.has("erase") || undefined,
         },
       }
-      const { access_token: secret } = await call("POST", "v1/access-tokens", { json })
+      const { access_token: secret } = await change("POST", "v1/access-tokens", { json })
       showSecret("The token", "Copy it now: it is not shown again. The store only has its public key.", secret)
       done()
     },

@@ -51,8 +51,35 @@ function checkHeaders(headers) {
   }
 }
 
+/** Refuses a path with the name `.` or `..`, which a browser would turn into the path of something else. */
+export function checkPath(path) {
+  if (/\/\.\.?(\/|\?|$)/.test(path)) throw new Failure(400, "The console cannot use the names “.” and “..”, because browsers remove them from addresses.")
+}
+
+const OVERDUE_MS = 5_000
+const READ_TIMEOUT_MS = 60_000
+const overdue = new Set()
+
+/** Whether a response is overdue. The event `waiting` tells when that may have changed. */
+export const isWaiting = () => overdue.size > 0
+
+/** Like `fetch`, but notes when the response is overdue, and gives up after `timeoutMs`. Both count from the end of a `wait`. */
+async function timedFetch(url, request, timeoutMs) {
+  const timeout = new AbortController()
+  const after = (ms, action) => setTimeout(action, ms + 1_000 * url.searchParams.get("wait"))
+  const announce = () => window.dispatchEvent(new Event("waiting"))
+  const timers = [after(OVERDUE_MS, () => overdue.add(request) && announce()), timeoutMs && after(timeoutMs, () => timeout.abort())]
+  try {
+    return await fetch(url, { ...request, signal: AbortSignal.any([timeout.signal, request.signal].filter(Boolean)) })
+  } finally {
+    timers.forEach(clearTimeout)
+    if (overdue.delete(request)) announce()
+  }
+}
+
 /** Sends a request and yields its response. It throws a `Failure` for any status but a success. */
-export async function send(method, path, { query = {}, headers = {}, json, body, signal } = {}) {
+export async function send(method, path, { query = {}, headers = {}, json, body, signal, timeoutMs } = {}) {
+  checkPath(path)
   const url = new URL(path, base)
   for (const [name, value] of Object.entries(query)) {
     if (value !== undefined && value !== null && value !== "") url.searchParams.set(name, value)
@@ -63,13 +90,10 @@ export async function send(method, path, { query = {}, headers = {}, json, body,
   checkHeaders(all)
   let response
   try {
-    response = await fetch(url, {
-      method,
-      headers: all,
-      body: json === undefined ? body : JSON.stringify(json),
-      signal,
-      cache: "no-store",
-    })
+    const request = { method, headers: all, body: json === undefined ? body : JSON.stringify(json), signal, cache: "no-store" }
+    if (["GET", "HEAD"].includes(method)) timeoutMs ??= READ_TIMEOUT_MS
+    // A gateway may hold back server-sent events until they end.
+    response = await (all.accept === "text/event-stream" ? fetch(url, request) : timedFetch(url, request, timeoutMs))
   } catch (error) {
     if (signal?.aborted) throw error
     throw new Failure(0, "The server does not respond. Is it running?")
@@ -112,7 +136,7 @@ export async function call(method, path, options) {
 }
 
 /** Sends a request and yields the text of its answer. */
-export const text = async (path) => (await send("GET", path)).text()
+export const text = async (path, options) => (await send("GET", path, options)).text()
 
 /** Sends a request and yields the headers of its answer. */
 export const head = async (method, path, options) => (await send(method, path, options)).headers
@@ -154,6 +178,7 @@ export function reading(stream, query, { key, signal, headers, filter } = {}) {
 
 /** Reads one batch. At the end of the stream it is empty. */
 export async function read(stream, query, options) {
+  await options.watcher?.beforeRead()
   try {
     return await call("GET", ...reading(stream, query, options))
   } catch (error) {
@@ -165,23 +190,11 @@ export async function read(stream, query, options) {
 /** Reads one page of events, each as the text of its JSON. The query is in the body, because it may be too long for a URL. */
 export async function readEvents({ stream, signal, filter = undefined }, query, range) {
   const path = `${own(stream)}/events/query${filter ? `?${new URLSearchParams(filter)}` : ""}`
-  const response = await send("POST", path, { query: range, json: { query }, signal, headers: inBasin(stream) })
+  const response = await send("POST", path, { query: range, json: { query }, signal, headers: inBasin(stream), timeoutMs: READ_TIMEOUT_MS })
   const page = await response.text()
   return { ...parse(page), events: partsOf(fieldsOf(page).get("events")) }
-}
-
-/** Sends the text of an append of events. Yields the first position, whether an earlier request has stored them, and the server's warning. */
-export async function appendEvents(stream, body) {
-  const response = await send("POST", `${own(stream)}/events`, { body, headers: { ...inBasin(stream), "content-type": "application/json" } })
-  const { first, warning } = parse(await response.text())
-  // A function that ends early can leave an error of its platform, with the status 200.
-  if (first === undefined) throw new Failure(0, "The response names no position.")
-  return { first, warning, isRepeat: response.headers.get("leat-repeat") === "true" }
 }
 
 /** Whether the same request may succeed later. Lambda Web Functions send a page with 409 until their endpoint is active. */
 export const isTemporary = ({ status, headers }) =>
   status === undefined || status === 0 || status === 408 || status === 429 || status >= 500 || (status === 409 && isPage(headers))
-
-/** Whether a failed request may have taken effect. An error without a status comes from an answer that is incomplete. */
-export const isIndefinite = ({ status }) => status === undefined || status === 0 || status === 408 || status >= 500

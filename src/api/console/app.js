@@ -1,8 +1,8 @@
 // Frame of the console: navigation, sign-in, colours, keys, and which page an address shows.
 
-import { call, hasToken, setToken } from "./api.js"
+import { call, hasToken, isWaiting, setToken } from "./api.js"
 import { container, home, refused } from "./containers.js"
-import { button, empty, field, h, leavePage, select, svg } from "./dom.js"
+import { button, empty, field, h, leavePage, select, showMessage, svg } from "./dom.js"
 
 const THEME = "leat-theme"
 const PAGES = [["Streams", "#/"], ["Store", "#/store"], ["Access", "#/access"]]
@@ -135,6 +135,8 @@ document.querySelector(".skip").addEventListener("click", (event) => {
   main.focus()
 })
 window.addEventListener("hashchange", show)
+const waiting = h("p", { class: "toast warn" }, "Waiting for the server… What you see may be outdated.")
+window.addEventListener("waiting", () => (isWaiting() ? showMessage(waiting) : waiting.remove()))
 window.addEventListener("signin", ({ detail }) => signIn(detail))
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select, dialog")) return

@@ -1,11 +1,13 @@
 // Forms that append to a stream, trim it and fence it.
 
-import { Failure, appendEvents, call, head, inBasin, isDurable, isIndefinite, isTemporary, own, readEvents, withKey } from "./api.js"
-import { button, check, count, dialog, field, h, select, visible } from "./dom.js"
+import { Failure, call, head, inBasin, isDurable, isTemporary, own, parse, readEvents, send, withKey } from "./api.js"
+import { button, check, count, dialog, field, h, onThisPage, select, toast, visible } from "./dom.js"
 import { randomId } from "./forms.js"
-import { undelivered } from "./losses.js"
+import { followersOf } from "./losses.js"
+import { change, isIndefinite, outcomeOf } from "./outcome.js"
+import { checkProtection } from "./protection.js"
 import { parseJson, parseNames } from "./query.js"
-import { encode } from "./record.js"
+import { base64Of, encode } from "./record.js"
 import { eventsBody, showAppend, showEventAppend } from "./snippets.js"
 import { DueTime } from "./timers.js"
 import { checkVersion, metadataOf } from "./versions.js"
@@ -17,15 +19,18 @@ const range = (start, end) => (end - start === 1 ? `record ${start}` : `records 
 
 const LOOK_FIRST = "Look at the stream before you retry."
 
-/** Waits for an append that was sent. If its outcome is unknown, the error says so, and gives the `advice`. */
-async function outcomeOf(sent, advice) {
-  try {
-    return await sent
-  } catch (error) {
-    if (!isIndefinite(error)) throw error
-    const cause = error instanceof Failure ? error.message : "The response is incomplete."
-    throw new Error(`It is unknown whether this was stored. ${advice} The cause: ${cause}`, { cause: error })
-  }
+const UNKNOWN = "It is unknown whether this was stored."
+
+/** Whether each record needs a timestamp. Without the details, that is unknown. */
+const needsTimestamps = (found) => found && found.config.timestamping?.mode === "client-require"
+
+/** Sends the text of an append of events. Yields the first position, whether an earlier request has stored them, and the server's warning. */
+async function appendEvents(stream, body) {
+  const response = await send("POST", `${own(stream)}/events`, { body, headers: { ...inBasin(stream), "content-type": "application/json" } })
+  const { first, warning } = parse(await response.text())
+  // A function that ends early can leave an error of its platform, with the status 200.
+  if (first === undefined) throw new Failure(0, "The response names no position.")
+  return { first, warning, isRepeat: response.headers.get("leat-repeat") === "true" }
 }
 
 /** Opens the dialog for appends. It begins with the form of the `kind` `event` or `record`. `done` gets a message. */
@@ -34,10 +39,12 @@ export function appendTo(stream, { found, key, kind }, done) {
   const forms = { event: eventForm(stream, found), record: recordForm(stream, found, key) }
   // The server cannot see the types and tags of an encrypted stream, and refuses its events.
   const isEncrypted = Boolean(key || found?.cipher)
+  // The events API cannot send a timestamp.
+  const takesEvents = !isEncrypted && !needsTimestamps(found)
   const place = h("div", { class: "fields" })
   const show = () => place.replaceChildren(...forms[choice.value].content.filter(Boolean))
   const kinds = [["event", "An event with a type and tags"], ["record", "Plain records"]]
-  const choice = select(kinds, { value: isEncrypted ? "record" : kind, "aria-label": "What to append", onchange: show })
+  const choice = select(kinds, { value: takesEvents ? kind : "record", "aria-label": "What to append", onchange: show })
   show()
   const copyAs = () => {
     const form = box.querySelector("form")
@@ -57,9 +64,9 @@ export function appendTo(stream, { found, key, kind }, done) {
     const { input, verify, send, repeatAdvice } = forms[choice.value]
     const given = input(data)
     await verify?.(given)
-    done(await outcomeOf(send(given), repeatAdvice))
+    done(await outcomeOf(send(given), `${UNKNOWN} ${repeatAdvice}`))
   }
-  const box = dialog("Append", [!isEncrypted && choice, place], { label: "Append", extra: button("Copy as…", copyAs), submit })
+  const box = dialog("Append", [takesEvents && choice, place], { label: "Append", extra: button("Copy as…", copyAs), submit })
   place.querySelector("input, textarea").focus()
 }
 
@@ -127,6 +134,18 @@ const bodies = (data) => (data.has("lines") ? data.get("body").split("\n").filte
 const body = () => h("textarea", { name: "body", rows: 6, spellcheck: "false", class: "code" })
 const lines = () => check("Each line is a record of its own", { name: "lines" })
 
+/** The field for the timestamp of new records, if the stream may require one. */
+function timestampField(found) {
+  if (needsTimestamps(found) === false) return null
+  const last = found?.tail.seq_num > 0 ? ` The last record has ${found.tail.timestamp}.` : ""
+  const need = found ? `This stream requires one.${last}` : "Only for a stream that requires one."
+  const input = h("input", { name: "timestamp", inputmode: "numeric", pattern: "\\d+", title: "A whole number", required: Boolean(found), ...plain })
+  return field("Timestamp", input, `${need} In milliseconds since 1970, it is now ${Date.now()}. No later record can have a lower one.`)
+}
+
+/** Digits as a number of JSON, which may be too large for a number of JavaScript. */
+const exactly = (digits) => (Number.isSafeInteger(Number(digits)) ? Number(digits) : JSON.rawJSON(String(BigInt(digits))))
+
 function recordForm(stream, found, key) {
   const input = (data) => {
     const headers = data.get("headers").split("\n").filter((line) => line.trim() !== "").map((line) => {
@@ -134,7 +153,8 @@ function recordForm(stream, found, key) {
       if (at < 1) throw new Error(`Write each header as “name: value”, not “${line}”.`)
       return [line.slice(0, at).trim(), line.slice(at + 1).trim()]
     })
-    const records = bodies(data).map((text) => ({ body: text, ...(headers.length ? { headers } : {}) }))
+    const timestamp = data.get("timestamp") ? exactly(data.get("timestamp")) : undefined
+    const records = bodies(data).map((text) => ({ body: text, ...(headers.length ? { headers } : {}), timestamp }))
     if (records.length === 0) throw new Error("Enter at least one line.")
     const match = data.get("match")
     return {
@@ -146,6 +166,7 @@ function recordForm(stream, found, key) {
   const content = [
     field("Body", body()),
     lines(),
+    timestampField(found),
     h("details", {}, h("summary", {}, "Headers"), field("One per line, as name: value", h("textarea", { name: "headers", rows: 3, ...plain, class: "code" }))),
     h(
       "details",
@@ -172,16 +193,18 @@ function recordForm(stream, found, key) {
 function appendMessages(stream, found, done) {
   const type = found?.durable.content_type ?? "application/json"
   const isJson = /^application\/json/i.test(type)
-  const content = [
+  const fields = [
     field(isJson ? "JSON: a value, or an array of messages" : `Message of type ${type}`, body()),
     isJson && lines(),
     h("details", {}, h("summary", {}, "Conditions"), field("Only if the next message is number", h("input", { name: "match", type: "number", min: 0, placeholder: found ? String(found.tail.seq_num) : "" }))),
   ]
-  dialog("Append", content, {
+  dialog("Append", fields, {
     label: "Append",
     async submit(data) {
       const texts = bodies(data)
-      if (isJson) for (const text of texts) JSON.parse(text)
+      if (isJson) for (const text of texts.filter(Boolean)) parseJson(text, "The message")
+      const content = data.has("lines") ? `[${texts.join(",")}]` : texts[0]
+      if (content === "" || (isJson && /^\s*\[\s*\]\s*$/.test(content))) throw new Error("Enter at least one message.")
       const headers = { "content-type": type }
       if (data.get("match") !== "") {
         const state = await head("HEAD", own(stream))
@@ -189,36 +212,48 @@ function appendMessages(stream, found, done) {
         if (next !== Number(data.get("match"))) throw new Failure(412, `Nothing was stored: the next message is number ${count(next)}.`)
         headers["if-match"] = state.get("etag")
       }
-      const sent = head("POST", own(stream), { headers, body: data.has("lines") ? `[${texts.join(",")}]` : texts[0] })
-      const answer = await outcomeOf(sent, LOOK_FIRST)
+      const sent = head("POST", own(stream), { headers, body: content })
+      const answer = await outcomeOf(sent, `${UNKNOWN} ${LOOK_FIRST}`)
       done(`Appended up to message ${parseInt(answer.get("stream-next-offset"), 16) - 1}`)
     },
   })
 }
 
 /** Appends a command: a record whose only header has an empty name. */
-async function command(stream, key, name, value, conditions) {
-  const records = [{ headers: [["", btoa(name)]], body: value }]
+async function command(stream, { found, key }, name, value) {
+  // The server raises 0 to the last timestamp. The present time would raise a stream of counters for good.
+  const timestamp = needsTimestamps(found) === false ? undefined : 0
+  const records = [{ headers: [["", btoa(name)]], body: value, timestamp }]
   const headers = { ...inBasin(stream), ...withKey(key), "s2-format": "base64" }
-  await call("POST", `${own(stream)}/records`, { json: { records, ...conditions }, headers })
+  await change("POST", `${own(stream)}/records`, { json: { records, fencing_token: found?.fencing_token || undefined }, headers })
 }
 
 /** Asks where to trim. `start` says where the records begin, and is known if the details are. */
-export function trim(stream, { found, start, key }, done) {
-  const to = h("input", { type: "number", min: 0, max: found?.tail.seq_num, required: true, value: start?.first })
+export async function trim(stream, { found, start, key }, done) {
+  const [followers] = await onThisPage(Promise.all([followersOf(stream), checkProtection(stream, "trim")]))
+  const losses = h("div", { class: "fields" })
+  const showLosses = () => {
+    // A trim that removes no record costs nobody an event.
+    losses.replaceChildren(...(to.valueAsNumber > (start?.first ?? 0) ? followers.notesOn(to.valueAsNumber) : []))
+    losses.hidden = !losses.hasChildNodes()
+  }
+  const to = h("input", { type: "number", min: 0, max: found?.tail.seq_num ?? Number.MAX_SAFE_INTEGER, required: true, value: start?.first, oninput: showLosses })
+  showLosses()
   const stored = () => (start.first >= found.tail.seq_num ? "no records" : `${start.isExact ? "" : "at most "}the records ${start.first} to ${found.tail.seq_num - 1}`)
   const content = [
-    h("p", {}, `Deletes the records of “${visible(stream.name)}” before a sequence number. Readers stop seeing them after ten seconds. ${undelivered(stream)} You cannot undo this.`),
+    h("p", {}, `Deletes the records of “${visible(stream.name)}” before a sequence number. Readers stop seeing them after ten seconds. You cannot undo this.`),
     field("First record to keep", to, start && `The stream has ${stored()}.`),
+    losses,
   ]
   dialog("Trim the stream", content, {
     label: "Trim",
     kind: "danger",
     async submit() {
+      const first = to.valueAsNumber
       const bytes = new DataView(new ArrayBuffer(8))
-      bytes.setBigUint64(0, BigInt(to.value))
-      const value = btoa(String.fromCharCode(...new Uint8Array(bytes.buffer)))
-      await command(stream, key, "trim", value, found?.fencing_token ? { fencing_token: found.fencing_token } : {})
+      bytes.setBigUint64(0, BigInt(first))
+      await command(stream, { found, key }, "trim", base64Of(new Uint8Array(bytes.buffer)))
+      toast(`Trimmed. The records before ${first} disappear within half a minute.`)
       done()
     },
   })
@@ -235,7 +270,7 @@ export function fence(stream, found, key, done) {
   dialog("Fence the stream", content, {
     label: "Set the token",
     async submit() {
-      await command(stream, key, "fence", encode(token.value), current === "" ? {} : { fencing_token: current })
+      await command(stream, { found, key }, "fence", encode(token.value))
       done()
     },
   })

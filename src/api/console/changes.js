@@ -5,7 +5,7 @@ import { empty } from "./dom.js"
 import { eventRow, isEvent } from "./event.js"
 import { follow } from "./live.js"
 import { open } from "./record.js"
-import { endOf, findEarlier } from "./scan.js"
+import { endOf, findEarlier, recordsAt } from "./scan.js"
 
 /**
  * @import { Source } from "./scan.js"
@@ -32,10 +32,10 @@ export class Changes {
   }
 
   async begin() {
-    const { stream, filter, signal } = this.source
+    const { stream, ...options } = this.source
     this.start = await this.end()
     // Nothing before the first record of a read matches, whether that is an event or only tells a position.
-    const { records } = await read(stream, { seq_num: 0, count: 1 }, { filter, signal })
+    const { records } = await read(stream, { seq_num: 0, count: 1 }, options)
     const first = Number(records[0]?.seq_num ?? this.start)
     this.range = { first, end: first < this.start ? this.start : 0 }
   }
@@ -68,8 +68,8 @@ export class Changes {
    * @returns {AsyncGenerator<Encoded[]>}
    */
   async *later(onstate) {
-    const { stream, filter, signal } = this.source
-    for await (const { records = [] } of follow(stream, this.start, { filter, signal, onstate })) {
+    const { stream, ...options } = this.source
+    for await (const { records = [] } of follow(stream, this.start, { ...options, onstate })) {
       // Most events are not decoded until they are shown.
       yield records.filter((record) => record.headers?.length !== 1 || isEvent(open(record)))
     }
@@ -78,6 +78,12 @@ export class Changes {
   /** @param {Encoded} record */
   row(record) {
     return eventRow(open(record), this.source.stream, this.view)
+  }
+
+  /** @param {number[]} positions */
+  async readRows(positions) {
+    const records = await recordsAt(this.source, positions)
+    return records.filter(isEvent).map((record) => eventRow(record, this.source.stream, this.view))
   }
 
   nothing() {

@@ -1,10 +1,12 @@
 // Pages: basins and buckets, and the streams of one of them.
 
 import { call, defaultRetention, details, inBasin, protection } from "./api.js"
-import { ago, badge, button, bytes, confirmName, count, dialog, duration, empty, field, h, kept, link, onThisPage, select, since, toast, visible } from "./dom.js"
+import { ago, badge, button, bytes, count, duration, empty, field, h, kept, link, onThisPage, select, since, visible } from "./dom.js"
 
 // Loaded when they are needed, so that the first page appears at once.
 const forms = () => onThisPage(import("./forms.js"))
+const losses = () => onThisPage(import("./losses.js"))
+const protectionDialogs = () => onThisPage(import("./protection.js"))
 const snippets = () => onThisPage(import("./snippets.js"))
 
 const PAGE_SIZE = 50
@@ -164,19 +166,10 @@ function offer(form, above) {
 /** `#/basins/{name}` and `#/buckets/{name}`: its streams. */
 export function container(kind, name, query) {
   const isBucket = kind === "buckets"
-  const { one, many } = KINDS[kind]
+  const { many } = KINDS[kind]
   const create = async () => (await forms()).createStream(kind, name, (stream) => (location.hash = linkTo(stream)))
   const configure = async () => (await forms()).configureBasin(name)
-  const remove = async () => {
-    const warning = isBucket ? "Only a bucket without streams can be deleted." : "All its streams and records are deleted, and so is its feed. You cannot undo this."
-    const notes = await (await onThisPage(import("./losses.js"))).deletedSubscriptions({ kind, container: name })
-    const box = confirmName(`Delete the ${one.toLowerCase()}`, warning, name, async () => {
-      await call("DELETE", `${isBucket ? "ds" : "v1/basins"}/${encodeURIComponent(name)}`)
-      toast(`Deleted ${name}`)
-      location.hash = "#/"
-    })
-    box.querySelector("p").after(...notes)
-  }
+  const remove = async () => (await losses()).removeContainer({ kind, container: name })
   const tabs = views(kind, name, "")
   const byName = openByName({ kind, name })
   const streamOf = (item) => ({ kind, container: name, name: item.name })
@@ -225,8 +218,6 @@ export function container(kind, name, query) {
 
 /** The badge of a protected basin or bucket, and the button that changes the protection. */
 function protectionControls(kind, name) {
-  const one = KINDS[kind].one.toLowerCase()
-  const refusals = `delete the ${one} or its streams, ${kind === "basins" ? "trim them, or shorten a retention" : "or replace messages by a snapshot"}`
   const state = h("span", { class: "states" })
   const warning = h("p", { class: "notice", role: "alert", hidden: true })
   let isProtected = false
@@ -237,11 +228,7 @@ function protectionControls(kind, name) {
     warning.replaceChildren(...(answer.warning ? `Warning: ${answer.warning}.`.split("`") : []).map((part, index) => (index % 2 ? h("code", {}, part) : part)))
     toggle.textContent = isProtected ? "Lift protection" : "Protect"
   }
-  const submit = async () => show(await call("PUT", protection(kind, name), { json: { protected: !isProtected } }))
-  const protect = () =>
-    dialog(`Protect the ${one}`, h("p", {}, `Until the protection is lifted, nobody can ${refusals}. Records still expire as they are configured.`), { label: "Protect", submit })
-  const lift = () => confirmName("Lift the protection", `Clients can then ${refusals}.`, name, submit, "Lift it")
-  const toggle = button("Protect", () => (isProtected ? lift() : protect()))
+  const toggle = button("Protect", async () => (await protectionDialogs()).changeProtection({ kind, container: name }, isProtected ? "lift" : "protect", show))
   return { state, toggle, warning, ready: call("GET", protection(kind, name)).then(show, () => (toggle.hidden = true)) }
 }
 

@@ -81,18 +81,23 @@ export const select = (options, properties = {}) => {
   return element
 }
 
-/** A short message that disappears. */
-export function toast(text, kind = "") {
-  const message = h("p", { class: `toast ${kind}` }, text)
+/** Shows an element in the corner of the screen. */
+export function showMessage(message) {
   const place = document.getElementById("toasts")
   place.append(message)
   // Opening it again brings it before a dialog.
   place.hidePopover()
   place.showPopover()
+}
+
+/** A short message that disappears. */
+export function toast(text, kind = "") {
+  const message = h("p", { class: `toast ${kind}` }, text)
+  showMessage(message)
   setTimeout(() => message.remove(), kind === "bad" ? 10_000 : 4_000)
 }
 
-export async function copy(text) {
+export async function copy(text, message = "Copied") {
   try {
     await navigator.clipboard.writeText(text)
   } catch {
@@ -105,12 +110,12 @@ export async function copy(text) {
     area.remove()
     if (!isCopied) return toast("Nothing was copied, because the browser does not permit it.", "bad")
   }
-  toast("Copied")
+  toast(message)
 }
 
 /**
  * Shows a form in a dialog. `submit` gets the form data, and the data with which the form began. If it throws, the dialog
- * stays open with the message, or another one shows it. Yields the dialog.
+ * stays open with the message, or another one shows it. It also stays open if `submit` yields `false`. Yields the dialog.
  * @param {string} title
  * @param {unknown} content
  * @param {{ submit?: (data: FormData, initial: FormData) => unknown, label?: string, kind?: string, close?: string, extra?: Node }} options
@@ -128,8 +133,7 @@ export function dialog(title, content, { submit, label = "Save", kind = "main", 
         problem.hidden = true
         ok.disabled = true
         try {
-          await submit(new FormData(form), initial)
-          box.close()
+          if ((await submit(new FormData(form), initial)) !== false) box.close()
         } catch (error) {
           // A toast could disappear before it is read.
           if (!box.open && error.name !== "AbortError") {
@@ -147,6 +151,8 @@ export function dialog(title, content, { submit, label = "Save", kind = "main", 
     problem,
     h("footer", {}, extra, h("span", { class: "grow" }), button(close, () => box.close()), ok),
   )
+  // The browser cannot point to an invalid field in a folded part.
+  form.addEventListener("invalid", ({ target }) => target.closest("details")?.setAttribute("open", ""), true)
   const initial = new FormData(form)
   const box = h("dialog", { "aria-labelledby": id, onclose: () => box.remove() }, form)
   document.body.append(box)

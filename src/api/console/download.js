@@ -4,6 +4,7 @@ import { Failure, call, details, isDurable, readEvents } from "./api.js"
 import { bytes, check, dialog, field, h, onThisPage, plural, time, toast } from "./dom.js"
 import { fieldsOf } from "./json.js"
 import { parseQuery } from "./query.js"
+import { base64Of } from "./record.js"
 import { endOf, numberAt, scan } from "./scan.js"
 import { containing } from "./search.js"
 
@@ -29,7 +30,7 @@ function encodingOf(parts) {
 /** @type {Record<string, (data: Uint8Array) => string>} */
 const ENCODERS = {
   text: (data) => exact.decode(data),
-  base64: (data) => btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join("")),
+  base64: base64Of,
 }
 
 /**
@@ -184,7 +185,11 @@ export async function download(source, { text, start }) {
  * @param {number} from_time
  */
 async function positionAt(source, query, from_time) {
-  const { events, next } = await readEvents(source, query, { from_time, limit: 1 })
+  const { events, next } = await readEvents(source, query, { from_time, limit: 1 }).catch((error) => {
+    // All events that a trim or the retention has left are from that time on.
+    if (error.body?.code === "events_gone") return readEvents(source, query, { limit: 1 })
+    throw error
+  })
   return events.length > 0 ? Number(fieldsOf(events[0]).get("position")) : (next ?? -1) + 1
 }
 

@@ -1,10 +1,15 @@
 // Dialogs that erase records: the selection, then a preview that must be confirmed.
 
-import { call, inBasin, isIndefinite, own } from "./api.js"
+import { call, inBasin, own } from "./api.js"
 import { confirmName, count, dialog, field, h, onThisPage, plural, select, toast, visible } from "./dom.js"
+import { isIndefinite } from "./outcome.js"
+import { checkProtection } from "./protection.js"
 import { QUERY_HINT, parseQuery, queryInput } from "./query.js"
 
-/** @import { Stream } from "./scan.js" */
+/**
+ * @import { Item } from "./query.js"
+ * @import { Stream } from "./scan.js"
+ */
 
 /** @param {{ records: number, copies: number }} erased */
 const amount = ({ records, copies }) =>
@@ -17,6 +22,14 @@ const reach = (stream) =>
 
 /** The page may show the matches only from a date or position on. */
 const WHOLE_STREAM = "A query covers the whole stream, whatever date or position the page shows."
+
+const EVERYBODY = "The query, or one of its alternatives, names no tag. It erases the matching events of every entity."
+
+/**
+ * Whether the server demands `confirm_all` for a query.
+ * @param {Item[]} query
+ */
+const coversEverybody = (query) => query.length === 0 || query.some(({ tags, stream }) => !tags?.length && !stream)
 
 /** The words of the console for refusals that advise a field of the request. */
 const REFUSALS = new Map([
@@ -34,7 +47,8 @@ const REFUSALS = new Map([
  * @param {() => void} done
  * @param {string} query The query that the dialog proposes, or an empty text.
  */
-export function eraseRecords(stream, done, query) {
+export async function eraseRecords(stream, done, query) {
+  await onThisPage(checkProtection(stream, "erasure"))
   const fields = {
     query: field(
       "Query",
@@ -115,13 +129,14 @@ function consequences(found) {
 /**
  * Counts what a selection would erase, and erases it after a confirmation. Fails if there is nothing.
  * @param {Stream} stream
- * @param {{ query: object[] } | { positions: number[] }} selection
+ * @param {{ query: Item[] } | { positions: number[] }} selection
  * @param {() => void} done
  */
 async function previewErasure(stream, selection, done) {
-  const send = (/** @type {boolean} */ isDryRun) =>
-    call("POST", `${own(stream)}/erase`, { json: { ...selection, dry_run: isDryRun }, headers: inBasin(stream) })
-  const found = await onThisPage(send(true)).catch((error) => {
+  const isForAll = "query" in selection && coversEverybody(selection.query)
+  const send = (/** @type {object} */ options) =>
+    call("POST", `${own(stream)}/erase`, { json: { ...selection, ...options }, headers: inBasin(stream) })
+  const found = await onThisPage(send({ dry_run: true })).catch((error) => {
     const [, advice] = [...REFUSALS].find(([name]) => error.status === 422 && error.message.includes(name)) ?? []
     throw advice ? new Error(advice) : error
   })
@@ -138,11 +153,13 @@ async function previewErasure(stream, selection, done) {
   let hasBegun = false
   const erase = async () => {
     try {
-      let erased = await send(false)
+      // The user has typed the name, below the notice about such a query.
+      const confirmed = isForAll ? { confirm_all: true } : {}
+      let erased = await send(confirmed)
       while (!erased.is_complete) {
         hasBegun = true
         progress.textContent = `Erased so far: ${amount(erased)}.`
-        erased = await send(false)
+        erased = await send(confirmed)
       }
       toast(`Erased ${amount(erased)}`)
     } catch (error) {
@@ -155,5 +172,6 @@ async function previewErasure(stream, selection, done) {
     }
   }
   const box = confirmName("Erase these records?", warning, stream.name, erase, "Erase")
-  box.querySelector("p").after(h("p", {}, reach(stream)), ...consequences(found))
+  const notices = isForAll ? [h("p", { class: "notice" }, EVERYBODY)] : []
+  box.querySelector("p").after(...notices, h("p", {}, reach(stream)), ...consequences(found))
 }

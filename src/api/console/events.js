@@ -8,7 +8,7 @@ import { dropRows } from "./stored.js"
  * @typedef {(state: "live" | "reconnecting", why?: string) => unknown} OnState
  *
  * @typedef {object} Reader Where the events of a list come from.
- * @property {{ signal: AbortSignal }} source
+ * @property {import("./scan.js").Source} source
  * @property {() => Promise<void>} begin Finds the position that divides the earlier events from the later ones.
  * @property {() => AsyncGenerator<HTMLElement[]>} earlier Yields the next rows, the newest first, until it reaches
  *   a limit.
@@ -16,6 +16,7 @@ import { dropRows } from "./stored.js"
  * @property {(position: string) => void} continueBefore Hears that the list has dropped the rows before a position.
  * @property {(onstate: OnState) => AsyncGenerator<unknown[]>} later Yields new events, the oldest first.
  * @property {(event: any) => HTMLElement} row Shows one of the new events.
+ * @property {(positions: number[]) => Promise<HTMLElement[]>} readRows Reads those rows that still exist.
  * @property {() => HTMLElement} nothing Says why the list is empty.
  */
 
@@ -29,7 +30,7 @@ export class EventList {
   waiting = []
   /** Number of all events that are not shown yet. */
   arrived = 0
-  /** @type {{ state: "" | "live" | "reconnecting", why?: string }} */
+  /** @type {import("./watcher.js").Connection} */
   connection = { state: "" }
   isPaused = false
   isLoading = true
@@ -99,6 +100,15 @@ export class EventList {
     return dropRows(this.list, first)
   }
 
+  rows() {
+    return [...this.list.children, ...this.waiting.map((event) => this.reader.row(event))]
+  }
+
+  /** @param {number[]} positions */
+  readRows(positions) {
+    return this.reader.readRows(positions)
+  }
+
   isHeld() {
     return this.isPaused || this.list.querySelector(".open") !== null
   }
@@ -118,14 +128,12 @@ export class EventList {
   }
 
   update() {
-    const { state, why } = this.connection
     const reason = this.isPaused ? "Paused" : "Paused while an event is open"
     const held = this.arrived > 0 ? `${reason}, ${count(this.arrived)} new` : reason
-    const text = this.isLoading
-      ? "Loading…"
-      : { "": "", live: this.isHeld() ? held : "Live", reconnecting: `Reconnecting… ${why}` }[state]
+    const status = this.reader.source.watcher.statusOf(this.connection, this.isHeld() && held)
+    const text = this.isLoading ? "Loading…" : status.text
     if (this.status.textContent !== text) this.status.textContent = text
-    this.status.dataset.state = this.isHeld() ? "paused" : state
+    this.status.dataset.state = status.state
     this.pause.textContent = this.isPaused ? "Resume" : "Pause"
     this.none.hidden = this.isLoading || this.list.hasChildNodes() || this.problem.hasChildNodes()
     this.more.hidden = this.isLoading || this.hasFailed || !this.reader.hasEarlier

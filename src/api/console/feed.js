@@ -1,6 +1,6 @@
 // Page of the feed of a basin or bucket: its settings, and its events with a filter.
 
-import { call, defaultRetention, details, feedPath } from "./api.js"
+import { call, defaultRetention, feedPath } from "./api.js"
 import { Changes } from "./changes.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, linkTo, reload, views } from "./containers.js"
@@ -25,11 +25,14 @@ import { EventList } from "./events.js"
 import { UNCHANGED, changes, retentionFields, retentionPolicy } from "./forms.js"
 import { deletedSubscriptions, saveRetention } from "./losses.js"
 import { Matches, PAGE_SIZE } from "./matches.js"
+import { change } from "./outcome.js"
 import { ParkedMarks } from "./parked.js"
+import { checkProtection } from "./protection.js"
 import { queryIn, querySearch } from "./query.js"
 import { extrasToggle } from "./record.js"
 import { showQuery } from "./snippets.js"
-import { isOutdated, startOf } from "./stored.js"
+import { isOutdated, startOf, verifyRows } from "./stored.js"
+import { Watcher, repeat } from "./watcher.js"
 
 /**
  * @import { Stream } from "./scan.js"
@@ -39,7 +42,7 @@ import { isOutdated, startOf } from "./stored.js"
  */
 
 const DEFAULT_NAME = "$all"
-/** Time between two requests for the details, which tell whether the feed lacks changes, and which rows are gone. */
+/** Time between two checks of whether the feed lacks changes, and which rows are gone. */
 const REFRESH_MS = 15_000
 
 /**
@@ -168,6 +171,7 @@ function watch(feed, query, showRetention) {
     text: wanted.value.trim(),
   })
   let applied = entered()
+  const watcher = new Watcher(() => ({ stream: feed, filter: applied.filter, signal: page.signal }))
 
   /** @param {Event} [event] */
   function apply(event) {
@@ -188,7 +192,7 @@ function watch(feed, query, showRetention) {
     running.abort()
     running = new AbortController()
     const { filter, text } = applied
-    const source = { stream: feed, filter, signal: running.signal }
+    const source = { stream: feed, filter, signal: running.signal, watcher }
     /** @type {(key: string, name: string) => string} */
     const linkToTerm = (key, name) => addressWith({ [key]: name })
     const view = { column, parked: new ParkedMarks(feed, running.signal, { isFeed: true }), format: "auto", linkToTerm }
@@ -207,25 +211,34 @@ function watch(feed, query, showRetention) {
   let known
 
   /** Loads the details before the first rows. In the other order, an erasure between the two would go unnoticed. */
-  async function refresh() {
+  async function checkFeed() {
     const { signal } = page
-    const found = await call("GET", details(feed), { signal }).catch((error) => {
+    const found = await watcher.lookUp().catch((error) => {
+      signal.throwIfAborted()
       if (known && error.status === 404) reload()
-      // A token for a prefix may not see the details, and the list of events reports all other errors.
-      return undefined
+      // A new list reports the error.
+      else if (!events || (error.status === 404 && events.rows().length > 0)) showAgain()
+      throw error
     })
     if (signal.aborted) return
-    if (found ? isOutdated(known, found) : !events) showAgain()
-    showProblems(problems, found?.feed_problems ?? [])
-    if (!found) return
+    if (!found) return checkRows()
+    if (isOutdated(known, found)) showAgain()
+    showProblems(problems, found.feed_problems ?? [])
     known = found
     showRetention(found.config.retention_policy)
     const { first } = await startOf({ stream: feed, signal }, found)
     if (found === known && !signal.aborted && events.dropBefore(first)) showAgain()
   }
 
+  /** The check for a token that cannot see the details, such as one for a prefix. */
+  async function checkRows() {
+    const checked = events
+    if ((!checked || (await verifyRows(checked))) && checked === events) showAgain()
+  }
+
+  const refresh = () => watcher.run(checkFeed)
   refresh()
-  const timer = setInterval(() => document.hidden || refresh(), REFRESH_MS)
+  repeat(REFRESH_MS, page.signal, refresh)
   const fields = [feed.kind === "basins" && wanted, prefix, types, h("button", {}, "Filter")]
   const finder = h(
     "form",
@@ -238,9 +251,8 @@ function watch(feed, query, showRetention) {
   const stop = () => {
     page.abort()
     running.abort()
-    clearInterval(timer)
   }
-  return { element: h("div", {}, problems, finder, h("section", { class: "card" }, bar, place)), stop }
+  return { element: h("div", {}, watcher.notice, problems, finder, h("section", { class: "card" }, bar, place)), stop }
 }
 
 /**
@@ -285,7 +297,7 @@ async function enable(feed) {
       bodies: data.has("bodies"),
       retention_policy: retentionPolicy(data),
     }
-    return call("PUT", feedPath(feed), { json }).then(reload)
+    return change("PUT", feedPath(feed), { json }).then(reload)
   }
   dialog("Enable the feed", content, { label: "Enable", submit })
 }
@@ -297,8 +309,9 @@ async function configure(feed) {
     async submit(data, initial) {
       const wanted = changes(retentionPolicy(initial), retentionPolicy(data))
       if (!wanted) return toast(UNCHANGED)
-      const save = () => call("PUT", feedPath(feed), { json: { retention_policy: wanted } }).then(reload)
-      await saveRetention(feed, { loadCurrent: load, wanted }, save)
+      const save = () => change("PUT", feedPath(feed), { json: { retention_policy: wanted } }).then(reload)
+      const loadCurrent = async () => ({ retention_policy: await load() })
+      return saveRetention(feed, { loadCurrent, wanted: { retention_policy: wanted } }, save)
     },
   })
 }
@@ -308,8 +321,9 @@ async function remove(feed) {
   const warning =
     "Its events and subscriptions are deleted, and the positions that readers have stored lose their meaning. " +
     "The streams stay."
+  await onThisPage(checkProtection(feed, "deletion"))
   const notes = await deletedSubscriptions(feed, ({ stream }) => !stream || stream === feed.name)
-  const submit = () => call("DELETE", feedPath(feed)).then(reload)
+  const submit = () => change("DELETE", feedPath(feed)).then(reload)
   const box = confirmName("Remove the feed", warning, feed.container, submit, "Remove")
   box.querySelector("p").after(...notes)
 }

@@ -1,8 +1,9 @@
 // Forms that create and configure basins, buckets and streams.
 
-import { call, defaultRetention, details, inBasin, own } from "./api.js"
+import { call, checkPath, defaultRetention, details, inBasin, own } from "./api.js"
 import { check, dialog, field, h, kept, onThisPage, select, toast } from "./dom.js"
 import { saveRetention } from "./losses.js"
+import { change } from "./outcome.js"
 
 const UNITS = [["1", "seconds"], ["60", "minutes"], ["3600", "hours"], ["86400", "days"]]
 
@@ -34,7 +35,11 @@ export function retentionFields(retention, inherits, infinite = "for ever, as an
     [...(inherits ? [["", `${inherits} (default)`]] : []), ["age", "for a time"], ["infinite", infinite]],
     { name: "retention", value: kind, onchange: () => show() },
   )
-  const show = () => (age.hidden = kinds.value !== "age")
+  const show = () => {
+    age.hidden = kinds.value !== "age"
+    // The browser would also validate a hidden field.
+    age.querySelector("input").disabled = age.hidden
+  }
   show()
   return [field("Retention", kinds, "Records that outlive this time are deleted. For an event store, choose “for ever”."), age]
 }
@@ -61,7 +66,7 @@ function otherFields(config, inherits) {
       h("summary", {}, "More settings"),
       field("Timestamps", select(options("mode"), { name: "mode", value: config.timestamping?.mode ?? "" })),
       check("Timestamps may lie in the future", { name: "uncapped", checked: config.timestamping?.uncapped }),
-      span("empty", config.delete_on_empty?.min_age_secs, "Delete the stream when it was empty for", "Leave it empty to keep the stream."),
+      span("empty", config.delete_on_empty?.min_age_secs, "Delete the stream when it was empty for", "Leave it empty to keep the stream. A stream with a subscription always stays."),
     ),
   ]
 }
@@ -106,6 +111,7 @@ const once = () => ({ "s2-request-token": randomId() })
 
 export function createBasin(done) {
   const name = h("input", { ...NAME, minlength: 8, maxlength: 48, pattern: "[a-z0-9][a-z0-9\\-]*[a-z0-9]" })
+  const headers = once()
   return dialog(
     "Create a basin",
     [
@@ -118,7 +124,7 @@ export function createBasin(done) {
       label: "Create",
       async submit(data) {
         const config = { ...basinFlags(data), default_stream_config: streamConfig(data, "created") }
-        await call("POST", "v1/basins", { json: { basin: name.value, config }, headers: once() })
+        await change("POST", "v1/basins", { json: { basin: name.value, config }, headers })
         done(name.value)
       },
     },
@@ -150,7 +156,7 @@ export async function configureBasin(basin) {
         const settings = (data) => ({ ...basinFlags(data), default_stream_config: streamConfig(data, "defaults") })
         const json = changes(settings(initial), settings(data))
         if (!json) return toast(UNCHANGED)
-        await call("PATCH", path, { json })
+        await change("PATCH", path, { json })
         toast("Saved. Existing streams keep their configuration; the command “leat retention” changes the retention of all.")
       },
     },
@@ -162,7 +168,7 @@ export function createBucket(done) {
   return dialog("Create a bucket", field("Name", name, "4 to 64 lowercase letters, digits, hyphens and underscores"), {
     label: "Create",
     async submit() {
-      await call("PUT", `ds/${encodeURIComponent(name.value)}`)
+      await change("PUT", `ds/${encodeURIComponent(name.value)}`)
       done(name.value)
     },
   })
@@ -177,11 +183,13 @@ export function createStream(kind, container, done) {
 async function createS2(container, name, done) {
   // A token may permit to create streams, but not to read the configuration of their basin.
   const inherited = await onThisPage(defaultRetention(container).then(kept, () => "as set for the basin"))
+  const headers = { ...inBasin({ container }), ...once() }
   return dialog("Create a stream", [field("Name", name, "Any text, for example order-42 or orders/42"), streamFields({}, inherited)], {
     label: "Create",
     async submit(data) {
+      checkPath(own({ kind: "basins", container, name: name.value }))
       const json = { stream: name.value, config: streamConfig(data, "created") }
-      await call("POST", "v1/streams", { json, headers: { ...inBasin({ container }), ...once() } })
+      await change("POST", "v1/streams", { json, headers })
       done(name.value)
     },
   })
@@ -203,7 +211,9 @@ const createDurable = (container, name, done) => {
       async submit(data) {
         const ttl = seconds(data, "ttl")
         const headers = { "content-type": data.get("type"), "if-none-match": "*", ...(ttl ? { "stream-ttl": String(ttl) } : {}) }
-        await call("PUT", own({ kind: "buckets", container, name: name.value }), { headers })
+        await change("PUT", own({ kind: "buckets", container, name: name.value }), { headers }).catch((error) => {
+          throw error.status === 412 ? new Error("A stream with this name exists already.") : error
+        })
         done(name.value)
       },
     },
@@ -217,12 +227,12 @@ export async function configureStream(stream, done) {
       const json = changes(streamConfig(initial, "changed"), streamConfig(data, "changed"))
       if (!json) return toast(UNCHANGED)
       const save = async () => {
-        await call("PATCH", own(stream), { json, headers: inBasin(stream) })
+        await change("PATCH", own(stream), { json, headers: inBasin(stream) })
         toast("Saved")
         done()
       }
       if (!json.retention_policy) return save()
-      await saveRetention(stream, { loadCurrent: async () => (await load()).retention_policy, wanted: json.retention_policy }, save)
+      return saveRetention(stream, { loadCurrent: load, wanted: json }, save)
     },
   })
 }

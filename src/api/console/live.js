@@ -15,6 +15,8 @@ const WAIT_SECS = 20
 const COLLECT_MS = 200
 /** Time between two reads behind a gateway that allows no wait of a second. */
 const POLL_MS = 1_000
+/** Time after which a connection with server-sent events counts as broken. The server sends a ping twice as often. */
+const SILENT_MS = 30_000
 /** Time between two checks of whether a hidden tab is shown again. */
 const HIDDEN_MS = 250
 
@@ -132,6 +134,7 @@ async function* reconnecting(connect, signal, onstate) {
  * @param {ReadOptions} options
  */
 async function* events(stream, next, options) {
+  await options.watcher?.beforeRead()
   const [path, request] = reading(stream, { seq_num: next, clamp: true }, options)
   request.headers.accept = "text/event-stream"
   const response = await send("GET", path, request)
@@ -176,18 +179,20 @@ async function* poll(stream, next, options, longPoll) {
 }
 
 /**
- * Not every browser can iterate over a stream.
+ * Yields the chunks of a body until it ends or falls silent.
  * @param {ReadableStream<string>} body
  */
 async function* chunks(body) {
   const reader = body.getReader()
+  const cancel = () => reader.cancel().catch(() => {})
   try {
     for (;;) {
-      const { done, value } = await reader.read()
+      const timer = setTimeout(cancel, SILENT_MS)
+      const { done, value } = await reader.read().finally(() => clearTimeout(timer))
       if (done) return
       yield value
     }
   } finally {
-    reader.cancel().catch(() => {})
+    cancel()
   }
 }

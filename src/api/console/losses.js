@@ -1,8 +1,10 @@
-// Dialogs that name what a deletion or a shorter retention will lose, before it happens.
+// Dialogs that name what a deletion, a trim or a shorter retention will lose, before it happens.
 
 import { call, details, feedPath, inBasin, isDurable, own } from "./api.js"
 import { confirmName, duration, h, link, onThisPage, pageSignal, plural, time, toast, visible } from "./dom.js"
+import { change } from "./outcome.js"
 import { itemsOf } from "./parked.js"
+import { checkProtection } from "./protection.js"
 
 /**
  * @import { Stream } from "./scan.js"
@@ -11,6 +13,7 @@ import { itemsOf } from "./parked.js"
  *   name: string, stream?: string | null, position: number, tail: number, parked_events?: number, when?: string,
  *   url?: string, queue?: string, wake_stream?: string
  * }} Subscription
+ * @typedef {{ retention_policy: { age?: number }, delete_on_empty?: { min_age_secs: number } | null }} Config
  */
 
 /** The stream with the copies of a basin's parked (dead-lettered) events. */
@@ -27,7 +30,7 @@ export const isDamaged = ({ url, queue, wake_stream }) => !(url || queue || wake
 
 /**
  * What a subscription has yet to deliver. Its filter may exclude some of the events before the tail.
- * @param {Subscription} subscription
+ * @param {Omit<Subscription, "name">} subscription
  */
 export function backlog({ position, tail, parked_events, when }) {
   const parts = [
@@ -37,15 +40,6 @@ export function backlog({ position, tail, parked_events, when }) {
   ]
   return new Intl.ListFormat("en-GB").format(parts.filter(Boolean))
 }
-
-/**
- * Who else is affected when records of a stream are trimmed or expire.
- * @param {Stream} stream
- */
-export const undelivered = (stream) =>
-  stream.name === PARKED
-    ? "Parked events lose their content with these records, so it can no longer be resent."
-    : "A subscription loses those that it has not delivered yet."
 
 /**
  * @param {string} title
@@ -67,22 +61,76 @@ const damagedAmong = (subscriptions) =>
   listOf("These subscriptions may be affected", subscriptions.filter(isDamaged), () => DAMAGED)
 
 /**
+ * The subscriptions of a basin or bucket, or the `cause` for which they cannot be listed.
+ * @param {Container} place
+ * @returns {Promise<{ all: Subscription[], cause?: string }>}
+ */
+async function subscriptionsIn({ kind, container }) {
+  const path = `v1/${kind}/${encodeURIComponent(container)}`
+  const all = []
+  try {
+    for await (const one of itemsOf(path, "subscriptions", ({ name }) => name)) all.push(one)
+    return { all }
+  } catch (error) {
+    if (error.body?.code === "feed_not_found") return { all: [] }
+    const cause = error.status === 403 ? "Your token cannot list them." : `They cannot be listed: ${error.message}`
+    return { all: [], cause }
+  }
+}
+
+/** @type {(warning: string, cause: string) => HTMLElement[]} */
+const generalNotice = (warning, cause) => [h("p", { class: "notice" }, `${warning} ${cause}`)]
+
+/**
  * Makes notes about the subscriptions of a basin or bucket. If they cannot be listed, it gives the general `warning`.
  * @param {Container} place
  * @param {string} warning
  * @param {(subscriptions: Subscription[]) => HTMLElement[]} notesOn
  */
-async function affected({ kind, container }, warning, notesOn) {
-  const path = `v1/${kind}/${encodeURIComponent(container)}`
-  const subscriptions = []
-  try {
-    for await (const one of itemsOf(path, "subscriptions", ({ name }) => name)) subscriptions.push(one)
-  } catch (error) {
-    if (error.body?.code === "feed_not_found") return []
-    const cause = error.status === 403 ? "Your token cannot list them." : `They cannot be listed: ${error.message}`
-    return [h("p", { class: "notice" }, `${warning} ${cause}`)]
+async function affected(place, warning, notesOn) {
+  const { all, cause } = await subscriptionsIn(place)
+  return cause ? generalNotice(warning, cause) : notesOn(all)
+}
+
+/** @type {(title: string, all: Subscription[]) => HTMLElement[]} */
+const parkedAmong = (title, all) =>
+  listOf(
+    title,
+    all.filter(({ parked_events }) => parked_events > 0),
+    ({ parked_events }) => plural(parked_events, "parked event"),
+  )
+
+/**
+ * Finds the subscriptions that a trim or an expiry can cost events. `notesOn` names them, for the records before a
+ * position. `isFollowed` says whether the stream has a subscription, if that is known.
+ * @param {Stream} stream
+ * @returns {Promise<{ notesOn: (end: number) => HTMLElement[], isFollowed?: boolean }>}
+ */
+export async function followersOf(stream) {
+  const [{ all, cause }, feed] = await Promise.all([
+    subscriptionsIn(stream),
+    call("GET", feedPath(stream)).catch(() => null),
+  ])
+  if (cause) {
+    const warning =
+      stream.name === PARKED
+        ? "The parked events of all subscriptions lose their content with these records."
+        : "If it has subscriptions, they lose the events that they have not delivered yet."
+    return { notesOn: () => generalNotice(warning, cause) }
   }
-  return notesOn(subscriptions)
+  const followers = all.filter((one) => !isDamaged(one) && (one.stream || feed?.name) === stream.name)
+  const parked = stream.name === PARKED ? parkedAmong("These parked events can lose their content", all) : []
+  /** @param {number} end */
+  const notesOn = (end) => {
+    /** @param {Subscription} one */
+    const lossOf = ({ position, tail, when }) => {
+      const parts = [backlog({ position, tail: Math.min(tail, end) }), when === "due" && "waiting timers"]
+      return parts.filter(Boolean).join(" and ")
+    }
+    const losing = listOf("These subscriptions can lose events", followers.filter(lossOf), lossOf)
+    return [...losing, ...parked, ...damagedAmong(all)]
+  }
+  return { notesOn, isFollowed: followers.length > 0 || (all.some(isDamaged) ? undefined : false) }
 }
 
 /**
@@ -112,11 +160,7 @@ function subscriptionsOf(stream) {
   if (isDurable(stream)) return []
   if (stream.name !== PARKED) return deletedSubscriptions(stream, (one) => one.stream === stream.name)
   return affected(stream, "The parked events of all subscriptions lose their content.", (all) => [
-    ...listOf(
-      "These parked events lose their content",
-      all.filter(({ parked_events }) => parked_events > 0),
-      ({ parked_events }) => plural(parked_events, "parked event"),
-    ),
+    ...parkedAmong("These parked events lose their content", all),
     ...damagedAmong(all),
   ])
 }
@@ -158,36 +202,75 @@ function fateOfRecords(stream, found) {
  */
 export async function removeStream(stream) {
   const loading = call("GET", details(stream)).catch(() => null)
-  const [found, ...notes] = await onThisPage(
-    Promise.all([loading, subscriptionsOf(stream), keptCopies(stream, loading)]),
+  const [found, subscriptions, copies] = await onThisPage(
+    Promise.all([loading, subscriptionsOf(stream), keptCopies(stream, loading), checkProtection(stream, "deletion")]),
   )
   const warning = `${fateOfRecords(stream, found)} You cannot undo this.`
   const box = confirmName("Delete the stream", warning, stream.name, async () => {
-    await call("DELETE", own(stream), { headers: inBasin(stream) })
+    await change("DELETE", own(stream), { headers: inBasin(stream) })
     toast(`Deleted ${visible(stream.name)}`)
     location.hash = link(stream.kind, stream.container)
   })
-  box.querySelector("p").after(...notes.flat())
+  box.querySelector("p").after(...subscriptions, ...copies)
 }
 
 /**
- * Saves a retention of a stream or feed. One that is shorter than the current one must be confirmed first.
+ * Deletes a basin or bucket after its name was typed.
+ * @param {Container} place
+ */
+export async function removeContainer(place) {
+  const { container: name } = place
+  const [noun, path, warning] = isDurable(place)
+    ? ["bucket", "ds", "Only a bucket without streams can be deleted."]
+    : ["basin", "v1/basins", "All its streams and records are deleted, and so is its feed. You cannot undo this."]
+  const [notes] = await onThisPage(Promise.all([deletedSubscriptions(place), checkProtection(place, "deletion")]))
+  const box = confirmName(`Delete the ${noun}`, warning, name, async () => {
+    await change("DELETE", `${path}/${encodeURIComponent(name)}`)
+    toast(`Deleted ${name}`)
+    location.hash = "#/"
+  })
+  box.querySelector("p").after(...notes)
+}
+
+/**
+ * Says what delete-on-empty does to a stream whose records have all expired.
+ * @param {Config} config
+ * @param {boolean | undefined} isFollowed
+ */
+function fateOfEmptyStream({ delete_on_empty: setting }, isFollowed) {
+  if (!setting?.min_age_secs) return []
+  if (isFollowed) return [h("p", {}, "Delete-on-empty spares this stream for as long as it has a subscription.")]
+  const when = `once it is empty and has had no append for ${duration(Number(setting.min_age_secs))}`
+  const exception = isFollowed === false ? "" : ", unless it has a subscription"
+  return [h("p", { class: "notice" }, `Delete-on-empty then deletes the stream itself, ${when}${exception}.`)]
+}
+
+/**
+ * Saves changes to a stream or feed that include its retention. A shorter one must be confirmed first. Yields `false`
+ * if the user cancels that, so that the form stays open with its edits.
  * @param {Stream} stream
- * @param {{ loadCurrent: () => Promise<{ age?: number }>, wanted: { age?: number } }} policies
+ * @param {{ loadCurrent: () => Promise<Config>, wanted: Config }} configs
  * @param {() => Promise<unknown>} save
  */
 export async function saveRetention(stream, { loadCurrent, wanted }, save) {
   const signal = pageSignal()
+  const { age } = wanted.retention_policy
   // The retention may have changed since the form was opened.
   const current = await loadCurrent()
-  if ((wanted.age ?? Infinity) >= (current.age ?? Infinity)) return save()
+  if ((age ?? Infinity) >= (current.retention_policy.age ?? Infinity)) return save()
+  const [followers] = await Promise.all([followersOf(stream), checkProtection(stream, "shorter retention")])
   if (signal.aborted) return toast("The retention was not shortened, because you have left the page.", "bad")
   // Records expire by their arrival times, which no read shows. So the dialog has a time instead of a number.
-  const oldestKept = time(Math.max(Date.now() - wanted.age * 1_000, 0))
+  const oldestKept = time(Math.max(Date.now() - age * 1_000, 0))
   const warning = [
     h("strong", {}, `All records that arrived before ${oldestKept} expire now,`),
-    ` and the others ${duration(wanted.age)} after their arrival. Expired records are deleted. `,
-    undelivered(stream),
+    ` and the others ${duration(age)} after their arrival. Expired records are deleted.`,
   ]
-  confirmName("Shorten the retention?", warning, stream.name, save, "Shorten")
+  let isSaved = false
+  const submit = () => save().then(() => (isSaved = true))
+  const box = confirmName("Shorten the retention?", warning, stream.name, submit, "Shorten")
+  const config = wanted.delete_on_empty ? wanted : current
+  box.querySelector("p").after(...followers.notesOn(Infinity), ...fateOfEmptyStream(config, followers.isFollowed))
+  await new Promise((resolve) => box.addEventListener("close", resolve))
+  return isSaved
 }

@@ -124,6 +124,20 @@ export class Matches {
     }
   }
 
+  /** @param {number[]} positions */
+  async readRows(positions) {
+    const rows = []
+    // Unlike a read from the first position on, a backward read does not fail if that event is gone.
+    for (let before = Math.max(...positions) + 1; before > Math.min(...positions);) {
+      const range = { backwards: true, before, limit: positions.length }
+      const page = await readEvents(this.source, parseQuery(this.text), range)
+      rows.push(...page.events.map((/** @type {string} */ event) => this.row(event)))
+      if (!page.has_more) break
+      before = page.next
+    }
+    return rows
+  }
+
   /** @param {string} text */
   row(text) {
     const fields = fieldsOf(text)

@@ -40,7 +40,7 @@ const PAGE: File = File {
     content: include_str!("index.html"),
 };
 
-static OTHERS: [File; 39] = files! {
+static OTHERS: [File; 43] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "api.js" "text/javascript; charset=utf-8",
     "app.js" "text/javascript; charset=utf-8",
@@ -64,8 +64,11 @@ static OTHERS: [File; 39] = files! {
     "losses.js" "text/javascript; charset=utf-8",
     "matches-from.js" "text/javascript; charset=utf-8",
     "matches.js" "text/javascript; charset=utf-8",
+    "move.js" "text/javascript; charset=utf-8",
+    "outcome.js" "text/javascript; charset=utf-8",
     "parked.js" "text/javascript; charset=utf-8",
     "plot.js" "text/javascript; charset=utf-8",
+    "protection.js" "text/javascript; charset=utf-8",
     "query.js" "text/javascript; charset=utf-8",
     "read-only.js" "text/javascript; charset=utf-8",
     "record.js" "text/javascript; charset=utf-8",
@@ -80,6 +83,7 @@ static OTHERS: [File; 39] = files! {
     "timers.js" "text/javascript; charset=utf-8",
     "versions.js" "text/javascript; charset=utf-8",
     "waiting.js" "text/javascript; charset=utf-8",
+    "watcher.js" "text/javascript; charset=utf-8",
 };
 
 impl File {

@@ -16,7 +16,8 @@ const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 const lenient = new TextDecoder()
 
 export const decode = (base64) => Uint8Array.from(atob(base64 ?? ""), (char) => char.charCodeAt(0))
-export const encode = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""))
+export const base64Of = (data) => btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join(""))
+export const encode = (text) => base64Of(new TextEncoder().encode(text))
 
 /** The text of some bytes, or `null` if they are none. */
 export function textOf(data) {
@@ -105,7 +106,8 @@ export function row(record, { format, column = undefined, marks = undefined, lin
     marks,
     headers.length > 0 && !command && badge(headers.length === 1 ? "1 header" : `${headers.length} headers`),
   )
-  const item = h("li", { "data-seq": seqNum }, line, tagList(headers, linkToTerm))
+  // The stamp changes if the record is erased, or if another one gets its number.
+  const item = h("li", { "data-seq": seqNum, "data-stamp": `${timestamp} ${data.length} ${isErased(headers)}` }, line, tagList(headers, linkToTerm))
   line.addEventListener("click", ({ target }) => {
     if (target.closest("a")) return
     const isOpen = opener.getAttribute("aria-expanded") === "true"
@@ -134,6 +136,7 @@ function content(record, format) {
   const render = (as) => place.replaceChildren(body(record, as))
   const initial = format === "auto" ? (text === null ? "hex" : isJson(text) ? "json" : "text") : format
   render(initial)
+  const chosen = select(FORMATS.slice(1), { value: initial, "aria-label": "Format of this body", onchange: () => render(chosen.value) })
   const named = headers.map(([name, value]) => h("tr", {}, h("th", { scope: "row" }, lenient.decode(name) || "(empty)"), h("td", {}, textOf(value) ?? hexOf(value))))
   return h(
     "div",
@@ -142,13 +145,21 @@ function content(record, format) {
     h(
       "div",
       { class: "bar" },
-      select(FORMATS.slice(1), { value: initial, "aria-label": "Format of this body", onchange: (event) => render(event.target.value) }),
+      chosen,
       h("span", { class: "soft" }, bytes(data.length)),
       h("span", { class: "grow" }),
-      button("Copy", () => copy(text ?? dump(data)), "quiet"),
+      button("Copy", () => copyBody(record, chosen.value), "quiet"),
     ),
     place,
   )
+}
+
+/** Copies a body in the format on screen. Binary data becomes base64, unless it is shown as a text that has all its bytes. */
+function copyBody({ data, text }, format) {
+  if (text !== null) return copy(format === "hex" ? dump(data) : text)
+  const shown = lenient.decode(data)
+  const isExact = format !== "hex" && encode(shown) === base64Of(data)
+  return isExact ? copy(shown) : copy(base64Of(data), "Copied as base64")
 }
 
 function body({ data, text }, format) {

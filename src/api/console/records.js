@@ -4,7 +4,7 @@ import { read } from "./api.js"
 import { button, count, empty, h } from "./dom.js"
 import { follow } from "./live.js"
 import { open } from "./record.js"
-import { scan } from "./scan.js"
+import { recordsAt, scan } from "./scan.js"
 import { dropRows } from "./stored.js"
 
 /**
@@ -22,7 +22,7 @@ const FLUSH_MS = 200
 export class RecordList {
   /** @type {Parameters<typeof open>[0][]} The newest records that are not shown yet. */
   waiting = []
-  /** @type {{ state: "" | "live" | "reconnecting", why?: string }} */
+  /** @type {import("./watcher.js").Connection} */
   connection = { state: "" }
   isPaused = false
   isLoading = true
@@ -46,7 +46,7 @@ export class RecordList {
       this.isPaused = !this.isPaused
       this.flush()
     }
-    this.pause = button("Pause", togglePause, "", { "data-pause": true, title: "Key: p", hidden: !this.isLive })
+    this.pause = button("Pause", togglePause, "", { "data-pause": true, title: "Key: p" })
     this.status = h("span", { class: "live", role: "status" })
     this.none = h("div")
     this.list = h("ol", { class: "records", "aria-label": "Records", onclick: () => this.update() })
@@ -154,6 +154,15 @@ export class RecordList {
     return isEmptied
   }
 
+  rows() {
+    return [...this.list.children, ...this.waiting.map(open).map(this.row)]
+  }
+
+  /** @param {number[]} positions */
+  async readRows(positions) {
+    return (await recordsAt(this.source, positions)).map(this.row)
+  }
+
   isHeld() {
     return this.isPaused || this.list.querySelector(".open") !== null
   }
@@ -178,16 +187,17 @@ export class RecordList {
     this.earlier.hidden = isEmpty || oldest <= this.first
     // A token may not see the details, which have the tail.
     this.more.hidden = isEmpty || !(behind > 0 || (this.hasMore && !this.facts.found))
-    const live = "New records appear here as soon as they are appended."
+    const { watcher } = this.source
+    const live = watcher.isClosed ? "The stream is closed." : "New records appear here as soon as they are appended."
     const about = this.isLive ? live : "There are none from this position on."
     if (this.isLoading || !isEmpty) this.none.replaceChildren()
-    else if (!this.none.hasChildNodes()) this.none.append(empty("No records", about))
-    const { state, why } = this.connection
+    else if (!this.none.textContent.endsWith(about)) this.none.replaceChildren(empty("No records", about))
     const reason = this.isPaused ? "Paused" : "Paused while a record is open"
     const held = behind > 0 ? `${reason}, ${count(behind)} new` : reason
-    const text = { "": "", live: this.isHeld() ? held : "Live", reconnecting: `Reconnecting… ${why}` }[state]
+    const { state, text } = watcher.statusOf(this.connection, this.isHeld() && held)
     if (this.status.textContent !== text) this.status.textContent = text
-    this.status.dataset.state = this.isHeld() ? "paused" : state
+    this.status.dataset.state = state
+    this.pause.hidden = !this.isLive || state === "closed"
     this.pause.textContent = this.isPaused ? "Resume" : "Pause"
   }
 }

@@ -6,7 +6,10 @@ import { open } from "./record.js"
 /**
  * @typedef {{ kind: string, container: string, name: string }} Stream
  * @typedef {ReturnType<typeof open>} Decoded
- * @typedef {{ stream: Stream, signal: AbortSignal, key?: string, filter?: Record<string, string> }} Source
+ * @typedef {{
+ *   stream: Stream, signal: AbortSignal, key?: string, filter?: Record<string, string>,
+ *   watcher?: import("./watcher.js").Watcher
+ * }} Source
  */
 
 /** A stream can only be read forwards, so a search goes back by this many records at a time. */
@@ -50,6 +53,22 @@ export async function* scan({ stream, ...options }, from, end) {
     yield* records.filter((record) => record.seq_num < end).map(open)
     from = Number(records.at(-1).seq_num) + 1
   }
+}
+
+/**
+ * Reads those records at some positions that still exist. Positions that are close together share a read.
+ * @param {Source} source
+ * @param {number[]} positions
+ * @returns {Promise<Decoded[]>}
+ */
+export async function recordsAt(source, positions) {
+  const records = []
+  for (const group of Map.groupBy(positions, (position) => Math.floor(position / WINDOW)).values()) {
+    for await (const record of scan(source, Math.min(...group), Math.max(...group) + 1)) {
+      if (group.includes(record.seqNum)) records.push(record)
+    }
+  }
+  return records
 }
 
 /**

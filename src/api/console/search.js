@@ -1,7 +1,7 @@
 // Searches the bodies and headers of a stream for a text.
 
 import { button, count, h, plural } from "./dom.js"
-import { endOf, findEarlier, numberAt } from "./scan.js"
+import { endOf, findEarlier, numberAt, recordsAt } from "./scan.js"
 import { dropRows } from "./stored.js"
 
 /** @import { Decoded, Source } from "./scan.js" */
@@ -66,5 +66,10 @@ export function search(source, { text, start }, row) {
   }
 
   run()
-  return { element: h("div", {}, status, list, problem, more), dropBefore }
+  return {
+    element: h("div", {}, status, list, problem, more),
+    rows: () => [...list.children],
+    readRows: async (/** @type {number[]} */ positions) => (await recordsAt(source, positions)).map(row),
+    dropBefore,
+  }
 }

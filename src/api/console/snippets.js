@@ -294,18 +294,19 @@ export function showAppend(stream, input, isEncrypted) {
   const conditions = [matched !== undefined && `matchSeqNum: ${matched}`, token !== undefined && `fencingToken: ${json(token)}`].filter(Boolean)
   const required = [matched !== undefined && `match_seq_num=${matched}`, token !== undefined && `fencing_token=${json(token)}`].filter(Boolean)
   const headersOf = (record, pair) => (record.headers?.length ? `, headers${pair}` : "")
+  const timestampOf = (record, separator) => (record.timestamp === undefined ? "" : `, timestamp${separator}${json(record.timestamp)}`)
   return show("Append these records", {
     curl: curl(`${own(stream)}/records`, { headers: { ...inBasin(stream), "content-type": "application/json" }, body: json(input), isEncrypted }),
     typescript: typescript("AppendInput, AppendRecord, S2", `
 const stream = ${handle.typescript(stream, isEncrypted)};
 const ack = await stream.append(AppendInput.create([
-${input.records.map((record, at) => `  AppendRecord.string({ body: ${json(bodies[at])}${headersOf(record, `: ${json(record.headers)}`)} }),`).join("\n")}
+${input.records.map((record, at) => `  AppendRecord.string({ body: ${json(bodies[at])}${headersOf(record, `: ${json(record.headers)}`)}${timestampOf(record, ": ")} }),`).join("\n")}
 ]${conditions.length ? `, { ${conditions.join(", ")} }` : ""}));
 console.log(ack.tail.seqNum);
 await stream.close();`),
     python: python(", AppendInput, Record", `stream = ${handle.python(stream, isEncrypted)}
 records = [
-${input.records.map((record, at) => `    Record(body=${json(bodies[at])}.encode()${headersOf(record, `=[${(record.headers ?? []).map(([name, value]) => `(${json(name)}.encode(), ${json(value)}.encode())`).join(", ")}]`)}),`).join("\n")}
+${input.records.map((record, at) => `    Record(body=${json(bodies[at])}.encode()${headersOf(record, `=[${(record.headers ?? []).map(([name, value]) => `(${json(name)}.encode(), ${json(value)}.encode())`).join(", ")}]`)}${timestampOf(record, "=")}),`).join("\n")}
 ]
 ack = await stream.append(AppendInput(records=records${required.map((part) => `, ${part}`).join("")}))
 print(ack.tail.seq_num)`),

@@ -3,11 +3,15 @@
 import { call, text } from "./api.js"
 import { bytes, count, duration, empty, h, link, select, usd } from "./dom.js"
 import { plot } from "./plot.js"
+import { repeat } from "./watcher.js"
 
 /** Work waits for the next sweep, which comes about every ten minutes. */
 const LATE_SECS = 900
 const SAMPLE_MS = 2_000
 const SAMPLES_MAX = 300
+/** The server answers `/metrics` from its memory. */
+const SAMPLE_TIMEOUT_MS = 5_000
+const READY_MS = 15_000
 /** Each check loads all subscriptions. */
 const SUBSCRIPTIONS_MS = 60_000
 const NAMED_MAX = 10
@@ -16,9 +20,6 @@ const DAY_SECS = 86_400
 /** US dollars per request in S3 Standard. Deletions are free. */
 const PRICES = { read: 0.4e-6, write: 5e-6 }
 const READS = ["get", "get_if_changed", "get_range", "get_ranges", "head"]
-
-/** Samples of `/metrics`. They are kept while the page shows something else. */
-const samples = []
 
 /** Parses the text format of Prometheus. */
 function parse(lines) {
@@ -38,8 +39,11 @@ const isRead = ({ operation }) => READS.includes(operation)
 const isWrite = ({ operation }) => !isRead({ operation }) && operation !== "delete"
 const REQUESTS = "leat_store_requests_total"
 
+/** Whether a counter is lower than in the sample before, so that the two come from different processes. */
+const hasRestarted = (before, now) => [REQUESTS, "leat_http_requests_total"].some((name) => sum(now, name) < sum(before, name))
+
 /** Change of a counter per second between each two samples. */
-function rates(name, selects) {
+function rates(samples, name, selects) {
   return samples.slice(1).map((sample, index) => {
     const before = samples[index]
     const change = sum(sample, name, selects) - sum(before, name, selects)
@@ -48,7 +52,7 @@ function rates(name, selects) {
 }
 
 /** A quantile of the latency since the sample before the last 15, in seconds. */
-function quantile(index, share) {
+function quantile(samples, index, share) {
   const name = "leat_store_request_duration_seconds_bucket"
   const [before, now] = [samples[Math.max(index - 15, 0)], samples[index]]
   const totals = new Map()
@@ -61,15 +65,15 @@ function quantile(index, share) {
   }
   const bounds = [...totals].sort(([a], [b]) => a - b)
   const all = bounds.at(-1)?.[1] ?? 0
-  if (all === 0) return null
+  if (all <= 0) return null
   const at = bounds.findIndex(([, below]) => below >= share * all)
   const [low, below] = at > 0 ? bounds[at - 1] : [0, 0]
   const [high, until] = bounds[at]
   return high === Infinity ? low : low + (high - low) * ((share * all - below) / Math.max(until - below, 1))
 }
 
-const latency = (share) =>
-  samples.slice(1).map((sample, index) => [sample.at, quantile(index + 1, share)]).filter(([, value]) => value !== null)
+const latency = (samples, share) =>
+  samples.slice(1).map((sample, index) => [sample.at, quantile(samples, index + 1, share)]).filter(([, value]) => value !== null)
 
 const ms = (secs) => (secs < 0.01 ? `${(secs * 1000).toFixed(1)} ms` : secs < 1 ? `${Math.round(secs * 1000)} ms` : `${secs.toFixed(1)} s`)
 const one = (value) => (value > 0 && value < 10 ? value.toFixed(1) : count(Math.round(value)))
@@ -88,22 +92,38 @@ export function store() {
   let isReady = "…"
   const failing = h("p", { class: "problem", hidden: true })
   let deliveries = ["…", ""]
+  /** Samples of `/metrics`, which all come from one process. */
+  let samples = []
+  /** Why the last sample is missing. */
+  let problem
+  const sampling = new AbortController()
+  const signal = stopping.signal
 
   async function sample() {
+    const hadProblem = Boolean(problem)
     try {
-      samples.push({ at: Date.now(), metrics: parse(await text("metrics")) })
-      if (samples.length > SAMPLES_MAX) samples.shift()
-      if (!stopping.signal.aborted) render()
+      const now = { at: Date.now(), metrics: parse(await text("metrics", { signal, timeoutMs: SAMPLE_TIMEOUT_MS })) }
+      const isContinued = samples.length > 0 && !hasRestarted(samples.at(-1), now)
+      samples = isContinued ? [...samples, now].slice(-SAMPLES_MAX) : [now]
+      problem = undefined
     } catch (error) {
-      clearInterval(timer)
-      const isFunction = error.status === 404
-      live.replaceChildren(isFunction ? empty("No metrics of single processes", "Functions do not have them. The metrics below cover all processes.") : empty("Your token does not show these metrics", error.message))
+      samples = []
+      problem = error
+      if (error.status === 403 || error.status === 404) sampling.abort()
     }
+    // When the server goes or comes back, the other tiles are outdated, too.
+    if (Boolean(problem) !== hadProblem && !sampling.signal.aborted) {
+      isReady = problem?.message ?? "…"
+      deliveries = [problem ? "unknown" : "…", ""]
+      check()
+      checkSubscriptions()
+    }
+    render()
   }
 
   async function check() {
     try {
-      await text("ready")
+      await text("ready", { signal, timeoutMs: READY_MS })
       isReady = "OK"
     } catch (error) {
       isReady = error.message
@@ -113,14 +133,13 @@ export function store() {
 
   async function checkSubscriptions() {
     try {
-      const { subscriptions, is_complete } = await call("GET", "v1/subscriptions/failing")
-      deliveries = subscriptions.length > 0 ? [`${count(subscriptions.length)} failing`, "bad"] : is_complete ? ["none failing", "good"] : ["too many to check", ""]
+      const { subscriptions, is_complete } = await call("GET", "v1/subscriptions/failing", { signal })
+      deliveries = subscriptions.length > 0 ? [`${count(subscriptions.length)} failing`, "bad"] : is_complete ? ["none is retrying", "", "Paused ones and parked events are not checked."] : ["too many to check", ""]
       const links = subscriptions.slice(0, NAMED_MAX).map(({ basin, bucket, name }) => h("a", { href: link(basin ? "basins" : "buckets", basin ?? bucket, "subscriptions") }, h("u", {}, `${name} of ${basin ?? bucket}`)))
       failing.replaceChildren(...links.flatMap((one, index) => [index === 0 ? "Failing subscriptions: " : ", ", one]))
     } catch {
       deliveries = ["unknown", ""]
     }
-    failing.hidden = deliveries[1] !== "bad"
     render()
   }
 
@@ -128,7 +147,11 @@ export function store() {
     const now = samples.at(-1)
     const ok = isReady === "OK"
     const tiles = [["Store", ok ? "available" : isReady, ok ? "good" : isReady === "…" ? "" : "bad", "It can be read and written."]]
-    tiles.push(["Subscriptions", ...deliveries, "Those whose receiver fails, or whose events cannot be read."])
+    const [state, stateKind, limit] = deliveries
+    tiles.push(["Subscriptions", state, stateKind, "Those whose receiver fails, or whose events cannot be read.", limit])
+    failing.hidden = stateKind !== "bad"
+    const parked = now ? sum(now, "leat_subscription_parked_events") : 0
+    if (parked > 0) tiles.push(["Parked events", count(parked), "warn", "Events that a receiver has not accepted.", "At this server’s last sweep."])
     if (now?.metrics.some(({ name }) => name === "leat_sweep_lag_seconds")) {
       const lag = sum(now, "leat_sweep_lag_seconds")
       const failures = sum(now, "leat_sweep_failures_total")
@@ -143,17 +166,16 @@ export function store() {
     const failedSweeps = now ? sum(now, "leat_sweeps_total", ({ outcome }) => outcome === "failed") : 0
     if (failedSweeps > 0) tiles.push(["Failed sweeps", count(failedSweeps), "bad", "Sweeps of this server that ended with an error. The log names it."])
     if (now) tiles.push(["Memory for clients", bytes(sum(now, "leat_memory_held_bytes")), "", "Request bodies, queued appends and responses."])
-    health.replaceChildren(...tiles.map(([name, value, kind, title]) => h("div", { class: "tile", title }, h("span", {}, name), h("strong", { class: kind }, value))))
-    if (samples.length > 1) live.replaceChildren(...figures())
+    health.replaceChildren(...tiles.map(([name, value, kind, title, note]) => h("div", { class: "tile", title }, h("span", {}, name), h("strong", { class: kind }, value), note && h("small", {}, note))))
+    live.replaceChildren(...(problem ? [noFigures(problem)] : samples.length > 1 ? figures(samples) : []))
   }
 
   sample()
   check()
   checkSubscriptions()
-  const subscriptionChecks = setInterval(() => document.hidden || checkSubscriptions(), SUBSCRIPTIONS_MS)
-  const timer = setInterval(() => document.hidden || sample(), SAMPLE_MS)
-  const checks = setInterval(() => document.hidden || check(), 15_000)
-  stopping.signal.addEventListener("abort", () => [timer, checks, subscriptionChecks].forEach(clearInterval))
+  repeat(SUBSCRIPTIONS_MS, signal, checkSubscriptions)
+  repeat(SAMPLE_MS, AbortSignal.any([signal, sampling.signal]), sample)
+  repeat(READY_MS, signal, check)
   return {
     title: "Store",
     ready: history(past, 30),
@@ -170,19 +192,25 @@ export function store() {
 
 const last = (points) => points.at(-1)?.[1] ?? 0
 
-function figures() {
-  const [reads, writes] = [rates(REQUESTS, isRead), rates(REQUESTS, isWrite)]
+function noFigures({ status, message }) {
+  if (status === 404) return empty("No metrics of single processes", "Functions do not have them. The metrics below cover all processes.")
+  if (status === 403) return empty("Your token does not show these metrics", message)
+  return empty("No current figures", `${message} This page keeps trying.`)
+}
+
+function figures(samples) {
+  const [reads, writes] = [rates(samples, REQUESTS, isRead), rates(samples, REQUESTS, isWrite)]
   const costs = reads.map(([at, amount], index) => [at, DAY_SECS * (amount * PRICES.read + writes[index][1] * PRICES.write)])
   // One sample is too short for a useful cost.
   const recent = costs.slice(-15)
   const cost = recent.reduce((total, [, amount]) => total + amount, 0) / Math.max(recent.length, 1)
-  const conflicts = rates("leat_commits_total", ({ outcome }) => outcome === "conflict")
-  const commits = rates("leat_commits_total")
+  const conflicts = rates(samples, "leat_commits_total", ({ outcome }) => outcome === "conflict")
+  const commits = rates(samples, "leat_commits_total")
   const share = conflicts.map(([at, amount], index) => [at, commits[index][1] === 0 ? 0 : amount / commits[index][1]])
-  const [median, slow] = [latency(0.5), latency(0.99)]
-  const answers = rates("leat_http_requests_total")
-  const errors = rates("leat_http_requests_total", ({ code }) => code >= "500" && code !== "501")
-  const [batches, groups] = [rates("leat_commit_batches_sum"), rates("leat_commit_batches_count")]
+  const [median, slow] = [latency(samples, 0.5), latency(samples, 0.99)]
+  const answers = rates(samples, "leat_http_requests_total")
+  const errors = rates(samples, "leat_http_requests_total", ({ code }) => code >= "500" && code !== "501")
+  const [batches, groups] = [rates(samples, "leat_commit_batches_sum"), rates(samples, "leat_commit_batches_count")]
   const shared = batches.map(([at, amount], index) => [at, groups[index][1] === 0 ? 0 : amount / groups[index][1]])
   return [
     plot({ title: "Requests to the store", about: "S3 bills each. Writes cost twelve times as much as reads.", value: perSecond(last(reads) + last(writes)), format: perSecond, series: [{ name: "reads", points: reads }, { name: "writes", points: writes }] }),

@@ -1,14 +1,19 @@
-// Finds out from the details of a stream or feed which rows on screen are outdated.
+// Finds out which rows on screen are outdated: from the details of their stream or feed, or by reading them again.
 
-import { read } from "./api.js"
+import { isTemporary, read } from "./api.js"
 
 /**
  * @import { Source } from "./scan.js"
  * @typedef {{
  *   created_at: string, first_seq_num: number, tail: { seq_num: number }, erasure_counter?: number,
- *   config: { retention_policy: { age?: number } }
+ *   config: { retention_policy: { age?: number } }, feed_problems?: string[]
  * }} Details
  * @typedef {{ first: number, isExact: boolean }} Start Where the records begin, or else the earliest possible place.
+ *
+ * @typedef {object} List
+ * @property {() => Element[]} rows The rows on screen, and those that wait for the end of a pause.
+ * @property {(positions: number[]) => Promise<Element[]>} readRows Reads those rows that still exist.
+ * @property {(first: number) => boolean} dropBefore Removes rows, and returns whether that has emptied the list.
  */
 
 /**
@@ -23,6 +28,31 @@ export function isOutdated(former, found) {
     former.erasure_counter !== found.erasure_counter ||
     former.config.retention_policy.age !== found.config.retention_policy.age
   )
+}
+
+/** @param {Element} row */
+const positionOf = (row) => Number(row.getAttribute("data-seq"))
+
+/**
+ * Reads the rows of a list again, for a token that cannot see the details. It drops the rows that were trimmed or have
+ * expired, and returns whether the list must be replaced, because other rows have changed or none is left.
+ * @param {List} list
+ */
+export async function verifyRows(list) {
+  const rows = list.rows()
+  if (rows.length === 0) return false
+  let current
+  try {
+    current = new Map((await list.readRows(rows.map(positionOf))).map((row) => [positionOf(row), row]))
+  } catch (error) {
+    if (isTemporary(error)) throw error
+    // The next list reports the refusal.
+    return true
+  }
+  const first = Math.min(...current.keys())
+  /** @param {Element} row */
+  const isSame = (row) => current.get(positionOf(row))?.getAttribute("data-stamp") === row.getAttribute("data-stamp")
+  return current.size === 0 || !rows.every((row) => positionOf(row) < first || isSame(row)) || list.dropBefore(first)
 }
 
 /**
@@ -48,7 +78,7 @@ export async function startOf({ stream, ...options }, { first_seq_num: first, ta
  * @param {number} first
  */
 export function dropRows(list, first) {
-  const gone = [...list.children].filter((row) => Number(row.getAttribute("data-seq")) < first)
+  const gone = [...list.children].filter((row) => positionOf(row) < first)
   for (const row of gone) row.remove()
   return gone.length > 0 && !list.hasChildNodes()
 }

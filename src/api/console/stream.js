@@ -1,6 +1,6 @@
 // Page of a stream: its newest records, then new ones as they arrive, or those of a position, search or query.
 
-import { call, details, head, isDurable, own, readEvents } from "./api.js"
+import { isDurable, own, readEvents } from "./api.js"
 import { appendTo, fence, trim } from "./append.js"
 import { HeaderColumn } from "./column.js"
 import { KINDS, crumbs, linkTo, refused, states } from "./containers.js"
@@ -13,15 +13,17 @@ import { configureStream } from "./forms.js"
 import { removeStream } from "./losses.js"
 import { matchesFrom } from "./matches-from.js"
 import { Matches } from "./matches.js"
+import { change } from "./outcome.js"
 import { ParkedMarks } from "./parked.js"
 import { queryIn, querySearch } from "./query.js"
 import { FORMATS, extrasToggle, hasType, row } from "./record.js"
 import { PAGE_SIZE, RecordList } from "./records.js"
 import { search } from "./search.js"
 import { showQuery, showRead } from "./snippets.js"
-import { isOutdated, startOf } from "./stored.js"
+import { isOutdated, startOf, verifyRows } from "./stored.js"
+import { Watcher, repeat } from "./watcher.js"
 
-/** Time between two requests for the details, which also tell when rows are erased or gone. */
+/** Time between two checks of whether rows are erased or gone. */
 const REFRESH_MS = 10_000
 /** The query that a token with a limit answers with all events that it permits. */
 const PERMITTED = "[]"
@@ -43,6 +45,7 @@ class StreamPage {
     this.column = new HeaderColumn(target, () => this.show())
     this.parked = new ParkedMarks(target, this.page.signal)
     this.facts = new Facts()
+    this.watcher = new Watcher(() => this.source())
     this.build()
   }
 
@@ -101,7 +104,7 @@ class StreamPage {
     this.limitNote = h("p", { class: "notice", hidden: true }, limit)
     this.related = h("div", { class: "related" })
     const actions = [
-      button("Append", () => this.append(), "main"),
+      button("Append", () => this.append(), "main", { "data-append": true }),
       extrasToggle(),
       !durable && button("Trim", () => this.trim(), "extra"),
       !durable && button("Fence", () => fence(target, this.found, this.key, () => this.refresh()), "extra"),
@@ -115,6 +118,7 @@ class StreamPage {
       {},
       crumbs([KINDS[target.kind].many, "#/"], [target.container, link(target.kind, target.container)]),
       h("header", { class: "bar" }, h("h1", { class: "name" }, h("span", {}, visible(target.name)), this.states), h("span", { class: "grow" }), actions),
+      this.watcher.notice,
       this.facts.element,
       this.limitNote,
       finder,
@@ -125,8 +129,7 @@ class StreamPage {
   }
 
   async start() {
-    const refresh = setInterval(() => document.hidden || this.refresh(), REFRESH_MS)
-    this.page.signal.addEventListener("abort", () => clearInterval(refresh))
+    repeat(REFRESH_MS, this.page.signal, () => this.refresh())
     await this.reload()
   }
 
@@ -137,7 +140,7 @@ class StreamPage {
 
   /** The stream with the key of this page. Its requests end with the signal. */
   source(signal = this.page.signal) {
-    return { stream: this.target, key: this.key, signal }
+    return { stream: this.target, key: this.key, signal, watcher: this.watcher }
   }
 
   // Details.
@@ -146,27 +149,42 @@ class StreamPage {
   async reload() {
     const { reading } = this
     await this.refresh()
-    if (this.reading === reading) this.showAgain()
+    if (this.reading === reading && !this.isGone) this.showAgain()
   }
 
-  /** Loads the details, and removes from the screen what they show to be gone. */
-  async refresh() {
+  /** Brings the page up to date, or marks it as outdated. */
+  refresh() {
+    return this.watcher.run(() => this.check())
+  }
+
+  /** Loads the details, and removes from the screen what is gone. */
+  async check() {
     const former = this.found
     try {
-      this.found = await call("GET", details(this.target), { signal: this.page.signal })
+      this.found = await this.watcher.lookUp()
     } catch (error) {
-      if (former && error.status === 404) this.forget(error)
+      if (error.status !== 404) throw error
+      if (former || !this.isGone) this.forget(error)
       return
     }
     const { found } = this
+    if (!found) return this.checkRows()
     this.facts.sample(found.tail.seq_num)
     this.describe()
-    if (isOutdated(former, found) || this.mayHaveFilled()) this.showAgain()
+    if (this.isGone || isOutdated(former, found) || this.mayHaveFilled()) this.showAgain()
     const start = await startOf(this.source(), found)
     if (found !== this.found) return
     this.facts.adopt(found, start)
     // Later rows may be left, which the list has not loaded.
     if (this.list?.dropBefore(start.first)) this.showAgain()
+  }
+
+  /** The check for a token that cannot see the details. */
+  async checkRows() {
+    const { list } = this
+    this.describe()
+    const mustRead = list ? await verifyRows(list) : this.isGone
+    if (mustRead && list === this.list) this.showAgain()
   }
 
   /** Whether the stream has grown since an empty list from a position was read. Such a list does not follow it. */
@@ -186,14 +204,13 @@ class StreamPage {
   /** Shows the state of the stream, and the controls that fit it. */
   describe() {
     const { found } = this
+    for (const control of this.element.querySelectorAll("[data-append], [data-close]")) control.disabled = this.watcher.isClosed
     if (!found) return
     this.states.replaceChildren(...states(found))
     if (found.durable) this.related.replaceChildren(...relations(this.target, found.durable))
     this.element.querySelector("[data-key]").hidden = !found.cipher
     // An encrypted stream hides its types and tags from the server.
     this.queryForm.hidden = Boolean(found.cipher) && !this.query
-    const close = this.element.querySelector("[data-close]")
-    if (close) close.disabled = found.durable.closed
   }
 
   // Records.
@@ -241,7 +258,8 @@ class StreamPage {
   startQuery() {
     const { from, value } = this.position
     if (from === "newest") return { tail_offset: PAGE_SIZE }
-    if (from === "time") return { timestamp: new Date(value).getTime() }
+    // No record is from before 1970.
+    if (from === "time") return { timestamp: Math.max(new Date(value).getTime(), 0) }
     return { seq_num: from === "start" ? 0 : Number(value) }
   }
 
@@ -258,6 +276,7 @@ class StreamPage {
     if (this.page.signal.aborted) return
     this.reading?.abort()
     this.reading = new AbortController()
+    this.isGone = false
     const { signal } = this.reading
     this.tailWhenShown = this.found?.tail.seq_num
     this.list = this.query ? this.matches(signal) : this.wanted ? this.searched(signal) : this.records(signal)
@@ -303,7 +322,7 @@ class StreamPage {
 
   matches(signal) {
     const view = { column: this.column, parked: this.parked, format: this.format, linkToTerm: (key, name) => this.linkToTerm(key, name) }
-    const matches = new Matches({ stream: this.target, signal }, this.query, view)
+    const matches = new Matches(this.source(signal), this.query, view)
     const start = this.startOfMatches()
     return start ? matchesFrom(matches, start) : new EventList(matches)
   }
@@ -315,11 +334,12 @@ class StreamPage {
   fail(error) {
     this.reading?.abort()
     this.list = undefined
+    this.isGone = error.status === 404
     this.controls.replaceChildren()
     const isEncrypted = error.status === 400 && /encryption|decrypt/i.test(`${error.body.code} ${error.message}`)
     const gone = () => empty("There is no such stream", error.message, h("a", { href: link(this.target.kind, this.target.container) }, "Show the other streams"))
     const locked = () => empty("This stream is encrypted", error.message, button("Enter its key", () => this.askKey(), "main"))
-    this.results.replaceChildren(isEncrypted ? locked() : error.status === 404 ? gone() : refused(error))
+    this.results.replaceChildren(isEncrypted ? locked() : this.isGone ? gone() : refused(error))
   }
 
   row(record) {
@@ -357,8 +377,11 @@ class StreamPage {
   }
 
   async trim() {
-    await onThisPage(this.refresh())
-    trim(this.target, { found: this.facts.found, start: this.facts.start, key: this.key }, () => this.refresh())
+    await onThisPage(this.check()).catch((error) => {
+      // A token may permit to trim, but not to read.
+      if (error.status !== 403) throw error
+    })
+    await trim(this.target, { found: this.facts.found, start: this.facts.start, key: this.key }, () => this.refresh())
   }
 
   download() {
@@ -367,7 +390,7 @@ class StreamPage {
   }
 
   copyAs() {
-    if (this.query) return showQuery({ stream: this.target }, this.query, PAGE_SIZE, this.startOfMatches())
+    if (this.query) return showQuery({ stream: this.target }, this.query, PAGE_SIZE, this.list?.readableStart?.())
     return showRead(this.target, this.startQuery(), PAGE_SIZE, Boolean(this.found?.cipher))
   }
 
@@ -386,7 +409,7 @@ class StreamPage {
       label: "Close it",
       kind: "danger",
       submit: async () => {
-        await head("POST", own(this.target), { headers: { "stream-closed": "true" } })
+        await change("POST", own(this.target), { headers: { "stream-closed": "true" } })
         await this.refresh()
       },
     })
@@ -402,5 +425,6 @@ function addressOf({ from, value }, selection) {
 function position(query) {
   const from = query.get("from") ?? "newest"
   const value = query.get("at") ?? ""
-  return ["start", "seq", "time"].includes(from) ? { from, value } : { from: "newest", value: "" }
+  const isValid = from === "start" || (from === "seq" && Number.isInteger(Number(value)) && value >= 0) || (from === "time" && !Number.isNaN(Date.parse(value)))
+  return isValid ? { from, value } : { from: "newest", value: "" }
 }

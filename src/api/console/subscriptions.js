@@ -25,6 +25,8 @@ import {
 import { seconds, span } from "./forms.js"
 import { fieldsOf, partsOf } from "./json.js"
 import { PARKED_COPIES, backlog, isDamaged } from "./losses.js"
+import { move } from "./move.js"
+import { change } from "./outcome.js"
 import { showWaitingTimers } from "./waiting.js"
 
 /**
@@ -66,6 +68,9 @@ const REFRESH_MS = 5_000
 const SEARCHED_PAGES_MAX = 49
 /** Characters of a body that a dialog shows at first. */
 const BODY_MAX = 4_000
+const KEPT_FOR_EVER =
+  "Timers need a stream that keeps its events for ever. If nobody has chosen the retention of the stream, " +
+  "this subscription changes it to “for ever”. With another retention, it is refused."
 
 /** @type {(one: Subscription) => number} Failing subscriptions come first, and then those with parked events. */
 const urgency = ({ failures, parked_events }) => (failures > 0 ? 2 : parked_events > 0 ? 1 : 0)
@@ -191,6 +196,7 @@ export function subscriptionsPage(kind, container, query) {
 function create(path) {
   /** @type {(name: string, more?: object) => HTMLElement} */
   const input = (name, more) => h("input", { name, autocomplete: "off", spellcheck: "false", ...more })
+  const retention = h("p", { class: "notice", role: "status", hidden: true }, KEPT_FOR_EVER)
   const fields = [
     field("Name", input("name", { required: true })),
     field(
@@ -246,10 +252,11 @@ function create(path) {
           ["due", "Send each at its due time"],
           ["arrival", "Send each at once"],
         ],
-        { name: "when" },
+        { name: "when", onchange: ({ target }) => (retention.hidden = target.value !== "due") },
       ),
       "If none are expected, an early timer of the types above stops the subscription.",
     ),
+    retention,
     check("Begin with the oldest event", { name: "oldest" }),
   ]
   /** @param {FormData} data */
@@ -273,7 +280,7 @@ function create(path) {
       park_after: park_after ? Number(park_after) : undefined,
       position: oldest ? 0 : undefined,
     }
-    await call("PUT", `${path}/${encodeURIComponent(name.trim())}`, { json })
+    await change("PUT", `${path}/${encodeURIComponent(name.trim())}`, { json })
     reload()
   }
   dialog("New subscription", fields, { label: "Create", submit })
@@ -319,7 +326,7 @@ class Card {
     this.ofEvent = [button("Show event", () => this.showEvent()), button("Park…", () => this.pass("park"))]
     this.skip = button("Skip…", () => this.pass("skip"))
     this.parked = button("Parked events", () => this.showParked())
-    this.arrival = button("Send timers at once", () => this.change({ when: "arrival" }))
+    this.arrival = button("Send timers at once", () => this.sendTimersAtOnce())
     this.remedies = h("footer", { class: "bar" }, this.retry, this.arrival, this.ofEvent, this.skip, this.parked)
     const showTimers = async () =>
       showWaitingTimers(name, path, { kind: "basins", container, name: await onThisPage(this.followedName()) })
@@ -327,7 +334,12 @@ class Card {
     const actions = [
       this.timers,
       this.pause,
-      button("Move…", () => this.move()),
+      button("Move…", () =>
+        move(
+          () => this.load(),
+          (position) => this.change({ position }),
+        ),
+      ),
       button("Delete", () => this.remove(), "danger quiet"),
     ]
     const head = h(
@@ -423,12 +435,34 @@ class Card {
 
   /** @param {object} json */
   async change(json) {
-    this.show(await call("PATCH", this.path, { json }))
+    this.show(await change("PATCH", this.path, { json }))
+  }
+
+  /**
+   * Loads the current status, because the card may be some seconds old.
+   * @returns {Promise<Subscription>}
+   */
+  async load() {
+    // Only a listing has a status for a damaged subscription.
+    return isDamaged(this.shown) ? this.shown : call("GET", this.path)
+  }
+
+  sendTimersAtOnce() {
+    const effect = [
+      h("strong", {}, "The receiver gets all waiting timers now, and each new one on its arrival,"),
+      " however far ahead they are due. You cannot undo this.",
+    ]
+    const alternative =
+      "To get them at their due times, create a subscription with “Send each at its due time” instead."
+    dialog(`Send the timers of ${this.shown.name} at once?`, [h("p", {}, effect), h("p", {}, alternative)], {
+      label: "Send them now",
+      kind: "danger",
+      submit: () => this.change({ when: "arrival" }),
+    })
   }
 
   async remove() {
-    // The card may be some seconds old. Only a listing has a status for a damaged subscription.
-    const current = await onThisPage(call("GET", this.path).catch(() => this.shown))
+    const current = await onThisPage(this.load().catch(() => this.shown))
     const lost = backlog(current)
     const warning = [
       "Its receiver gets no more events, and its position is lost. ",
@@ -436,7 +470,7 @@ class Card {
       isDamaged(current) && h("strong", {}, "It is damaged: what it follows and has pending is unknown."),
       current.parked_events > 0 && ` ${PARKED_COPIES}`,
     ]
-    confirmName("Delete the subscription", warning, this.shown.name, () => call("DELETE", this.path).then(reload))
+    confirmName("Delete the subscription", warning, this.shown.name, () => change("DELETE", this.path).then(reload))
   }
 
   /** @param {"all" | number[]} events */
@@ -457,6 +491,8 @@ class Card {
   async showEvent() {
     const position = this.shown.failed_batch.first
     const name = await onThisPage(this.followedName())
+    // The read could create a deleted stream again. Its subscription is gone then, too.
+    await onThisPage(this.load())
     const options = { query: { seq_num: position, count: 1 }, headers: { "s2-basin": this.container } }
     const { records } = await onThisPage(call("GET", `v1/streams/${encodeURIComponent(name)}/records`, options))
     const [record] = records
@@ -530,26 +566,6 @@ class Card {
       close: "Close",
       extra,
       submit: () => this.resend("all"),
-    })
-  }
-
-  move() {
-    const { name, type, position, tail } = this.shown
-    const input = h("input", { type: "number", min: 0, required: true })
-    const hint =
-      `It is at ${position}, and the tail is at ${tail}. ` +
-      "A lower position delivers events again. A higher one skips events." +
-      (this.shown.when === "due" ? " Timers that are not yet due still come." : "")
-    const warning =
-      type !== "events" &&
-      h(
-        "p",
-        { class: "notice" },
-        "Every move acknowledges all messages before the new position, also those that still wait for a worker.",
-      )
-    dialog(`Move ${name}`, [warning, field("Next position", input, hint)], {
-      label: "Move",
-      submit: () => this.change({ position: Number(input.value) }),
     })
   }
 }

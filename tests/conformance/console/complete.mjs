@@ -65,13 +65,13 @@ await step("a large binary body says what is hidden, and is copied whole", async
   await visit(`${STREAMS}/binary`)
   await openRecord(0)
   await press("Copy")
-  await seen("Copied")
-  const copied = await page.evaluate(() => navigator.clipboard.readText())
-  assert.equal(copied.split("\n").length, 30_000 / 16)
-  assert.match(copied, /the endth$/)
+  await seen("Copied as base64")
+  assert.equal(await page.evaluate(() => navigator.clipboard.readText()), data.toString("base64"))
   await seen("These are the first 20,000 of 30,000 bytes.")
   await press("Show all")
-  await shows(".open pre", [copied])
+  const shown = await page.locator(".open pre").textContent()
+  assert.equal(shown.split("\n").length, 30_000 / 16)
+  assert.match(shown, /the endth$/)
 })
 
 await step("a copy that the browser refuses is not reported as done", async () => {

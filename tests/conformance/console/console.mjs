@@ -515,9 +515,8 @@ await step("a protected basin or bucket is marked, and cannot be deleted", async
     await dialog.waitFor({ state: "detached" })
     assert.equal(await page.getByText("delete their records by default after 30 days").count(), kind === "basins" ? 1 : 0)
     await press("Delete")
-    await fill("to confirm", name)
-    await press("Delete", dialog)
-    await dialog.getByText("until the protection is lifted").waitFor()
+    await seen(`“${name}” is protected, and refuses every deletion`)
+    assert.equal(await dialog.count(), 0)
     await go("")
     await rowOf(name).getByText("protected").waitFor()
   }
@@ -569,7 +568,7 @@ await step("every dialog fits a phone", async () => {
     ["", ["Create a basin", "Create a bucket"]],
     ["#/basins/phone-basin", ["Create a stream", "Configure", "Delete", "Copy as…"]],
     ["#/basins/phone-basin/streams/a", ["Append", "Trim", "Fence", "Configure", "Delete", "Copy as…"]],
-    ["#/buckets/chat-rooms/streams/lobby%2F1", ["Append", "Copy as…"]],
+    ["#/buckets/chat-rooms/streams/text", ["Append", "Copy as…"]],
     ["#/access", ["Issue a token"]],
   ]) {
     await go(hash)
