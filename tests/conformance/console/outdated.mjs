@@ -4,7 +4,7 @@
 import assert from "node:assert/strict"
 import { createInterface } from "node:readline"
 import { client } from "./shared.mjs"
-import { step, until } from "./steps.mjs"
+import { step } from "./steps.mjs"
 import { checkLayout, dialog, holdRequests, leave, page, press, seen, shows, signIn, visit } from "./visit.mjs"
 
 const { LEAT_URL: url, LEAT_CLOSED_URL: closed, LEAT_CLOSED_TOKEN: root } = process.env
@@ -36,9 +36,24 @@ async function reader(id, more) {
   return (await ask("POST", "/v1/access-tokens", { id, scope })).access_token
 }
 
-/** Lets the page check its stream until a condition holds. A page skips a check while the one before still runs. */
-const checkUntil = (what, isSo) =>
-  until(what, async () => (await isSo()) || page.clock.fastForward(CHECK_MS).then(() => page.waitForTimeout(250)))
+/** Lets the page check its stream until a condition holds. The pauses grow, so that a slow check does not time out. */
+async function checkUntil(what, isSo) {
+  for (let attempt = 1; !(await isSo()); attempt++) {
+    assert.ok(attempt <= 15, `${what}: not after ${attempt} checks`)
+    await page.clock.fastForward(CHECK_MS)
+    await page.waitForTimeout(250 * attempt)
+  }
+}
+
+/** Lets the page check its stream until it has sent this many matching requests. */
+async function checkUntilSent(pattern, wanted) {
+  let sent = 0
+  const count = (request) => (sent += Number(pattern.test(request.url())))
+  page.on("request", count)
+  await checkUntil(String(pattern), () => sent >= wanted)
+  page.off("request", count)
+}
+
 const bodiesAre = (expected) => async () => (await page.locator(".body").allTextContents()).join() === expected.join()
 
 async function tellTest(line) {
@@ -82,11 +97,7 @@ await step("such a page keeps unchanged rows open, and forgets erased ones that 
   await append("order-paused", ["secret"])
   await seen("Paused, 1 new")
   // The second check begins only after the first one has ended.
-  let checks = 0
-  const count = (request) => (checks += Number(DETAILS.test(request.url())))
-  page.on("request", count)
-  await checkUntil("two checks", () => checks >= 2)
-  page.off("request", count)
+  await checkUntilSent(/records\?seq_num=0&count=2/, 2)
   assert.equal(await page.locator(".open").count(), 1)
   await onStream("POST", "order-paused/erase", { positions: [1] })
   await checkUntil("the erasure", bodiesAre(["erased", '"kept"']))
@@ -179,7 +190,8 @@ await step("a page is not live while the server is silent, and Trim says that it
     await page.locator(".live", { hasText: /May be outdated|Reconnecting/ }).waitFor()
     await checkLayout()
     release()
-    await shows(".live, .toast", ["Live"])
+    await checkUntil("the recovery", () => page.getByText("Live", { exact: true }).isVisible())
+    await shows(".toast", [])
     await page.unrouteAll({ behavior: "ignoreErrors" })
   }
   await holdRequests(API, () => {})
@@ -203,7 +215,7 @@ await step("a page says that its checks fail, and replaces a connection that has
   await page.unroute(DETAILS)
   await checkUntil("the recovery", () => page.getByText("This page may be outdated").isHidden())
   await shows(".live", ["Live"])
-  await Promise.all([page.waitForRequest(/seq_num=1&clamp/), page.clock.fastForward(31_000)])
+  await checkUntilSent(/seq_num=1&clamp/, 1)
 })
 
 await step("a closed Durable Stream is not live, and offers no append", async () => {
@@ -240,10 +252,12 @@ await step("the page of the store says only what it knows about subscriptions", 
 
 await step("its charts begin anew with a new process, and after a sign-out", async () => {
   await charts.waitFor()
-  await page.route(/\/metrics$/, (route) => route.fulfill({ body: metrics(5) }))
-  await charts.waitFor({ state: "detached" })
-  await page.clock.fastForward(2_000)
-  await charts.waitFor()
+  // Each sample has lower counters than the one before, as after a restart.
+  let requests = 1_000
+  await page.route(/\/metrics$/, (route) => route.fulfill({ body: metrics(--requests) }))
+  await checkUntil("the restart", () => charts.isHidden())
+  await page.route(/\/metrics$/, (route) => route.fulfill({ body: metrics(requests) }))
+  await checkUntil("new charts", () => charts.isVisible())
   await page.unrouteAll({ behavior: "ignoreErrors" })
   await press("Sign out")
   await signIn(ofAll)
