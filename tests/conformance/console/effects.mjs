@@ -2,7 +2,7 @@
 // `LEAT_URL` is an open server. `LEAT_PYTHON` is Python with the client of S2.
 
 import assert from "node:assert/strict"
-import { readFile } from "node:fs/promises"
+import { mkdtempDisposable, readFile } from "node:fs/promises"
 import { runPrograms } from "./programs.mjs"
 import { client } from "./shared.mjs"
 import { step, until } from "./steps.mjs"
@@ -215,7 +215,9 @@ await step("a stream that requires timestamps takes appends, and a trim or fence
   await dialog.getByLabel(/^Timestamp/).fill("7")
   await checkLayout()
   await press("Copy as…", dialog)
-  await runPrograms(page, python)
+  // Another script may write its program into the current folder at the same time.
+  await using folder = await mkdtempDisposable("programs-")
+  await runPrograms(page, python, folder.path)
   await dialog.getByLabel(/^Timestamp/).fill("8")
   await press("Append", dialog)
   await seen("Appended record 3")
