@@ -3,7 +3,8 @@
 //! An erasure cannot be undone, and may need several requests. A failure in between leaves it partly done, so the error
 //! tells the user to run the command again, which continues it.
 
-use std::{collections::BTreeMap, io};
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,7 @@ struct EraseRequest {
     selection: Selection,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     dry_run: bool,
+    confirm_all: bool,
     copies_only: bool,
 }
 
@@ -41,6 +43,7 @@ impl EraseRequest {
         Self {
             selection,
             dry_run: false,
+            confirm_all: args.confirm_all,
             copies_only: args.copies_only,
         }
     }
@@ -97,7 +100,12 @@ pub(crate) async fn run(client: &Client<'_>, args: &EraseArgs) -> Result<(), Box
         };
         let amount = answer.body.amount();
         if answer.body.is_complete {
-            return Ok(print(&answer.json, &[format!("Erased {amount}.")])?);
+            let summary = format!("Erased {amount}.");
+            // Otherwise the last note would be the preview, as if nothing had happened.
+            if !io::stdout().is_terminal() {
+                note(&summary);
+            }
+            return Ok(print(&answer.json, &[summary])?);
         }
         note(&format!("Erased {amount} so far."));
         has_begun = true;

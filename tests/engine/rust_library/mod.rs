@@ -7,6 +7,7 @@ mod connections;
 mod declarations;
 mod delivery_queue;
 mod deployments;
+mod erasures;
 mod event_scenarios;
 mod feeds;
 mod handlers;

@@ -220,6 +220,15 @@ async fn a_request_that_may_be_a_mistake_erases_nothing() {
         (json!({"positions": [0, 2]}), "no position 2"),
         (json!({"positions": [0, 1]}), "position 1 is a command"),
         (json!({"query": []}), "confirm_all"),
+        (json!({"query": [{"types": ["t"]}]}), "confirm_all"),
+        (
+            json!({"query": [{"types": ["t"], "tags": null}], "confirm_all": false}),
+            "confirm_all",
+        ),
+        (
+            json!({"query": [{"types": ["t"], "tags": []}, {"tags": ["a"]}]}),
+            "confirm_all",
+        ),
         (
             json!({"query": [{"tags": ["a"]}, {"tags": []}]}),
             "confirm_all",

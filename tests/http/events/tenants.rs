@@ -224,7 +224,7 @@ async fn a_tenant_erases_only_its_own_events_and_their_copies() {
     for body in [
         json!({"query": of_tenant("bob")}),
         json!({"query": of_tenant("bob"), "dry_run": true}),
-        json!({"query": [{"types": ["moved"]}]}),
+        json!({"query": [{"types": ["moved"]}], "confirm_all": true}),
         json!({"positions": [1]}),
     ] {
         erase(&ann, body).await.is(403);

@@ -23,6 +23,7 @@ use crate::library::error::{Error, Result};
 use crate::library::event_error::{EventError, EventResult};
 use crate::library::{CommandInput, Stream};
 use crate::types::due::{DueComparison, DueTime};
+use crate::types::error::Invalid;
 use crate::types::event::{Appended, EventPage, EventRead, NewEvent, StoredEvent};
 use crate::types::json_text::JsonText;
 use crate::types::limits::BATCH_RECORDS_MAX;
@@ -414,6 +415,21 @@ pub(super) fn without_copied_tags(mut event: NewEvent, items: &[QueryItem]) -> N
         .tags
         .retain(|tag| !is_remembered(tag) || is_asked_for(tag));
     event
+}
+
+/// Refuses the query of an erasure if an item has the tag of a command beside other tags. Those tags were probably copied
+/// from an event, and the erasure would be complete without the events of other commands.
+pub(super) fn check_no_copied_tags(query: &Query) -> std::result::Result<(), Invalid> {
+    let has_several_tags = |item: &&QueryItem| item.tags.array_windows().any(|[a, b]| a != b);
+    let items = query.items().iter().filter(has_several_tags);
+    let mut tags = items.flat_map(|item| &item.tags);
+    match tags.find(|tag| tag.starts_with(PREFIX)) {
+        Some(tag) => Err(Invalid(format!(
+            "an item of this erasure has the tag `{tag}` beside other tags, so it would miss the events of other commands: \
+             leave that tag out, or select single events with `Erase::positions`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The item without the tags of commands, unless it has no others, and so asks for such a command.

@@ -10,7 +10,7 @@ use crate::client::{Connection, FEED_NAME, RemoteStream};
 use crate::library::backend::{Backend, PageReader, RemoteBackend};
 use crate::library::command::Command;
 use crate::library::command_id::{
-    CommandId, query_without_copied_tags, unmark, without_copied_tags,
+    CommandId, check_no_copied_tags, query_without_copied_tags, unmark, without_copied_tags,
 };
 use crate::library::copies::drop_feed_metadata;
 use crate::library::decided::Decided;
@@ -21,7 +21,7 @@ use crate::library::model::Model;
 use crate::library::{CommandInput, LocalState, invalid, records::Records};
 use crate::types::config::StreamConfigLayer;
 use crate::types::encryption::EncryptionKey;
-use crate::types::erasure::{Erase, Erased};
+use crate::types::erasure::{Erase, Erased, Selector};
 use crate::types::event::{
     Appended, AppendedBatch, Condition, Declined, EventRead, IndexStatus, NewEvent, StoredEvent,
 };
@@ -45,6 +45,8 @@ pub struct Stream {
     pub target: StreamRef,
     fencing_token: Option<FencingToken>,
     pub(super) code_version: Option<String>,
+    /// Whether the handle comes from `for_stream`, so that the stream's name selects one aggregate.
+    is_of_aggregate: bool,
 }
 
 impl Stream {
@@ -56,6 +58,7 @@ impl Stream {
             target,
             fencing_token: None,
             code_version: None,
+            is_of_aggregate: false,
         }
     }
 
@@ -80,6 +83,7 @@ impl Stream {
             target: StreamRef::new(self.target.basin.clone(), name),
             fencing_token: None,
             code_version: self.code_version.clone(),
+            is_of_aggregate: true,
         })
     }
 
@@ -447,7 +451,8 @@ impl Stream {
     /// Erases the content of records for good, also their copies in the feed. Returns when no read can get it any more. After an
     /// error, the same call continues. A dry run counts for a few seconds, so its result may not be complete.
     ///
-    /// On a feed, it fails unless the request has `copies_only`, because the streams would keep the data.
+    /// On a feed, it fails unless the request has `copies_only`, because the streams would keep the data. It also fails if an
+    /// item has a tag that begins with `command:` beside other tags, because that item would miss the events of other commands.
     ///
     /// ```
     /// # use leat::{BasinConfig, Erase, Leat, NewEvent, Query};
@@ -462,7 +467,13 @@ impl Stream {
     /// assert!(left[0].is_erased && left[0].data.is_empty());
     /// # Ok(()) }
     /// ```
-    pub async fn erase(&self, request: Erase) -> Result<Erased> {
+    pub async fn erase(&self, mut request: Erase) -> Result<Erased> {
+        if let Selector::Query(query) = &request.selector {
+            check_no_copied_tags(query).map_err(invalid)?;
+            // The stream of an aggregate narrows an item as a tag does. A feed has the copies of all aggregates.
+            request.confirms_all |=
+                self.is_of_aggregate && !request.is_copies_only && !query.is_unrestricted();
+        }
         loop {
             let erased = self.backend.erase(&self.target, &request).await;
             let erased = erased.map_err(EventError::into_untyped);

@@ -1,7 +1,7 @@
 //! Requests to erase records, and their progress.
 //!
 //! An erasure removes the content of records, for example personal data under the GDPR, and cannot be undone. So
-//! [`Erase`] has safeguards: a dry run, a confirmation for a query that matches everything, and the history in which
+//! [`Erase`] has safeguards: a dry run, a confirmation for a query that names no tag, and the history in which
 //! positions were read. A large erasure returns before it is complete, and a retry continues it. See
 //! `docs/design/erasure.md`.
 
@@ -21,7 +21,7 @@ use crate::types::query::Query;
 pub struct Erase {
     #[doc(hidden)]
     pub selector: Selector,
-    /// Whether the query may match every event.
+    /// Whether the query may have items that name neither a tag nor a stream.
     #[doc(hidden)]
     pub confirms_all: bool,
     #[doc(hidden)]
@@ -57,7 +57,7 @@ impl Erase {
         }
     }
 
-    /// The events that match a query. One that matches everything is refused: use [`Erase::everything`].
+    /// The events that match a query. Each item must name a tag or a stream, unless you add [`Erase::confirm_all`].
     #[must_use]
     pub fn matching(query: impl Into<Query>) -> Self {
         Self {
@@ -72,9 +72,16 @@ impl Erase {
     /// All events that the stream has.
     #[must_use]
     pub fn everything() -> Self {
+        Self::matching(Query::all()).confirm_all()
+    }
+
+    /// Allows items that name neither a tag nor a stream. Such an item selects all events of its types, whoever they are
+    /// about.
+    #[must_use]
+    pub fn confirm_all(self) -> Self {
         Self {
             confirms_all: true,
-            ..Self::matching(Query::all())
+            ..self
         }
     }
 
@@ -106,7 +113,7 @@ impl Erase {
         }
     }
 
-    /// Checks the limits, and that a query for everything is confirmed.
+    /// Checks the limits, and that a query with an item without a tag or a stream is confirmed.
     #[doc(hidden)]
     pub fn check(&self) -> Result<(), Invalid> {
         match &self.selector {
@@ -120,11 +127,19 @@ impl Erase {
                 positions.len()
             ))),
             Selector::Query(query)
-                if query.is_unrestricted() && !self.confirms_all && !self.is_dry_run =>
+                if !query.is_narrowed_by_tags_or_streams()
+                    && !self.confirms_all
+                    && !self.is_dry_run =>
             {
-                let why = "this query matches every event, because it has no item, or an item without types and tags: \
-                           to erase all of them, add `\"confirm_all\":true`, or use `Erase::everything` in Rust";
-                Err(Invalid(why.to_owned()))
+                let matched = if query.is_unrestricted() {
+                    "matches every event, because it has no item, or an item without types and tags"
+                } else {
+                    "matches every event of a type, because one of its items has no tag"
+                };
+                Err(Invalid(format!(
+                    "this query {matched}: name a tag in each item, or, to erase all these events, add \
+                     `\"confirm_all\":true` (`confirmAll` in TypeScript, `Erase::confirm_all` in Rust)"
+                )))
             }
             Selector::Query(query) => query.check(),
         }

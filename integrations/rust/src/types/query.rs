@@ -233,6 +233,20 @@ impl Query {
         self.0.is_empty() || self.0.iter().any(|item| item.texts().next().is_none())
     }
 
+    /// Whether the query has items, and each of them names a tag or a stream.
+    #[doc(hidden)]
+    pub fn is_narrowed_by_tags_or_streams(&self) -> bool {
+        let is_narrowed = |item: &QueryItem| !item.tags.is_empty() || item.stream.is_some();
+        !self.0.is_empty() && self.0.iter().all(is_narrowed)
+    }
+
+    /// Whether an item names a type or a tag.
+    #[doc(hidden)]
+    pub fn names_type_or_tag(&self) -> bool {
+        let has_terms = |item: &QueryItem| !item.types.is_empty() || !item.tags.is_empty();
+        self.0.iter().any(has_terms)
+    }
+
     /// Whether an item names a stream, which only makes sense in a feed.
     #[doc(hidden)]
     pub fn names_stream(&self) -> bool {

@@ -355,6 +355,8 @@ impl<E: DomainEvent> EventStream<E> {
     }
 
     /// Erases the data of events for good, under all stored names of their types. See [`Stream::erase`].
+    ///
+    /// A handle from [`for_stream`](Self::for_stream) needs no [`Erase::confirm_all`] for an item that has only types.
     pub async fn erase(&self, mut request: Erase) -> Result<Erased, EventError> {
         if let Selector::Query(query) = &mut request.selector {
             *query = self.codec.expand(query)?;
