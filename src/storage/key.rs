@@ -13,9 +13,9 @@
 //! | `index/<hh>/<incarnation>/<id>` | index page: references to chunks or other pages |
 //! | `due/<slot>/<hh>/<hash>-<incarnation>-<nonce>` | due marker: when the sweeper visits a stream |
 //! | `meta/store` | store record: id, result of the consistency probe |
-//! | `meta/probe/<id>` | object of a running consistency probe, or a random value that another server must read back |
+//! | `meta/probe/<id>` | object of a running consistency probe or check for versioning, or a random value that another server must read back |
 //! | `meta/place` | URL of the store, by which a server notices a copy |
-//! | `meta/clock` | empty; written to measure the time of the store, or to see whether its bucket has versioning |
+//! | `meta/clock` | empty; written to measure the time of the store |
 //! | `meta/basins-compared` | empty; written when every basin was found to have an entry |
 //! | `meta/restore[-<kind>-<name>]` | key of the generation from which the store, a basin or a bucket is being restored |
 //! | `meta/restore-stream-in-<kind>-<name>` | the same while single streams of a basin or bucket are being restored |
@@ -48,7 +48,7 @@
 //! | `tokens/<id>` | access token without its secret |
 //! | `express/manifest/<hh>/<hash>/<id>` | manifest of a stream, in the express store |
 //! | `express/journal/…` | like `journal/…`, in the express store |
-//! | `express/meta/clock` | like `meta/clock`, in an express store that can have versioning |
+//! | `express/meta/probe/<id>` | object of a running check for versioning, in an express store that can have it |
 //! | `express/inbox/…` | like `inbox/…`, in the express store |
 //!
 //! - `<container>` is the incarnation of the basin or bucket.

@@ -1,9 +1,11 @@
 //! Buckets with versioning, expiration, archive tiers, or a name in the namespace of an account.
 
+use std::collections::HashSet;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use axum::response::IntoResponse as _;
+use axum::response::{AppendHeaders, IntoResponse as _};
+use http::Method;
 use serde_json::json;
 
 use crate::setup::{run, s3, serve, set_rule, setup};
@@ -23,12 +25,22 @@ const VERSIONING: &str =
 
 /// Serves S3 at a new address, and adds a header to each response. Returns the variables for that address.
 async fn with_header(address: &str, header: (&'static str, &'static str)) -> Vec<(String, String)> {
+    with_header_for(address, header, |_| true).await
+}
+
+/// Like [`with_header`], for the responses to some methods.
+async fn with_header_for(
+    address: &str,
+    header: (&'static str, &'static str),
+    is_chosen: fn(&Method) -> bool,
+) -> Vec<(String, String)> {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let address = address.to_owned();
     let respond = move |head: http::request::Parts, body: bytes::Bytes| async move {
+        let added = AppendHeaders(is_chosen(&head.method).then_some(header));
         let request = client.request(head.method, format!("http://{address}{}", head.uri));
         let response = request.headers(head.headers).body(body).send().await;
-        ([header], http::Response::from(response.unwrap())).into_response()
+        (added, http::Response::from(response.unwrap())).into_response()
     };
     variables(&serve(axum::Router::new().fallback(respond)).await)
 }
@@ -86,7 +98,7 @@ async fn no_store_is_created_in_a_bucket_that_keeps_versions_or_expires_objects(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_may_name_versions_unless_it_says_that_it_keeps_them() {
+async fn a_store_may_name_versions_if_it_says_that_it_keeps_none_or_names_them_only_for_writes() {
     let server = new_server();
     let proxy = FaultProxy::before(&server.address).await;
     let aws = with_header(&proxy.address, VERSION_ID).await;
@@ -94,8 +106,13 @@ async fn a_store_may_name_versions_unless_it_says_that_it_keeps_them() {
     start(options.clone()).await.unwrap();
     assert_eq!(proxy.seen("GET", "versioning"), 1);
     proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(403));
+    let log = start(options).await.unwrap_err();
+    assert!(log.contains("s3:GetBucketVersioning"), "{log}");
+
+    let like_r2 = with_header_for(&proxy.address, VERSION_ID, |it| it == Method::PUT).await;
+    let options = ServerOptions::on("s3://leat/p").variables(&like_r2);
     start(options).await.unwrap();
-    assert_eq!(proxy.met(), 1);
+    assert_eq!(proxy.met(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,24 +139,97 @@ async fn a_bucket_with_versioning_can_be_read_and_can_hold_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_fails_if_the_question_about_versioning_fails_but_not_if_it_is_denied() {
+async fn an_erasure_reads_its_object_back_if_the_question_about_versioning_is_denied() {
+    for keeps_versions in [true, false] {
+        // R2 names a version only for a PUT.
+        let names_version: fn(&Method) -> bool = if keeps_versions {
+            |_| true
+        } else {
+            |it| it == Method::PUT
+        };
+        let s3_server = new_server();
+        let proxy = FaultProxy::before(&s3_server.address).await;
+        let aws = with_header_for(&proxy.address, VERSION_ID, names_version).await;
+        let start = move || ServerOptions::on("s3://leat/p").variables(&aws).start();
+        let server = tokio::task::spawn_blocking(start).await.unwrap();
+        let client = Client::with_basin_on(&server, "test-basin").await;
+        client.stream("s").await;
+        client.append_bodies("s", &["her address"]).await;
+        let request = json!({"positions": [0]});
+        let erase = || client.post("/streams/s/erase").json(&request).send();
+
+        proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(500));
+        let failed = erase().await;
+        failed.refused(500, "storage", "check for versioning");
+        proxy.heal();
+        proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(403));
+        let denied = erase().await;
+        if keeps_versions {
+            denied.refused(500, "storage", "s3:GetBucketVersioning");
+        } else {
+            denied.is(200);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_erasure_checks_for_versioning_with_its_own_object_and_deletes_it() {
     let s3_server = new_server();
     let proxy = FaultProxy::before(&s3_server.address).await;
-    let aws = with_header(&proxy.address, VERSION_ID).await;
+    let aws = variables(&proxy.address);
     let start = move || ServerOptions::on("s3://leat/p").variables(&aws).start();
     let server = tokio::task::spawn_blocking(start).await.unwrap();
     let client = Client::with_basin_on(&server, "test-basin").await;
-    client.stream("s").await;
-    client.append_bodies("s", &["her address"]).await;
-    let request = json!({"positions": [0]});
-    let erase = || client.post("/streams/s/erase").json(&request).send();
+    let earlier_requests = proxy.log().len();
+    for name in ["a", "b"] {
+        client.stream(name).await;
+        client.append_bodies(name, &["her address"]).await;
+        let erase = client.post(&format!("/streams/{name}/erase"));
+        erase.json(&json!({"positions": [0]})).send().await.is(200);
+    }
+    let log = proxy.log().split_off(earlier_requests);
+    let written = log
+        .iter()
+        .filter(|(method, path)| method == Method::PUT && path.contains("/meta/probe/"));
+    assert_eq!(written.collect::<HashSet<_>>().len(), 2);
+    let listing = "leat?list-type=2&prefix=p/meta/probe/";
+    let (_, left) = s3(&s3_server, "GET", listing, "").await;
+    assert!(!left.contains("<Key>"), "{left}");
+}
 
-    proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(500));
-    let failed = erase().await;
-    failed.refused(500, "storage", "check for versioning");
-    proxy.heal();
-    proxy.inject("GET", "versioning", usize::MAX, Fault::Answer(403));
-    erase().await.is(200);
+#[tokio::test(flavor = "multi_thread")]
+async fn setup_lets_old_versions_expire_below_a_prefix_and_otherwise_asks_for_a_rule() {
+    let suspended = VERSIONING.replace("Enabled", "Suspended");
+    let store = "s3://leat";
+    for (flag, step) in [
+        (None, "lifecycle"),
+        (Some("--express-store"), "old versions"),
+    ] {
+        let server = new_server();
+        let aws = server.variables();
+        s3(&server, "PUT", "leat?versioning", &suspended).await;
+        let set_up = async |url: &str| match flag {
+            Some(flag) => setup("s3://main", &[flag, url], &aws).await,
+            None => setup(url, &[], &aws).await,
+        };
+        let rules = async || s3(&server, "GET", "leat?lifecycle", "").await.1;
+        let refused = set_up(store).await;
+        assert_eq!(refused.code, Some(1));
+        assert!(refused.step(step).contains("NoncurrentVersionExpiration"));
+        assert!(!rules().await.contains("NoncurrentDays"));
+
+        let theirs = "<Status>Enabled</Status><Filter/>\
+            <NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays></NoncurrentVersionExpiration>";
+        set_rule(&server, "leat", theirs).await;
+        set_up(store).await.ends(0, "the store is set up");
+        assert!(!rules().await.contains("leat-old-versions"));
+    }
+
+    let server = new_server();
+    s3(&server, "PUT", "leat?versioning", &suspended).await;
+    let flags = ["--express-store", "s3://leat/p"];
+    let ran = setup("s3://main", &flags, &server.variables()).await;
+    assert!(ran.step("old versions").contains("leat-old-versions:p"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

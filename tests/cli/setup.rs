@@ -299,6 +299,8 @@ async fn a_versioned_bucket_is_refused_until_versioning_is_suspended() {
     for part in [
         "<ID>leat-delete-markers:leat<",
         "<ExpiredObjectDeleteMarker>true<",
+        "<ID>leat-old-versions:leat<",
+        "<ID>old-versions<",
         "<NoncurrentDays>1<",
     ] {
         assert!(rules.contains(part), "{part} in {rules}");

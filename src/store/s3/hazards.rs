@@ -6,19 +6,23 @@
 //! task-local value, which exists while [`Hazards::observe`] runs the probe. Each erasure checks for versioning in the
 //! same way.
 //!
+//! Other stores than AWS may name a version without keeping any, so Leat asks them for the setting. If they deny that
+//! request, the response to a GET decides: MinIO names a version there only with versioning, and R2 never does.
+//!
 //! The probe writes only below `meta/`, so it misses a rule that is limited to other keys or to large objects.
 //! `leat setup` reads all rules.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, future::ready};
 
 use aws_sdk_s3::types::BucketVersioningStatus;
+use bytes::Bytes;
 use futures::FutureExt;
 use http::HeaderMap;
 use percent_encoding::percent_decode_str;
 
 use crate::store::aws::cli::bucket_options;
-use crate::store::s3::{S3Options, settings::settings_config};
-use crate::store::{BoxedError, ProbeError, StoreUrl, sdk_config};
+use crate::store::s3::{S3Options, response::RequestKind, settings::settings_config};
+use crate::store::{BoxedError, ProbeError, Store, StoreUrl, sdk_config};
 use crate::types::error::describe;
 
 tokio::task_local! {
@@ -30,16 +34,29 @@ tokio::task_local! {
 pub(crate) enum UnsafeBucket {
     #[error(
         "the bucket `{bucket}` has versioning, so old versions would keep erased and deleted records, and S3 answers 503 \
-         for objects with very many versions: use another bucket, or run `aws s3api put-bucket-versioning \
-         {cli_options} --versioning-configuration Status=Suspended` and add a lifecycle rule that expires the noncurrent \
-         versions of Leat's objects"
+         for objects with very many versions: use another bucket, or {}",
+        versioning_remedy(cli_options)
     )]
     Versioning { bucket: String, cli_options: String },
+    #[error(
+        "the bucket `{bucket}` names the versions of its objects and denies the request for its setting, so it counts as \
+         having versioning, whose old versions would keep erased and deleted records: if it has none, grant the permission \
+         s3:GetBucketVersioning, and otherwise {}",
+        versioning_remedy(cli_options)
+    )]
+    PresumedVersioning { bucket: String, cli_options: String },
     #[error(
         "the lifecycle rule `{rule}` of the bucket `{bucket}` deletes Leat's objects, so streams would lose data: limit \
          the rule to other prefixes, or use another prefix or bucket for Leat"
     )]
     Expiration { bucket: String, rule: String },
+}
+
+fn versioning_remedy(cli_options: &str) -> String {
+    format!(
+        "run `aws s3api put-bucket-versioning {cli_options} --versioning-configuration Status=Suspended`, and then \
+         `leat setup`, which lets the old versions expire"
+    )
 }
 
 impl UnsafeBucket {
@@ -49,72 +66,107 @@ impl UnsafeBucket {
     }
 }
 
-/// What the responses to PUT requests have shown.
+/// What the responses to PUT and GET requests have shown.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hazards {
-    has_version_id: bool,
+    put_names_version: bool,
+    get_names_version: bool,
     /// Id of a lifecycle rule that will delete a written object.
     expiring_rule: Option<String>,
 }
 
 impl Hazards {
-    /// Runs a step, and also returns what the responses to its PUT requests have shown.
+    /// Runs a step, and also returns what the responses to its requests have shown. The step must read only objects that
+    /// it has written, because older ones keep their versions when versioning is suspended.
     pub(crate) async fn observe<F: Future>(step: F) -> (F::Output, Self) {
         let observed = async { (step.await, OBSERVED.with(RefCell::take)) };
         OBSERVED.scope(RefCell::default(), observed).await
     }
 
-    /// Notes the headers of the response to a PUT. Does nothing outside of [`Hazards::observe`].
-    pub(super) fn note(headers: &HeaderMap) {
-        let _unobserved = OBSERVED.try_with(|hazards| hazards.borrow_mut().add(headers));
+    /// Notes the headers of a response. Does nothing outside of [`Hazards::observe`].
+    pub(super) fn note(kind: RequestKind, headers: &HeaderMap) {
+        let _unobserved = OBSERVED.try_with(|hazards| hazards.borrow_mut().add(kind, headers));
     }
 
-    fn add(&mut self, headers: &HeaderMap) {
+    fn add(&mut self, kind: RequestKind, headers: &HeaderMap) {
         let text = |name: &str| headers.get(name)?.to_str().ok();
         // With suspended versioning, the id is `null`.
-        self.has_version_id |=
-            text("x-amz-version-id").is_some_and(|id| !matches!(id, "" | "null"));
-        if let Some(rule) = text("x-amz-expiration").and_then(expiring_rule) {
-            self.expiring_rule = Some(rule);
+        let names_version = text("x-amz-version-id").is_some_and(|id| !matches!(id, "" | "null"));
+        match kind {
+            RequestKind::Put => {
+                self.put_names_version |= names_version;
+                if let Some(rule) = text("x-amz-expiration").and_then(expiring_rule) {
+                    self.expiring_rule = Some(rule);
+                }
+            }
+            RequestKind::Read => self.get_names_version |= names_version,
+            RequestKind::List | RequestKind::Copy | RequestKind::Delete => {}
         }
     }
 
-    /// Fails if the bucket that has sent the responses would delete Leat's objects, or keep old versions of them.
+    /// Fails if the bucket that has sent the responses to a probe would delete Leat's objects, or keep old versions of them.
     pub(crate) async fn check(self, bucket: &str, options: &S3Options) -> Result<(), UnsafeBucket> {
         if let Some(rule) = self.expiring_rule {
             let bucket = bucket.to_owned();
             return Err(UnsafeBucket::Expiration { bucket, rule });
         }
+        if !self.put_names_version {
+            return Ok(());
+        }
         // A store that fails now must not stop the start, because each erasure checks again.
-        let found = self.find_versioning(bucket, options).await;
+        let found = find_versioning(bucket, options, ready(Ok(self.get_names_version))).await;
         found.ok().flatten().map_or(Ok(()), Err)
     }
 
-    /// Finds out whether the bucket of this URL, which has sent the responses, keeps old versions of Leat's objects.
-    pub(crate) async fn find_versioning_at(
-        self,
+    /// Writes an empty object to find out whether the bucket of this URL keeps old versions. The caller must delete it.
+    pub(crate) async fn find_versioning_by_write(
+        store: &dyn Store,
         url: &StoreUrl,
+        key: &str,
     ) -> Result<Option<UnsafeBucket>, BoxedError> {
-        let Some((bucket, _prefix)) = url.bucket().filter(|_| self.has_version_id) else {
+        let (written, hazards) = Self::observe(store.put(key, Bytes::new())).await;
+        written?;
+        let Some((bucket, _prefix)) = url.bucket().filter(|_| hazards.put_names_version) else {
             return Ok(None);
         };
+        let read_back = async {
+            let (read, hazards) = Self::observe(store.get(key)).await;
+            read?.ok_or("the object that was just written is missing")?;
+            Ok(hazards.get_names_version)
+        };
         let options = url.options(&S3Options::new(&sdk_config().await));
-        self.find_versioning(bucket, &options).await
+        find_versioning(bucket, &options, read_back).await
     }
+}
 
-    async fn find_versioning(
-        self,
-        bucket: &str,
-        options: &S3Options,
-    ) -> Result<Option<UnsafeBucket>, BoxedError> {
-        // Other stores than AWS may name a version without keeping any.
-        let keeps_versions = self.has_version_id
-            && (options.is_aws() || has_versioning(bucket, options).boxed().await?);
-        Ok(keeps_versions.then(|| UnsafeBucket::Versioning {
-            cli_options: bucket_options(bucket, options.endpoint.as_deref()),
-            bucket: bucket.to_owned(),
-        }))
-    }
+/// Finds out whether a bucket that has named a version for a PUT keeps old versions. `get_names_version` runs only if the
+/// bucket denies the request for its setting.
+async fn find_versioning(
+    bucket: &str,
+    options: &S3Options,
+    get_names_version: impl Future<Output = Result<bool, BoxedError>>,
+) -> Result<Option<UnsafeBucket>, BoxedError> {
+    let setting = if options.is_aws() {
+        VersioningSetting::Enabled
+    } else {
+        load_versioning(bucket, options).boxed().await?
+    };
+    let cli_options = bucket_options(bucket, options.endpoint.as_deref());
+    let bucket = bucket.to_owned();
+    Ok(match setting {
+        VersioningSetting::Enabled => Some(UnsafeBucket::Versioning {
+            bucket,
+            cli_options,
+        }),
+        VersioningSetting::Denied => {
+            let presumed = UnsafeBucket::PresumedVersioning {
+                bucket,
+                cli_options,
+            };
+            get_names_version.await?.then_some(presumed)
+        }
+        VersioningSetting::Off => None,
+    })
 }
 
 /// The rule in a header such as `expiry-date="Fri, 23 Dec 2012 00:00:00 GMT", rule-id="old"`. A directory bucket sends
@@ -128,25 +180,39 @@ fn expiring_rule(header: &str) -> Option<String> {
     Some(percent_decode_str(id).decode_utf8_lossy().into_owned())
 }
 
-/// Asks the bucket for its setting. A store that denies this request, or lacks it, counts as keeping no versions.
-async fn has_versioning(bucket: &str, options: &S3Options) -> Result<bool, BoxedError> {
+/// What a bucket responds to the request for its versioning.
+enum VersioningSetting {
+    Enabled,
+    /// Versioning is suspended or was never enabled, or the store has no such setting.
+    Off,
+    Denied,
+}
+
+async fn load_versioning(
+    bucket: &str,
+    options: &S3Options,
+) -> Result<VersioningSetting, BoxedError> {
     let endpoint = options.endpoint.as_deref();
     let config = settings_config(bucket, options.region(), endpoint, None).await?;
     let client = aws_sdk_s3::Client::from_conf(config.build());
     let error = match client.get_bucket_versioning().bucket(bucket).send().await {
-        Ok(versioning) => return Ok(versioning.status == Some(BucketVersioningStatus::Enabled)),
+        Ok(found) if found.status == Some(BucketVersioningStatus::Enabled) => {
+            return Ok(VersioningSetting::Enabled);
+        }
+        Ok(_) => return Ok(VersioningSetting::Off),
         Err(error) => error,
     };
-    let status = error.raw_response().map(|raw| raw.status().as_u16());
-    if !matches!(status, Some(400..=405 | 501)) {
-        return Err(error.into());
-    }
+    let setting = match error.raw_response().map(|raw| raw.status().as_u16()) {
+        Some(401 | 403) => VersioningSetting::Denied,
+        Some(400..=405 | 501) => VersioningSetting::Off,
+        _ => return Err(error.into()),
+    };
     tracing::info!(
         bucket,
         error = describe(&error),
         "the bucket names versions of objects, but does not say whether it keeps them"
     );
-    Ok(false)
+    Ok(setting)
 }
 
 #[cfg(test)]
@@ -158,8 +224,8 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(name, value.parse().unwrap());
         let ((), hazards) = Hazards::observe(async {
-            Hazards::note(&headers);
-            Hazards::note(&HeaderMap::new());
+            Hazards::note(RequestKind::Put, &headers);
+            Hazards::note(RequestKind::Put, &HeaderMap::new());
         })
         .await;
         hazards.check("logs", &S3Options::default()).await

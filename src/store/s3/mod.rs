@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `checksums` | wrapper that sends checksums to a bucket that demands them |
 //! | `encryption` | server-side encryption that writes to a bucket request |
-//! | `hazards` | versioning and lifecycle rules that the response to a PUT reveals |
+//! | `hazards` | versioning and lifecycle rules that the responses to a PUT and a GET reveal |
 //! | `response` | responses of S3 whose status does not tell the outcome |
 //! | `settings` | client of the AWS SDK for the settings of a bucket |
 
@@ -377,9 +377,7 @@ impl HttpService for ResponseReader {
         }
         let observe = self.clock.as_ref().map(Clock::expect_date);
         let mut response = correct(kind, self.client.execute(request).await?).await?;
-        if kind == RequestKind::Put {
-            Hazards::note(response.headers());
-        }
+        Hazards::note(kind, response.headers());
         let date = response
             .headers()
             .get(http::header::DATE)

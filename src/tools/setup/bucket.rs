@@ -12,6 +12,7 @@ use crate::tools::setup::objects;
 use crate::tools::setup::plan::{Encryption, Merge, State, Target, Uploads, Versioning};
 use crate::tools::setup::report::{Report, SetupOutcome};
 use crate::tools::setup::rule::ArchiveTier;
+use crate::types::error::Invalid;
 
 /// Attempts to find a new bucket, one per second. Some servers of AWS do not know it immediately.
 const CREATION_CHECKS_MAX: usize = 30;
@@ -81,11 +82,32 @@ impl Bucket {
         if outcome != SetupOutcome::Ok {
             return Ok(());
         }
-        write(report, "express rules", self.check_express_rules().await).map(drop)
+        write(report, "express rules", self.check_express_rules().await)?;
+        // A directory bucket cannot have versioning, and the permission to read that setting is optional.
+        if !self.client.target.is_directory_bucket()
+            && matches!(self.client.versioning().await, Ok(Versioning::Suspended))
+        {
+            write(report, "old versions", self.expire_express_versions().await)?;
+        }
+        Ok(())
+    }
+
+    async fn expire_express_versions(&self) -> SetupResult {
+        let current = self.client.lifecycle().await?;
+        self.check_old_versions(&current, &[key::EXPRESS])?;
+        let merge = self.client.target.merge_for_versions(&current.rules);
+        self.write_rules(&current, merge).await
+    }
+
+    fn check_old_versions(&self, lifecycle: &Lifecycle, folders: &[&str]) -> Result<()> {
+        self.client
+            .target
+            .check_old_versions(&lifecycle.rules, folders)
+            .map_err(|error| Failure::Other(error.0))
     }
 
     async fn check_express_rules(&self) -> SetupResult {
-        // The permissions to read the settings are optional, because Leat installs no rule in the express store.
+        // The permissions to read the settings are optional, because an express store needs no rule for its data.
         let lifecycle = match self.client.lifecycle().await {
             Err(Failure::Other(reason)) => return Ok((SetupOutcome::Skipped, reason)),
             lifecycle => lifecycle?,
@@ -245,6 +267,9 @@ impl Bucket {
         let tiers = self.client.archive_tiers(&current.rules).await?;
         self.check_rules(&current, &tiers)?;
         self.check_default_tiers(&self.client.default_archive_tiers().await?)?;
+        if versioning == Versioning::Suspended {
+            self.check_old_versions(&current, &key::FOLDERS)?;
+        }
         match self
             .install_rules(&current, versioning, Uploads::Abort)
             .await
@@ -268,6 +293,15 @@ impl Bucket {
             .client
             .target
             .merge(&current.rules, versioning, uploads);
+        self.write_rules(current, merge).await
+    }
+
+    /// Replaces the `current` rules by the merged ones, if they differ.
+    async fn write_rules(
+        &self,
+        current: &Lifecycle,
+        merge: std::result::Result<Merge, Invalid>,
+    ) -> SetupResult {
         let Merge {
             rules,
             installed,

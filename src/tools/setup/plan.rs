@@ -16,7 +16,7 @@ const DIRECTORY_BUCKET_SUFFIX: &str = "--x-s3";
 /// Suffix of the names in the regional namespace of an account.
 const ACCOUNT_REGIONAL_SUFFIX: &str = "-an";
 const ACCOUNT_ID_DIGITS: usize = 12;
-/// Days after which unused inbox objects and unfinished uploads are deleted.
+/// Days after which unused inbox objects, unfinished uploads and old versions are deleted.
 const UNUSED_DAYS: i32 = 1;
 
 /// Bucket and prefix of a store.
@@ -78,21 +78,64 @@ impl Target {
         )
     }
 
+    /// A rule of Leat for the objects `below` the prefix.
+    fn rule(&self, name: &str, below: &str, action: Action, form: Form) -> Rule {
+        // The id of a rule includes the prefix, because several stores can share a bucket.
+        let store = self.prefix.trim_end_matches('/');
+        let id = if store.is_empty() {
+            format!("leat-{name}")
+        } else {
+            format!("leat-{name}:{store}")
+        };
+        Rule::new(&id, &format!("{}{below}", self.prefix), action, form)
+    }
+
+    /// The rules that Leat needs in a bucket with suspended versioning.
+    fn rules_for_versions(&self) -> Vec<Rule> {
+        let rule = |name, action| self.rule(name, "", action, Form::Filter);
+        // Each deletion leaves an S3 delete marker, and those slow listings down.
+        let mut rules = vec![rule("delete-markers", Action::RemoveDeleteMarkers)];
+        // Old versions keep erased records. But without a prefix, this rule would delete the versions of others, too.
+        if !self.prefix.is_empty() {
+            let action = Action::ExpireOldVersions { days: UNUSED_DAYS };
+            rules.push(rule("old-versions", action));
+        }
+        rules
+    }
+
+    /// For a bucket with suspended versioning: fails if the store has no prefix, and no existing rule expires the old
+    /// versions in one of these folders.
+    pub(crate) fn check_old_versions(
+        &self,
+        existing: &[Rule],
+        folders: &[&str],
+    ) -> Result<(), Invalid> {
+        let is_covered = |folder: &str| {
+            let mut rules = existing.iter();
+            rules.any(|rule| rule.expires_old_versions_below(folder))
+        };
+        let mut uncovered = folders.to_vec();
+        uncovered.retain(|folder| !is_covered(folder));
+        if !self.prefix.is_empty() || uncovered.is_empty() {
+            return Ok(());
+        }
+        let rule = format!(
+            r#"{{"ID":"old-versions","Status":"Enabled","Filter":{{"Prefix":""}},"NoncurrentVersionExpiration":{{"NoncurrentDays":{UNUSED_DAYS}}}}}"#
+        );
+        Err(Invalid(format!(
+            "versioning is suspended, but old versions still keep erased and deleted records, and without a prefix for the \
+             store, a rule of Leat could delete the versions of others: add `{rule}` to the lifecycle rules of the bucket, or, \
+             if it has other versions that must stay, one such rule for each of the prefixes {}",
+            uncovered.join(", ")
+        )))
+    }
+
     /// Lifecycle rules that Leat needs.
     ///
     /// The rules for `data/` delete what the sweeper has missed. A chunk is in a class that keeps it at least two days
     /// longer than its retention period, so no rule deletes a chunk that a stream still refers to.
     fn rules(&self, form: Form, versioning: Versioning, uploads: Uploads) -> Vec<Rule> {
-        let rule = |name: &str, below: &str, action| {
-            // The id of a rule includes the prefix, because several stores can share a bucket.
-            let store = self.prefix.trim_end_matches('/');
-            let id = if store.is_empty() {
-                format!("leat-{name}")
-            } else {
-                format!("leat-{name}:{store}")
-            };
-            Rule::new(&id, &format!("{}{below}", self.prefix), action, form)
-        };
+        let rule = |name: &str, below: &str, action| self.rule(name, below, action, form);
         let mut rules = vec![rule(
             "inbox",
             "inbox/",
@@ -105,9 +148,8 @@ impl Target {
                 Action::AbortUploads { days: UNUSED_DAYS },
             ));
         }
-        // With suspended versioning, each deletion leaves an S3 delete marker, and those slow listings down.
         if versioning == Versioning::Suspended {
-            rules.push(rule("delete-markers", "", Action::RemoveDeleteMarkers));
+            rules.extend(self.rules_for_versions());
         }
         rules.extend(DataClass::ALL.into_iter().filter_map(|class| {
             let action = Action::Expire {
@@ -225,20 +267,30 @@ impl Target {
         versioning: Versioning,
         uploads: Uploads,
     ) -> Result<Merge, Invalid> {
-        let mut rules = existing.to_vec();
-        // The rule for delete markers overlaps with other expirations, which the old form does not allow.
-        if versioning == Versioning::Suspended {
-            rules = rules.into_iter().map(Rule::with_filter).collect();
-        }
-        // S3 does not accept both forms in one bucket.
-        let form = if rules.iter().any(|rule| rule.form() == Form::Prefix) {
+        // S3 does not accept both forms in one bucket, and the rules for versions overlap with other expirations, which the
+        // old form does not allow.
+        let has_old_form = existing.iter().any(|rule| rule.form() == Form::Prefix);
+        let form = if has_old_form && versioning != Versioning::Suspended {
             Form::Prefix
         } else {
             Form::Filter
         };
-        let wanted = self.rules(form, versioning, uploads);
+        Self::add_rules(existing, &self.rules(form, versioning, uploads), form)
+    }
+
+    /// Adds only the rules for suspended versioning, which are all that an express store needs.
+    pub(crate) fn merge_for_versions(&self, existing: &[Rule]) -> Result<Merge, Invalid> {
+        Self::add_rules(existing, &self.rules_for_versions(), Form::Filter)
+    }
+
+    /// Adds the `wanted` rules, which have this form.
+    fn add_rules(existing: &[Rule], wanted: &[Rule], form: Form) -> Result<Merge, Invalid> {
+        let mut rules = existing.to_vec();
+        if form == Form::Filter {
+            rules = rules.into_iter().map(Rule::with_filter).collect();
+        }
         let mut installed = Vec::new();
-        for rule in &wanted {
+        for rule in wanted {
             let current = rules.iter_mut().find(|known| known.id() == rule.id());
             if current
                 .as_ref()
@@ -279,7 +331,7 @@ impl Target {
             let description = format!(
                 "versioning is enabled, so each append would leave an old version of the same object, and S3 answers 503 \
                  for objects with very many versions: suspend it with `aws s3api put-bucket-versioning {} \
-                 --versioning-configuration Status=Suspended`",
+                 --versioning-configuration Status=Suspended`, and run `leat setup` again, which lets the old versions expire",
                 self.cli_options()
             );
             problems.push(Problem {
@@ -518,9 +570,53 @@ mod tests {
         assert_unchanged(merge("p/", &rules), 1);
         let (converted, installed) =
             changed(target("p/").merge(&rules, Versioning::Suspended, Uploads::Abort));
-        assert_eq!(installed, ["leat-delete-markers:p"]);
+        assert_eq!(installed, ["leat-delete-markers:p", "leat-old-versions:p"]);
         assert_eq!(converted[0], foreign("old"));
         assert!(converted.iter().all(|rule| rule.form() == Form::Filter));
+    }
+
+    #[test]
+    fn old_versions_expire_only_below_a_prefix_and_with_suspended_versioning() {
+        for (prefix, versioning, expires) in [
+            ("p/", Versioning::Suspended, true),
+            ("p/", Versioning::Enabled, false),
+            ("p/", Versioning::Off, false),
+            ("", Versioning::Suspended, false),
+        ] {
+            let merge = |rules: &[Rule]| target(prefix).merge(rules, versioning, Uploads::Abort);
+            let (rules, _) = changed(merge(&[]));
+            let covers = |key| rules.iter().any(|it| it.expires_old_versions_below(key));
+            assert_eq!((covers("p/data/"), covers("photos/")), (expires, false));
+            assert_unchanged(merge(&rules), 0);
+        }
+    }
+
+    #[test]
+    fn without_a_prefix_rules_of_the_operator_must_expire_all_old_versions() {
+        let check = |rules: &[Rule]| target("").check_old_versions(rules, &key::FOLDERS);
+        let action = Action::ExpireOldVersions { days: 7 };
+        let below = |prefix: &str| Rule::new("r", prefix, action, Form::Filter);
+        assert_eq!(check(&[below("")]), Ok(()));
+        assert_eq!(check(&key::FOLDERS.map(below)), Ok(()));
+        let error = check(&[below("data/")]).unwrap_err().0;
+        assert!(error.contains("index/") && !error.contains("data/"));
+
+        let flaws: [fn(&mut LifecycleRule); 4] = [
+            |rule| rule.status = ExpirationStatus::Disabled,
+            |rule| rule.filter.as_mut().unwrap().object_size_greater_than = Some(1_000),
+            |rule| {
+                rule.filter.as_mut().unwrap().tag = Tag::builder().key("k").value("v").build().ok();
+            },
+            |rule| {
+                let expiration = rule.noncurrent_version_expiration.as_mut().unwrap();
+                expiration.newer_noncurrent_versions = Some(1);
+            },
+        ];
+        for flaw in flaws {
+            let mut rule = below("");
+            flaw(&mut rule.0);
+            check(&[rule]).unwrap_err();
+        }
     }
 
     #[test]

@@ -11,8 +11,8 @@
 
 use aws_sdk_s3::types::{
     AbortIncompleteMultipartUpload, ExpirationStatus, IntelligentTieringConfiguration,
-    IntelligentTieringStatus, LifecycleExpiration, LifecycleRule, LifecycleRuleFilter, Transition,
-    TransitionStorageClass,
+    IntelligentTieringStatus, LifecycleExpiration, LifecycleRule, LifecycleRuleFilter,
+    NoncurrentVersionExpiration, Transition, TransitionStorageClass,
 };
 
 /// The XML elements of a rule that the SDK reads and writes.
@@ -33,6 +33,8 @@ pub(crate) enum Action {
     AbortUploads { days: i32 },
     /// Removes delete markers that hide no version.
     RemoveDeleteMarkers,
+    /// Deletes a version of an object this long after it was replaced or deleted.
+    ExpireOldVersions { days: i32 },
 }
 
 /// How a rule selects objects.
@@ -132,6 +134,11 @@ impl Rule {
             Action::RemoveDeleteMarkers => {
                 rule.expiration(expiration.expired_object_delete_marker(true).build())
             }
+            Action::ExpireOldVersions { days } => rule.noncurrent_version_expiration(
+                NoncurrentVersionExpiration::builder()
+                    .noncurrent_days(days)
+                    .build(),
+            ),
             Action::AbortUploads { days } => rule.abort_incomplete_multipart_upload(
                 AbortIncompleteMultipartUpload::builder()
                     .days_after_initiation(days)
@@ -254,6 +261,23 @@ impl Rule {
         losses.min_by_key(|loss| loss.days)
     }
 
+    /// Days after which the rule deletes an old version; `None` if it keeps some or all old versions of an object.
+    fn old_version_days(&self) -> Option<i32> {
+        let expiration = self.0.noncurrent_version_expiration()?;
+        let keeps_some = expiration.newer_noncurrent_versions > Some(0);
+        expiration
+            .noncurrent_days
+            .filter(|days| *days > 0 && !keeps_some)
+    }
+
+    /// Whether the rule deletes all old versions of all objects with this prefix.
+    pub(crate) fn expires_old_versions_below(&self, prefix: &str) -> bool {
+        self.is_active()
+            && !self.limits_size()
+            && prefix.starts_with(self.prefix())
+            && self.old_version_days().is_some()
+    }
+
     /// Whether the rule has the same effect as one of Leat, even if it is written differently.
     pub(crate) fn has_effect_of(&self, wanted: &Self) -> bool {
         let removes_markers = |rule: &Self| {
@@ -272,7 +296,9 @@ impl Rule {
                 == wanted.0.abort_incomplete_multipart_upload
             && self.0.transitions().is_empty()
             && self.0.noncurrent_version_transitions().is_empty()
-            && self.0.noncurrent_version_expiration.is_none()
+            && self.0.noncurrent_version_expiration.is_some()
+                == wanted.0.noncurrent_version_expiration.is_some()
+            && self.old_version_days() == wanted.old_version_days()
     }
 }
 

@@ -94,7 +94,7 @@ impl<'a> Erasures<'a> {
     /// Passes on the result of an erasure, unless it is complete although the bucket keeps old versions.
     async fn confirm(self, erased: Erased) -> Result<Erased> {
         if erased.is_complete {
-            self.versioning.run(self.context.store()).boxed().await?;
+            self.versioning.run(self.context).boxed().await?;
         }
         Ok(erased)
     }
@@ -544,10 +544,6 @@ fn check_reach(request: &Erase, name: &StreamName, version: &Manifest) -> Result
 
 /// Fails unless a query can select records of this form.
 fn check_query(query: &Query, name: &StreamName, form: Form) -> Result<()> {
-    let has_types_or_tags = query
-        .items()
-        .iter()
-        .any(|item| !item.types.is_empty() || !item.tags.is_empty());
     let why = match form {
         Form::Encrypted => format!(
             "stream `{name}` is encrypted, which hides its types and tags from a query: erase by `positions`"
@@ -555,7 +551,7 @@ fn check_query(query: &Query, name: &StreamName, form: Form) -> Result<()> {
         Form::Plain if query.names_stream() => {
             "only a query for a feed can name a `stream`: leave it out".to_owned()
         }
-        Form::Messages if has_types_or_tags => {
+        Form::Messages if query.names_type_or_tag() => {
             "the events of a bucket have no types and tags: select them by `stream`".to_owned()
         }
         _ => return Ok(()),

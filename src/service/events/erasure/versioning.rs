@@ -2,20 +2,22 @@
 //!
 //! The probe refuses such a bucket, but versioning can be enabled later, and functions never probe again. So each
 //! request that completes an erasure writes an empty object, whose response shows the current setting. The check comes
-//! last, because the records must become unreadable in any case.
+//! last, because the records must become unreadable in any case. Each check has its own key, because some stores accept
+//! only one write a second to a key.
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use futures::FutureExt;
 
+use crate::service::context::Context;
 use crate::service::error::{Error, Result};
 use crate::storage::key;
-use crate::store::{Hazards, Store, StoreUrl};
+use crate::store::{Hazards, PROBE_PREFIX, StoreUrl, UnsafeBucket};
+use crate::types::id::random_hex;
 
-/// The buckets of a store that can have versioning, each with the key of an empty object in it.
+/// The buckets of a store that can have versioning, each with the prefix of the keys that lead to it.
 #[derive(Debug, Default)]
-pub(crate) struct VersioningCheck(OnceLock<Vec<(StoreUrl, String)>>);
+pub(crate) struct VersioningCheck(OnceLock<Vec<(StoreUrl, &'static str)>>);
 
 impl VersioningCheck {
     /// Sets the URLs of the main store and the express store. Only the first call counts, and without one nothing is
@@ -25,28 +27,42 @@ impl VersioningCheck {
         let buckets = std::iter::once((main, ""))
             .chain(express)
             .filter(|(url, _)| url.bucket().is_some() && !url.is_directory_bucket())
-            .map(|(url, prefix)| (url.clone(), format!("{prefix}{}", key::CLOCK)));
+            .map(|(url, prefix)| (url.clone(), prefix));
         self.0.get_or_init(|| buckets.collect());
     }
 
     /// Fails if old versions in a bucket keep what an erasure has just removed, or if that is unknown.
-    pub(super) async fn run(&self, store: &dyn Store) -> Result<()> {
-        for (url, key) in self.0.get().into_iter().flatten() {
-            let (written, hazards) = Hazards::observe(store.put(key, Bytes::new())).await;
-            written.map_err(|error| unchecked(Arc::new(error)))?;
-            let found = hazards.find_versioning_at(url).boxed().await;
+    pub(super) async fn run(&self, context: &Context) -> Result<()> {
+        for (url, prefix) in self.0.get().into_iter().flatten() {
+            let key = format!("{prefix}{PROBE_PREFIX}{}", random_hex());
+            let found = Hazards::find_versioning_by_write(context.store(), url, &key)
+                .boxed()
+                .await;
+            context.remove_unused(&key).await;
             if let Some(setting) = found.map_err(|error| unchecked(error.into()))? {
-                // Deleting the old versions once is not enough: each current version becomes one when Leat deletes it.
-                let message = "the records can no longer be read, but the bucket has versioning, so old versions of its objects \
-                    keep their content: suspend versioning, and add a lifecycle rule that expires the noncurrent versions of \
-                    Leat's objects";
-                return Err(Error::Indefinite {
-                    message: message.to_owned(),
-                    source: Arc::new(setting),
-                });
+                return Err(keeps_versions(setting));
             }
         }
         Ok(())
+    }
+}
+
+/// The error for a client. Only its source, which goes to the log, names the bucket.
+fn keeps_versions(setting: UnsafeBucket) -> Error {
+    let alternative = match setting {
+        UnsafeBucket::PresumedVersioning { .. } => {
+            "; if the bucket only names versions and keeps none, grant Leat the permission s3:GetBucketVersioning"
+        }
+        UnsafeBucket::Versioning { .. } | UnsafeBucket::Expiration { .. } => "",
+    };
+    // Deleting the old versions once is not enough: each current version becomes one when Leat deletes it.
+    let message = format!(
+        "the records can no longer be read, but the bucket has versioning, so old versions of its objects keep their \
+         content: suspend versioning, and run `leat setup`, which lets the old versions expire{alternative}"
+    );
+    Error::Indefinite {
+        message,
+        source: Arc::new(setting),
     }
 }
 
