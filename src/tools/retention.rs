@@ -243,13 +243,6 @@ impl fmt::Display for Plan<'_> {
         if self.unreadable > 0 {
             writeln!(f, "{} cannot be read.", count(self.unreadable, "stream"))?;
         }
-        if self.wanted != RetentionPolicy::Infinite {
-            writeln!(
-                f,
-                "Note: a stream that is later created by an append of events keeps them for ever, despite this default. \
-                 Create such a stream first, or send a retention in the header `s2-stream-config`."
-            )?;
-        }
         for warning in &self.warnings {
             writeln!(f, "Warning: {warning}.")?;
         }

@@ -46,10 +46,7 @@ async fn one_command_changes_all_streams_the_feed_and_the_default_and_asks_befor
     );
     all_have(json!({"age": 604_800})).await;
     let output = folder.ok("retention demo-basin 12h --yes", "");
-    assert!(
-        output.contains("append of events keeps them for ever"),
-        "{output}"
-    );
+    assert!(!output.contains("for ever"), "{output}");
     all_have(json!({"age": 43_200})).await;
 
     client
