@@ -47,7 +47,7 @@ impl Basin {
 
     /// Enables the feed of the basin, or changes its retention. A new feed needs a `retention_policy`, unless the basin has a default retention.
     ///
-    /// **Set [`FeedConfig::history`] if the feed must have the records that exist already,** for example for totals. It cannot change later.
+    /// If the basin has streams, a new feed also needs [`FeedConfig::history`], which cannot change later.
     ///
     /// With many streams, it can fail with [`Error::Unavailable`](crate::Error::Unavailable) before it is done. The next call continues.
     pub async fn enable_feed(&self, config: &FeedConfig) -> Result<Feed> {

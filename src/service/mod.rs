@@ -46,7 +46,7 @@ pub use error::durable::{Error as DurableError, Result as DurableResult};
 pub(crate) use error::stream_error;
 pub use error::{Cause, Denial, Error as ServiceError, Result as ServiceResult, Source};
 pub use events::erasure::Erasures;
-pub(crate) use feed::{HistoryChoice, Notice, Selection, View, WaitKind};
+pub(crate) use feed::{Notice, Selection, View, WaitKind};
 pub(crate) use lifecycle::{EntryState, live_version};
 pub(crate) use read_back::ReadBack;
 pub(crate) use restore::{Restoration, RestoredContent};

@@ -21,7 +21,7 @@ use crate::api::http::security::audit::Audit;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result, from_durable};
 use crate::api::v1::extract::{InPath, OptionalJson};
-use crate::service::{DurableResult, HistoryChoice, ServiceError};
+use crate::service::{DurableResult, ServiceError};
 use crate::types::feed::{FeedConfig, FeedState};
 use crate::types::name::{BasinName, BucketName, ContainerName};
 use crate::types::{access::Operation, error::Invalid};
@@ -81,11 +81,6 @@ async fn enable(
         .clone()
         .filter(|info| info.state != FeedState::Removing);
     let kept = kept.map(|info| info.config);
-    let history = if settings.has_history_field() {
-        HistoryChoice::Stated
-    } else {
-        HistoryChoice::Omitted
-    };
     let config = settings.over(kept.clone().unwrap_or_default())?;
     if let Some(kept) = kept.filter(|kept| {
         *kept
@@ -98,12 +93,7 @@ async fn enable(
     }
     let audit = Audit::container(&access, "configure-feed", name.clone());
     let call = audit.in_steps().run_change(
-        Box::pin(
-            service
-                .feeds()
-                .setup()
-                .enable_feed_with(&name, &config, history),
-        ),
+        Box::pin(service.feeds().setup().enable_feed(&name, &config)),
         |info| (current.as_ref() != Some(info)).then(|| json_text(&Feed::from(info))),
     );
     Ok(json(
@@ -157,14 +147,9 @@ async fn in_time<T>(
     }
 }
 
-fn other_settings(
-    FeedConfig {
-        name,
-        bodies,
-        history,
-        ..
-    }: &FeedConfig,
-) -> Error {
+fn other_settings(config: &FeedConfig) -> Error {
+    let FeedConfig { name, bodies, .. } = config;
+    let history = config.has_history();
     let message = format!(
         "the feed `{name}` already exists with `bodies` {bodies} and `history` {history}, and only its retention can change: \
          `DELETE` on this path removes it with its events and subscriptions, and you can then enable it again"

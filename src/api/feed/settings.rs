@@ -30,10 +30,6 @@ pub(crate) struct Feed {
 }
 
 impl FeedSettings {
-    pub(crate) fn has_history_field(&self) -> bool {
-        self.history.is_some()
-    }
-
     /// The configuration that results from these settings, with `base` for those that are omitted.
     pub(crate) fn over(self, base: FeedConfig) -> Result<FeedConfig> {
         let name = self.name.as_deref().map(StreamName::try_from).transpose();
@@ -42,7 +38,7 @@ impl FeedSettings {
                 .map_err(|why| Error::new(Code::BadJson, format!("`name`: {why}")))?
                 .unwrap_or(base.name),
             bodies: self.bodies.unwrap_or(base.bodies),
-            history: self.history.unwrap_or(base.history),
+            history: self.history.or(base.history),
             retention_policy: self
                 .retention_policy
                 .map(TryInto::try_into)
@@ -65,7 +61,7 @@ impl From<&FeedInfo> for Feed {
             settings: FeedSettings {
                 name: Some(config.name.to_string()),
                 bodies: Some(config.bodies),
-                history: Some(config.history),
+                history: config.history,
                 retention_policy: config.retention_policy.map(Into::into),
             },
             state: match state {

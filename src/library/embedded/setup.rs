@@ -77,10 +77,10 @@ impl FeedSteps for Setup<'_> {
     async fn enable_feed(&self, begun: Option<FoundFeed>) -> EventResult<FoundFeed> {
         let mut config = FeedConfig::default();
         if let Some(begun) = begun {
-            config.history = begun.has_history;
+            config.history = Some(begun.has_history);
             config.bodies = begun.has_bodies;
         } else {
-            config.history = true;
+            config.history = Some(true);
             config.retention_policy = Some(RetentionPolicy::Infinite);
         }
         let basin = (&self.target.basin).into();
@@ -114,7 +114,7 @@ fn found_feed(FeedInfo { config, state, .. }: &FeedInfo) -> FoundFeed {
     FoundFeed {
         name: config.name.to_string(),
         state: *state,
-        has_history: config.history,
+        has_history: config.has_history(),
         has_bodies: config.bodies,
         retention_secs: config.retention_policy.and_then(RetentionPolicy::age_secs),
     }

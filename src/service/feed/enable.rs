@@ -75,13 +75,6 @@ pub(super) struct Beginning {
     pub(super) has_saved_events: bool,
 }
 
-/// Whether a request to enable a feed has said if the feed begins with the existing records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HistoryChoice {
-    Stated,
-    Omitted,
-}
-
 impl FeedSetup<'_> {
     /// Returns the feed of a basin or bucket, if it has one.
     pub async fn feed(self, container: &ContainerName) -> Result<Option<FeedInfo>> {
@@ -98,22 +91,11 @@ impl FeedSetup<'_> {
     }
 
     /// Enables the feed of a basin or bucket, or changes its retention. If that takes longer than an append may, it fails as
-    /// unavailable, and the next call or sweep continues.
+    /// unavailable, and the next call or sweep continues. If `config` omits `history`, a container that has streams gets no new feed.
     pub async fn enable_feed(
         self,
         container: &ContainerName,
         config: &FeedConfig,
-    ) -> Result<FeedInfo> {
-        self.enable_feed_with(container, config, HistoryChoice::Stated)
-            .await
-    }
-
-    /// Like [`FeedSetup::enable_feed`]. If the request has omitted `history`, a basin that has streams gets no new feed.
-    pub(crate) async fn enable_feed_with(
-        self,
-        container: &ContainerName,
-        config: &FeedConfig,
-        history: HistoryChoice,
     ) -> Result<FeedInfo> {
         let mut deadline = self.context.deadline();
         let mut may_start_over = true;
@@ -133,16 +115,13 @@ impl FeedSetup<'_> {
                     retention_policy: Some(retention.ok_or_else(needs_retention)?),
                     ..config.clone()
                 };
-                if history == HistoryChoice::Omitted
-                    && matches!(container, ContainerName::Basin(_))
-                    && self.has_streams(&header).boxed().await?
-                {
+                if config.history.is_none() && self.has_streams(&header).boxed().await? {
                     // The listed stream can be that of a feed which another request has just begun.
                     if self.open_header(container).await?.0 != header {
                         continue;
                     }
                     self.check_feed_name(container, &header, &config).await?;
-                    return Err(needs_history().into());
+                    return Err(needs_history(container).into());
                 }
                 let enabling = self
                     .begin_enabling(container, header, config, Beginning::default())
@@ -159,6 +138,7 @@ impl FeedSetup<'_> {
             } = &linked.link;
             let is_same = *config
                 == FeedConfig {
+                    history: config.history.and(existing.history),
                     retention_policy: config.retention_policy,
                     ..existing.clone()
                 };
@@ -328,7 +308,11 @@ impl FeedSetup<'_> {
         let marker = self.feeds.markers().mark_feed(&feed).await?;
         let link = FeedLink {
             feed,
-            config,
+            // The link must equal its stored form, which always has `history`.
+            config: FeedConfig {
+                history: Some(config.has_history()),
+                ..config
+            },
             state: FeedState::Enabling,
             done_to: None,
             first_seq_num: beginning.first_seq_num,
@@ -670,10 +654,9 @@ fn needs_retention() -> ServiceError {
 }
 
 /// Neither default is safe: without history, totals silently lack the existing records, and with it, the feed copies them all.
-fn needs_history() -> ServiceError {
-    ServiceError::Invalid(
-        "a new feed needs `history`, because its basin has streams: with `true`, the feed begins with their records, \
+fn needs_history(container: &ContainerName) -> ServiceError {
+    ServiceError::Invalid(format!(
+        "a new feed needs `history`, because {container} has streams: with `true`, the feed begins with their records, \
          which totals and views need, and with `false`, it has only later changes"
-            .to_owned(),
-    )
+    ))
 }

@@ -71,7 +71,6 @@ use futures::future::{BoxFuture, ready};
 use quick_cache::sync::Cache;
 
 pub(crate) use continuation::UncollectedChanges;
-pub(crate) use enable::HistoryChoice;
 pub(crate) use filter::{FilteredBatch, Notice, Selection};
 pub(crate) use owner::Owner;
 pub(crate) use reading::FeedReading;

@@ -85,7 +85,7 @@ impl FeedLink {
 
     /// Whether the feed begins with all records that its streams have already.
     pub(crate) fn has_history(&self) -> bool {
-        self.config.history || self.is_rebuilt() && !self.has_saved_events
+        self.config.has_history() || self.is_rebuilt() && !self.has_saved_events
     }
 }
 
@@ -342,7 +342,7 @@ impl FeedRole {
             }) => RoleProto::Container(LinkProto {
                 name: config.name.as_str().to_owned(),
                 bodies: config.bodies,
-                history: config.history,
+                history: config.has_history(),
                 age_secs: config.retention_policy.and_then(RetentionPolicy::age_secs),
                 state: *state as u32,
                 done_to: done_to.clone(),
@@ -389,7 +389,7 @@ impl FeedRole {
                 config: FeedConfig {
                     name: StreamName::try_from(link.name.as_str()).ok()?,
                     bodies: link.bodies,
-                    history: link.history,
+                    history: Some(link.history),
                     retention_policy: Some(
                         link.age_secs
                             .map_or(RetentionPolicy::Infinite, RetentionPolicy::Age),
@@ -446,7 +446,7 @@ mod tests {
             config: FeedConfig {
                 name: "$all".try_into().unwrap(),
                 bodies: true,
-                history: false,
+                history: Some(false),
                 retention_policy: Some(RetentionPolicy::Infinite),
             },
             state: FeedState::Active,

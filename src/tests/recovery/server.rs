@@ -107,6 +107,7 @@ impl Server {
     pub(super) async fn subscribe_to_feed(&self) {
         let basin = self.leat.basin(BASIN).unwrap();
         let config = crate::FeedConfig {
+            history: Some(false),
             retention_policy: Some(crate::RetentionPolicy::default()),
             ..crate::FeedConfig::default()
         };

@@ -277,7 +277,7 @@ async fn infer_config(
     Ok(FeedConfig {
         name: events.name.clone(),
         bodies,
-        history: false,
+        history: Some(false),
         retention_policy: None,
     })
 }

@@ -72,7 +72,8 @@ await step("client: server-sent events deliver bytes", async () => {
 await step("client: reads and follows a feed, also with a filter", async () => {
   const create = (name) => DurableStream.create({ url: at(`with-feed/${name}`), contentType: "application/json" })
   const [a, b] = [await create("a"), await create("b")]
-  assert.equal((await fetch(`${base}/v1/buckets/with-feed/feed`, { method: "PUT" })).status, 200)
+  const enable = { method: "PUT", headers: { "content-type": "application/json" }, body: '{"history":false}' }
+  assert.equal((await fetch(`${base}/v1/buckets/with-feed/feed`, enable)).status, 200)
   const url = at("with-feed/$all")
   for (const live of ["long-poll", "sse"]) {
     const abort = new AbortController()

@@ -204,7 +204,8 @@ def _():
 @step("a feed is read and followed like a stream")
 def _():
     handle = DurableStream.create(f"{BASE}/source", content_type=JSON)
-    urlopen(Request(BASE.replace("/stream/", "/buckets/") + "/feed", method="PUT")).close()
+    feed = BASE.replace("/stream/", "/buckets/") + "/feed"
+    urlopen(Request(feed, b'{"history":false}', {"content-type": JSON}, method="PUT")).close()
     handle.append({"n": 1})
     with stream(f"{BASE}/$all", offset="-1", live="long-poll") as response:
         seen = following(response.iter_json(), 2, lambda: handle.append({"n": 2}))

@@ -14,7 +14,7 @@ use crate::helpers::durable_streams::{at, new, post};
 use crate::helpers::erasure::{append_later, delete, erase, fill, lose_manifest, note, odd};
 use crate::helpers::fake_store::Fault;
 use crate::helpers::feed_folds::fold;
-use crate::helpers::feeds::{command, container};
+use crate::helpers::feeds::{command, container, feed_without_history};
 use crate::helpers::objects::problems;
 use crate::helpers::repair::{copy, is_write, manifest_of};
 use crate::helpers::requests::call_path;
@@ -509,7 +509,7 @@ async fn a_durable_stream_is_skipped_if_the_feed_of_its_bucket_has_later_message
         process.create("s", &new("saved")).await.expect("created");
         let bucket = ContainerName::Bucket(at("s").bucket);
         let setup = process.service.feeds().setup();
-        let enabled = setup.enable_feed(&bucket, &FeedConfig::default()).await;
+        let enabled = setup.enable_feed(&bucket, &feed_without_history()).await;
         enabled.expect("enabled");
         process.save().await;
         if has_later {
@@ -581,7 +581,7 @@ async fn a_plan_does_not_take_the_messages_of_an_earlier_incarnation_for_later_o
     process.create("s", &new("saved")).await.expect("created");
     let bucket = ContainerName::Bucket(at("s").bucket);
     let setup = process.service.feeds().setup();
-    let enabled = setup.enable_feed(&bucket, &FeedConfig::default()).await;
+    let enabled = setup.enable_feed(&bucket, &feed_without_history()).await;
     enabled.expect("enabled");
     process.save().await;
     process.post("s", post(b"later")).await.expect("appended");

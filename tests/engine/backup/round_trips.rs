@@ -6,7 +6,6 @@ use leat::backup::{Copies, Expired, Mode, Restored, Selection};
 use leat::runtime::progress::Progress;
 use leat::service::s2::StreamRef;
 use leat::store::Operation::{Get, GetRange};
-use leat::types::feed::FeedConfig;
 use leat::types::name::BasinName;
 use leat::types::time::monotonic;
 
@@ -14,6 +13,7 @@ use crate::helpers::backups::{for_good, keeping, small};
 use crate::helpers::cluster::{Cluster, Process, ROUND_TRIP, basin, batch, distant, name, record};
 use crate::helpers::erasure::{note, odd};
 use crate::helpers::fake_store::Fault;
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::fixtures::frozen;
 use crate::helpers::objects::inspector;
 use crate::helpers::requests::call;
@@ -124,7 +124,7 @@ async fn basins_and_their_feeds_are_not_taken_one_by_one() {
             .service
             .feeds()
             .setup()
-            .enable_feed(&(&tenant).into(), &FeedConfig::default())
+            .enable_feed(&(&tenant).into(), &feed_without_history())
             .await
             .expect("enabled");
     }

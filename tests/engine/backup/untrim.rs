@@ -629,7 +629,7 @@ async fn records_that_a_feed_with_history_has_left_out_are_reported_until_it_is_
         fill(&process, &[20; 3]).await;
         trim(&process, 2).await;
         let config = FeedConfig {
-            history,
+            history: Some(history),
             ..FeedConfig::default()
         };
         let basin = container();
@@ -651,7 +651,7 @@ async fn records_that_a_feed_with_history_has_left_out_are_reported_until_it_is_
 async fn a_feed_with_history_that_has_the_records_from_before_a_restore_is_not_blamed() {
     let process = keeping(&small()).await;
     let config = FeedConfig {
-        history: true,
+        history: Some(true),
         ..FeedConfig::default()
     };
     let setup = process.service.feeds().setup();

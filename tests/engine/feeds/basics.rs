@@ -25,7 +25,7 @@ use crate::helpers::fixtures::frozen;
 
 fn with_history() -> FeedConfig {
     FeedConfig {
-        history: true,
+        history: Some(true),
         retention_policy: Some(RetentionPolicy::Infinite),
         ..FeedConfig::default()
     }
@@ -264,7 +264,7 @@ async fn history_leaves_out_a_stream_that_has_expired() {
     }
     cluster.clock.advance_ms(10_000);
     let config = FeedConfig {
-        history: true,
+        history: Some(true),
         ..FeedConfig::default()
     };
     let feed = process

@@ -102,7 +102,7 @@ impl Host {
 
 async fn enable(process: &Process) {
     let config = FeedConfig {
-        history: true,
+        history: Some(true),
         ..weekly_feed()
     };
     process

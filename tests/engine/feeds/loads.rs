@@ -302,7 +302,7 @@ fn the_history_of_interleaved_streams_is_not_read_again_in_each_step() {
                 .expect("appended");
         }
         let config = FeedConfig {
-            history: true,
+            history: Some(true),
             ..weekly_feed()
         };
         writer

@@ -17,7 +17,7 @@ use crate::helpers::backups::{
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::durable_streams::{at, fork_of, new};
 use crate::helpers::fake_store::Fault;
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, feed_without_history};
 use crate::helpers::journals;
 use crate::helpers::objects::assert_tidy;
 use crate::helpers::requests::{call, call_path, send};
@@ -214,7 +214,7 @@ async fn the_restored_feed_of_a_bucket_refuses_former_offsets_and_shows_a_delete
         .service
         .feeds()
         .setup()
-        .enable_feed(&bucket, &FeedConfig::default())
+        .enable_feed(&bucket, &feed_without_history())
         .await
         .expect("enabled");
     source

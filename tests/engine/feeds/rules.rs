@@ -17,7 +17,7 @@ use crate::helpers::feed_races::{
     MARKERS, MOMENT, QUIET, SECOND, append, collect, delete, during, servers, ticking, writer,
 };
 use crate::helpers::feeds::{
-    DAY_MS, command, container, events, sweep_after, weekly_feed, with_feed,
+    DAY_MS, command, container, events, feed_without_history, sweep_after, weekly_feed, with_feed,
 };
 use crate::helpers::journals::{eager, with_journal};
 use crate::helpers::objects::manifest_key;
@@ -36,7 +36,7 @@ async fn owner(cluster: &Cluster) -> Process {
 fn for_a_day() -> FeedConfig {
     FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(86_400)),
-        ..FeedConfig::default()
+        ..feed_without_history()
     }
 }
 
@@ -446,7 +446,7 @@ async fn a_history_of_more_streams_than_one_step_takes_is_in_the_order_of_arriva
     with_feed(
         &cluster,
         &FeedConfig {
-            history: true,
+            history: Some(true),
             ..weekly_feed()
         },
     )
@@ -554,7 +554,7 @@ async fn while_a_feed_is_being_enabled_new_streams_join_and_nothing_is_collected
         process.tail("$all").await.unwrap_err();
     };
     let config = FeedConfig {
-        history: true,
+        history: Some(true),
         ..weekly_feed()
     };
     during(

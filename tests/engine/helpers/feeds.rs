@@ -13,11 +13,19 @@ pub(crate) fn container() -> ContainerName {
     ContainerName::Basin(basin())
 }
 
+/// The default settings of a feed, for a container that may have streams.
+pub(crate) fn feed_without_history() -> FeedConfig {
+    FeedConfig {
+        history: Some(false),
+        ..FeedConfig::default()
+    }
+}
+
 /// The default settings of a feed, with the retention that the streams of the tests' basin have.
 pub(crate) fn weekly_feed() -> FeedConfig {
     FeedConfig {
         retention_policy: Some(RetentionPolicy::default()),
-        ..FeedConfig::default()
+        ..feed_without_history()
     }
 }
 

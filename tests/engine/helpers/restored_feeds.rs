@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use leat::feed::EventKind;
-use leat::types::feed::FeedConfig;
 use leat::{FeedEvent, FeedInfo};
 use serde_json::Value;
 
 use crate::helpers::cluster::{Process, name};
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, feed_without_history};
 use crate::helpers::requests::call_path;
 
 pub(crate) async fn enable(process: &Process) -> FeedInfo {
@@ -16,7 +15,7 @@ pub(crate) async fn enable(process: &Process) -> FeedInfo {
         .service
         .feeds()
         .setup()
-        .enable_feed(&container(), &FeedConfig::default())
+        .enable_feed(&container(), &feed_without_history())
         .await
         .expect("enabled")
 }

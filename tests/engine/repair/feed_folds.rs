@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::helpers::backups::{DAY, delete_basin, keeping, restore, sweep_all, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, name};
 use crate::helpers::feed_folds::{accept, assert_refused, fold, stream};
-use crate::helpers::feeds::container;
+use crate::helpers::feeds::{container, feed_without_history};
 use crate::helpers::objects::lose;
 use crate::helpers::repair::{Harm, body, harm, heal, manifest_of, repair, small};
 use crate::helpers::requests::{call, call_path};
@@ -197,7 +197,7 @@ async fn expired_events_do_not_return_and_a_subscription_that_missed_them_begins
     .await;
     let config = FeedConfig {
         retention_policy: Some(RetentionPolicy::Age(3 * DAY / 1_000)),
-        ..FeedConfig::default()
+        ..feed_without_history()
     };
     process
         .service
@@ -230,7 +230,7 @@ async fn a_stream_that_is_restored_into_its_feed_counts_once_and_can_be_erased_t
     let (copy, _) = moved(&process).await;
     assert_eq!(cents(&copy).await, [1, 2, 3, 4, 5]);
     assert_agrees(&copy, &["open"]).await;
-    let erase = Erase::matching(QueryItem::of_type("paid"));
+    let erase = Erase::matching(QueryItem::of_type("paid")).confirm_all();
     stream(&copy, "open").erase(erase).await.expect("erased");
     assert!(!copy.bodies("$all").await.contains(&"2".to_owned()));
     let (_, page) = call_path(&copy, "GET", "$all/events?type=paid", &Value::Null).await;

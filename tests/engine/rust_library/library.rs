@@ -10,11 +10,10 @@ use leat::service::{Options, Service};
 use leat::store::{self, S3Options};
 use leat::types::time::Clock;
 use leat::{AppendError, Declined, EventRead, Matches, NewEvent, Query, QueryItem};
-use leat::{
-    Basin, BasinConfig, Cipher, Error, FeedConfig, FeedError, FeedFilter, Leat, Record, Stream,
-};
+use leat::{Basin, BasinConfig, Cipher, Error, FeedError, FeedFilter, Leat, Record, Stream};
 use tokio::runtime::Handle;
 
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::requests::send;
 
 async fn open(url: &str) -> (Leat, Basin, Stream) {
@@ -192,7 +191,7 @@ async fn a_reader_of_the_feed_continues_at_its_position_but_not_across_a_restore
         kinds: vec![EventKind::Record],
     };
     let feed = basin
-        .enable_feed(&FeedConfig::default())
+        .enable_feed(&feed_without_history())
         .await
         .expect("enabled")
         .with_filter(filter);
@@ -275,7 +274,7 @@ async fn a_reader_of_the_feed_continues_at_its_position_but_not_across_a_restore
             && basin.feed().await.expect("loaded").is_none()
     );
     basin
-        .enable_feed(&FeedConfig::default())
+        .enable_feed(&feed_without_history())
         .await
         .expect("enabled");
     assert!(
@@ -395,7 +394,7 @@ async fn a_follower_of_a_query_survives_dropped_calls_and_ends_with_the_store() 
 async fn a_query_of_a_feed_keeps_to_its_filter_and_to_that_feed() {
     let (_, basin, stream) = open("memory:").await;
     let feed = basin
-        .enable_feed(&FeedConfig::default())
+        .enable_feed(&feed_without_history())
         .await
         .expect("enabled");
     assert!(feed.build_index().await.expect("built").is_complete);
@@ -418,7 +417,7 @@ async fn a_query_of_a_feed_keeps_to_its_filter_and_to_that_feed() {
     }
     basin.remove_feed().await.expect("removed");
     basin
-        .enable_feed(&FeedConfig::default())
+        .enable_feed(&feed_without_history())
         .await
         .expect("enabled");
     assert!(

@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leat::typed::{
     CommandError, Declaration, DomainEvent, EventDraft, EventError, EventModel, EventStream,
 };
-use leat::{FeedConfig, Leat, NewEvent, Query, QueryItem, Record, StoredEvent};
+use leat::{Leat, NewEvent, Query, QueryItem, Record, StoredEvent};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json, value::RawValue};
 
 use crate::helpers::captured_log::Log;
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, new_shop, paid, shop_in};
 
 /// Events with any data.
@@ -234,7 +235,7 @@ async fn a_feed_names_the_stream_of_each_event() {
     let leat = new_store().await;
     let shop = shop_in(&leat).await;
     let basin = leat.basin(BASIN).unwrap();
-    basin.enable_feed(&FeedConfig::default()).await.unwrap();
+    basin.enable_feed(&feed_without_history()).await.unwrap();
     shop.append([paid(1)]).await.unwrap();
     let feed = Shop::new(&leat, BASIN, "$all").unwrap();
     for (source, expected) in [(&feed, Some("shop")), (&shop, None)] {

@@ -10,6 +10,7 @@ use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
 use super::subscriptions::SubscriptionJob;
 use super::{DAY, HOUR, MINUTE, SECOND, one_in, pick, races, subset, tool_races};
 use crate::fault::Fault;
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
@@ -235,7 +236,7 @@ pub(super) fn erasure() -> Plan {
     if !one_in(4) {
         plan.feed = Some(FeedConfig {
             retention_policy: Some(RetentionPolicy::Infinite),
-            ..FeedConfig::default()
+            ..feed_without_history()
         });
         plan.actions.push(ReadFeed);
     }
@@ -267,7 +268,7 @@ pub(super) fn erasure_and_tools() -> Plan {
     plan.feed = Some(FeedConfig {
         // A repair numbers the events of a lost feed anew if the first ones have expired.
         retention_policy: Some(pick(&[RETENTIONS[0], RETENTIONS[0], RETENTIONS[2]])),
-        ..FeedConfig::default()
+        ..feed_without_history()
     });
     plan.has_small_manifests = true;
     plan.calls = 15..35;

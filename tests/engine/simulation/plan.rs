@@ -255,7 +255,7 @@ impl Plan {
         let history = one_in(2);
         self.feed = Some(FeedConfig {
             bodies,
-            history,
+            history: Some(history),
             retention_policy,
             ..FeedConfig::default()
         });

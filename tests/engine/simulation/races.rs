@@ -12,6 +12,7 @@ use super::plan::Incident::*;
 use super::plan::{FirstPause, Incident, Kind, Plan, RETENTIONS, Role};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
 use crate::fault::Fault;
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::journals::eager;
 
 const KEPT: Kind = Kind::S2(RetentionPolicy::Infinite);
@@ -130,7 +131,7 @@ pub(super) fn erasures_during_reads(mut plan: Plan) -> Plan {
         cipher: None,
         feed: Some(FeedConfig {
             retention_policy: Some(RetentionPolicy::Infinite),
-            ..FeedConfig::default()
+            ..feed_without_history()
         }),
         actions: [
             vec![Events(Watch); 10],

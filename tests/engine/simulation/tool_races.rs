@@ -9,6 +9,7 @@ use super::plan::Action::*;
 use super::plan::Incident::*;
 use super::plan::{FirstPause, Kind, Plan, RETENTIONS, Role};
 use super::{DAY, SECOND, one_in, pick, subset};
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::journals::eager;
 
 /// One object is harmed between two backups. No client takes the name of a lost stream before the second one.
@@ -59,7 +60,7 @@ pub(super) fn loss_after_erasure(plan: Plan) -> Plan {
     Plan {
         feed: Some(FeedConfig {
             retention_policy: Some(RETENTIONS[0]),
-            ..FeedConfig::default()
+            ..feed_without_history()
         }),
         has_many_refs: true,
         actions: [vec![Append; 6], vec![Delete, Delete, ReadFeed]].concat(),
@@ -127,7 +128,7 @@ pub(super) fn mistakes(mut plan: Plan) -> Plan {
     let has_feed = mistake == DeleteAndRestore || !one_in(3);
     let feed = FeedConfig {
         retention_policy: Some(RETENTIONS[2]),
-        ..FeedConfig::default()
+        ..feed_without_history()
     };
     // A deletion excuses the loss of any record, so only the mistakes have one.
     plan.actions = [vec![Append; 8], subset(&[Read, TrimOrSnapshot])].concat();

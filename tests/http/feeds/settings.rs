@@ -281,6 +281,20 @@ async fn a_new_feed_of_a_basin_with_streams_must_say_whether_it_wants_their_hist
 }
 
 #[apply(simulated_test!)]
+async fn a_new_feed_of_a_bucket_with_streams_must_say_whether_it_wants_their_history() {
+    let (_, [client, _]) = servers().await;
+    let feed = "/buckets/chats/feed";
+    let message = client.put("/stream/chats/1").json(&json!("hello"));
+    message.send().await.is(201);
+    let silent = || client.put(feed).json(&json!({})).send();
+    silent().await.refused(422, "invalid", "needs `history`");
+    client.get(feed).send().await.is(404);
+    let enable = client.put(feed).json(&json!({"history": true}));
+    enable.send().await.is(200);
+    assert_eq!(silent().await.is(200).json()["history"], true);
+}
+
+#[apply(simulated_test!)]
 async fn the_stream_of_a_feed_that_is_enabled_meanwhile_is_no_history() {
     let (store, [first, second]) = servers().await;
     let [feed, _] = FEEDS;

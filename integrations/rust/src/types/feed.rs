@@ -74,11 +74,21 @@ pub struct FeedConfig {
     pub name: StreamName,
     /// Whether events contain copies of the records.
     pub bodies: bool,
-    /// Whether the feed begins with the records that exist already.
-    pub history: bool,
+    /// Whether the feed begins with the records that exist already. With `None`, an existing feed keeps its setting, and a
+    /// new feed is refused if its basin or bucket has streams.
+    pub history: Option<bool>,
     /// How long events are kept. With `None`, a new feed keeps them as long as new streams keep their records. In a bucket, that
     /// is for ever.
     pub retention_policy: Option<RetentionPolicy>,
+}
+
+impl FeedConfig {
+    /// Whether the feed begins with the records that exist already.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_history(&self) -> bool {
+        self.history == Some(true)
+    }
 }
 
 impl Default for FeedConfig {
@@ -87,7 +97,7 @@ impl Default for FeedConfig {
         Self {
             name,
             bodies: true,
-            history: false,
+            history: None,
             retention_policy: None,
         }
     }
@@ -108,7 +118,7 @@ pub enum FeedState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FeedInfo {
-    /// Settings, with the retention.
+    /// Settings, with `history` and the retention.
     pub config: FeedConfig,
     /// State.
     pub state: FeedState,

@@ -15,6 +15,7 @@ use tower::ServiceExt;
 
 use crate::helpers::captured_log::Log;
 use crate::helpers::cluster::Cluster;
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::read_models::Payments;
 use crate::helpers::shop::{BASIN, Shop, events_of, paid, shop_in};
 use crate::helpers::sides::{Side, on_both_sides};
@@ -66,7 +67,7 @@ async fn an_interrupted_feed_is_finished_with_its_own_settings_and_a_warning_for
     let config = FeedConfig {
         bodies: false,
         retention_policy: Some(RetentionPolicy::Age(3_600)),
-        ..FeedConfig::default()
+        ..feed_without_history()
     };
     first.faults.hold(Operation::Create, "manifest/");
     timeout(Duration::from_secs(1), basin.enable_feed(&config))
@@ -98,7 +99,7 @@ async fn an_existing_feed_gets_its_index(side: Side) {
     let leat = Leat::over(Cluster::new().process().service);
     let shop = shop_in(&leat).await;
     let basin = leat.basin(BASIN).unwrap();
-    basin.enable_feed(&FeedConfig::default()).await.unwrap();
+    basin.enable_feed(&feed_without_history()).await.unwrap();
     shop.append([paid(1)]).await.unwrap();
     let feed: Shop = side.typed(&leat, BASIN, "$all");
     feed.set_up().await.unwrap();
@@ -125,7 +126,7 @@ async fn the_name_alone_does_not_make_a_feed(side: Side) {
     stream.delete().await.unwrap();
     let config = FeedConfig {
         name: "changes".try_into().unwrap(),
-        ..FeedConfig::default()
+        ..feed_without_history()
     };
     let feed = basin.enable_feed(&config).await.unwrap();
     feed.build_index().await.unwrap();
@@ -280,4 +281,21 @@ async fn a_scenario_can_name_the_stream_of_its_aggregate() {
 #[should_panic(expected = "has appended to the stream `order-1`")]
 async fn a_scenario_does_not_overlook_an_append_to_another_stream() {
     given([paid(1)]).when(pay_again).await.then([]);
+}
+
+#[apply(simulated_test!)]
+async fn the_default_configuration_of_a_feed_does_not_decide_about_existing_records() {
+    let leat = Leat::over(Cluster::new().process().service);
+    shop_in(&leat).await.append([paid(1)]).await.unwrap();
+    let basin = leat.basin(BASIN).unwrap();
+    let silent = FeedConfig::default();
+    let error = basin.enable_feed(&silent).await.unwrap_err();
+    assert!(error.to_string().contains("needs `history`"), "{error}");
+    let with_history = FeedConfig {
+        history: Some(true),
+        ..FeedConfig::default()
+    };
+    basin.enable_feed(&with_history).await.unwrap();
+    let existing = basin.enable_feed(&silent).await.unwrap();
+    assert_eq!(existing.info().config.history, Some(true));
 }

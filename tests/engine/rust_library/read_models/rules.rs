@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use leat::store::Operation;
 use leat::typed::{EventError, ReadModel, Step};
-use leat::{Declined, Erase, Error, FeedConfig, Leat, NewEvent, Query, QueryItem, Record, Stream};
+use leat::{Declined, Erase, Error, Leat, NewEvent, Query, QueryItem, Record, Stream};
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::captured_log::Log;
 use crate::helpers::cluster::Cluster;
 use crate::helpers::fake_store::Fault;
+use crate::helpers::feeds::feed_without_history;
 use crate::helpers::read_models::{Payments, Rows};
 use crate::helpers::shop::{BASIN, Shop, ShopEvent, paid, shop_in};
 use crate::helpers::sides::{Side, on_both_sides};
@@ -275,7 +276,7 @@ async fn a_feed_reports_erasures_once_it_has_an_index(side: Side) {
     let leat = Leat::over(Cluster::new().process().service);
     let shop = side.shop_in(&leat).await;
     let basin = leat.basin(BASIN).unwrap();
-    basin.enable_feed(&FeedConfig::default()).await.unwrap();
+    basin.enable_feed(&feed_without_history()).await.unwrap();
     shop.append([paid(1), paid(2)]).await.unwrap();
     let feed = side.typed::<ShopEvent>(&leat, BASIN, "$all");
     let payments = Payments::new();

@@ -93,9 +93,9 @@ pub(in crate::simulation) fn check_restored(
     else {
         return;
     };
-    let has_history = config.history;
+    let has_history = config.has_history();
     let config = &FeedConfig {
-        history: true,
+        history: Some(true),
         ..config.clone()
     };
     let mut shown = Vec::new();
@@ -183,7 +183,7 @@ impl Check<'_> {
                 (Step::Record(last), Step::Record(next)) => next == last + 1,
                 // A fork begins where its source does, and a history with the first readable record.
                 (Step::Created, Step::Record(first)) => {
-                    first == 0 || self.feed.is_durable || self.config.history
+                    first == 0 || self.feed.is_durable || self.config.has_history()
                 }
                 _ => true,
             };
@@ -202,7 +202,7 @@ impl Check<'_> {
                 times.absent_ms <= event.read_ms,
                 "event {at} has no cause: {event:?}, {times:?}"
             );
-            let is_wanted = self.config.history || times.known_ms >= enabling_ms;
+            let is_wanted = self.config.has_history() || times.known_ms >= enabling_ms;
             assert!(
                 is_wanted,
                 "event {at} is older than its feed: {event:?}, {times:?}"
@@ -251,9 +251,9 @@ impl Check<'_> {
             let is_included = at.is_some()
                 || included == Some(change.incarnation)
                 || times.absent_ms > *active_ms
-                || self.config.history
+                || self.config.has_history()
                     && change.was_readable_after(active_ms + self.spread_ms, self.history);
-            let may_skip = self.config.history && change.step == Step::Created;
+            let may_skip = self.config.has_history() && change.step == Step::Created;
             included = (is_included && !may_skip).then_some(change.incarnation);
             let before = ends.iter().filter(|end| end.ended_ms < times.absent_ms);
             let at_min = before.map(|end| end.tail).max().unwrap_or(0);
