@@ -87,7 +87,7 @@ impl Queue {
         let Some(queue) = &self.0 else {
             tracing::warn!(
                 %container,
-                "no function delivers subscriptions: deploy with Subscriptions=enabled, which sets LEAT_DELIVERY_QUEUE, or run a server"
+                "no function delivers subscriptions: deploy with Subscriptions=enabled, which sets LEAT_DELIVERY_QUEUE"
             );
             return None;
         };

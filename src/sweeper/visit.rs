@@ -3,7 +3,7 @@
 //! A visit loads the stream that a due marker names, and lets its feed catch up, if it has one. If that incarnation has
 //! ended or has no manifest, a [`Purge`] takes over. A live stream gets these steps; [`Visit::maintain`] has steps 2 to 5:
 //!
-//! 1. End the stream if it was empty for too long, or is a Durable Stream that has expired.
+//! 1. End the stream if it was empty for too long and has no subscription, or is a Durable Stream that has expired.
 //! 2. Drop the chunks whose records are trimmed or expired. Then merge small chunks, and copy those that a lifecycle rule
 //!    of the bucket would delete too early because the retention has grown.
 //! 3. List its objects if a search for orphans is due, and maintain its saved states and event index. Remove its
@@ -235,20 +235,24 @@ impl Visit<'_> {
         Ok(attempt)
     }
 
-    /// Ends a stream that was empty for as long as `delete_on_empty` says, or a Durable Stream that nobody can use any
-    /// more, for example because it has expired.
+    /// Ends a stream that was empty for as long as `delete_on_empty` says and has no subscription, or a Durable Stream that
+    /// nobody can use any more, for example because it has expired.
     async fn end_if_over(&self, found: &ManifestVersion, report: &mut Report) -> Result<Ending> {
         let due = self.due;
         let now_ms = self.sweeper.clock.now_ms();
         let is_empty = is_empty_for_too_long(&found.doc, now_ms);
+        let is_followed = found.doc.header.is_followed();
         let ending = if self.sweeper.options.dry_run {
-            if is_empty {
+            if is_empty && !is_followed {
                 Ending::Ended
             } else {
                 Ending::NotOver
             }
+        } else if is_empty && is_followed {
+            self.check_subscriptions().boxed().await?
         } else if is_empty {
-            let may_end = |now: &Manifest| is_empty_for_too_long(now, now_ms);
+            let may_end =
+                |now: &Manifest| is_empty_for_too_long(now, now_ms) && !now.header.is_followed();
             let ended = self
                 .sweeper
                 .service
@@ -282,6 +286,20 @@ impl Visit<'_> {
             report.streams_deleted += 1;
         }
         Ok(ending)
+    }
+
+    /// Spares an empty stream whose manifest says that it has a subscription. If that is no longer true, it corrects the
+    /// manifest, and the visit starts over.
+    async fn check_subscriptions(&self) -> Result<Ending> {
+        let due = self.due;
+        let subscriptions = self.sweeper.service.subscriptions();
+        match subscriptions.clear_unused_flag(&due.stream).await {
+            Err(error) if !error.is_missing_stream() => Err(due.failed(error)),
+            _ => Ok(match due.stream.known() {
+                Some(known) if known.doc.header.is_followed() => Ending::NotOver,
+                _ => Ending::Changed,
+            }),
+        }
     }
 
     /// Removes a marker that the manifest does not name, unless it is so new that a running commit may name it.

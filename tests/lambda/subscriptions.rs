@@ -1,14 +1,14 @@
 //! Subscriptions at a function without a delivery queue: their creation, and lists with more data than a load balancer
 //! takes in one response.
 
-use std::{ops::Range, time::Duration};
+use std::ops::Range;
 
 use serde_json::{Value, json};
 
 use crate::function::{BASIN, Function, TIMEOUT, call};
 use crate::gateway_events::{Call, GATEWAYS, Gateway};
 use crate::gateway_server;
-use crate::support::client::{Client, WITHIN, eventually};
+use crate::support::client::{Client, eventually};
 use crate::support::server::{ServerOptions, leat};
 
 /// Appends timers with data of this size, which grows when a gateway's response escapes it.
@@ -142,18 +142,16 @@ async fn a_new_subscription_is_refused_until_a_server_has_used_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_function_without_a_queue_reports_a_subscription_while_no_server_is_alive() {
+async fn a_function_without_a_queue_reports_that_its_events_wait_even_beside_a_server() {
     let queue = "https://sqs.eu-west-1.amazonaws.com/111122223333/mail";
     let function = Function::with_basin(&[("LEAT_SUBSCRIPTION_QUEUES", queue)]).await;
     let send = async |call: Call| function.call(Gateway::Url, call).await;
     let path = |name: &str| format!("/basins/{BASIN}/subscriptions/{name}");
     let error = async |name| send(call("GET", &path(name))).await.json()["last_error"].to_string();
-    let is_reported = async || error("mail").await.contains("no server is running");
     let events = json!({"events": [{"type": "t"}]});
     let append = call("POST", "/streams/s/events").json(&events);
     send(append).await.is(200);
-    let options = ServerOptions::on(&function.store());
-    let mut server = options.start();
+    let server = ServerOptions::on(&function.store()).start();
     for (name, settings) in [
         ("mail", json!({"queue": queue, "stream": "s"})),
         (
@@ -163,23 +161,18 @@ async fn a_function_without_a_queue_reports_a_subscription_while_no_server_is_al
     ] {
         send(call("PUT", &path(name)).json(&settings)).await.is(201);
     }
-    eventually("no error", async || error("mail").await == "null").await;
-
-    server.sigterm();
-    assert!(server.wait(WITHIN).success());
-    eventually("the stop is reported", &is_reported).await;
+    let reported = error("mail").await;
+    assert!(reported.contains("wait for a sweep"), "{reported}");
+    assert!(reported.contains("`Subscriptions=enabled`"), "{reported}");
     assert_eq!(error("handler").await, "null");
 
-    let mut server = options.start();
-    eventually("no error", async || error("mail").await == "null").await;
-    server.kill_9();
-    let store = function.store();
-    let folder = store.strip_prefix("file://").unwrap();
-    for heartbeat in std::fs::read_dir(format!("{folder}/subscriptions/servers")).unwrap() {
-        let file = std::fs::File::open(heartbeat.unwrap().path()).unwrap();
-        let renewed = file.metadata().unwrap().modified().unwrap();
-        file.set_modified(renewed - Duration::from_secs(60))
-            .unwrap();
-    }
-    eventually("the crash is reported", &is_reported).await;
+    // The server may not send to this queue, and stores that failure.
+    let client = Client::on(&server, BASIN);
+    let append = client.post("/streams/s/events").json(&events);
+    append.send().await.is(200);
+    eventually("the stored failure is shown", async || {
+        let shown = error("mail").await;
+        shown != "null" && !shown.contains("wait for a sweep")
+    })
+    .await;
 }

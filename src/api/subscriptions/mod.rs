@@ -200,7 +200,7 @@ async fn create(access: Access, uri: Uri, Json(body): Json<Create>) -> Result<Re
     let manage = service.subscriptions().manage();
     if let ContainerName::Basin(basin) = &container
         && let Some(stream) = manage
-            .stream_to_index(&container, &settings)
+            .stream_to_index(&container, &name, &settings)
             .boxed()
             .await?
     {

@@ -154,7 +154,7 @@ impl<'a> StoredSubscription<'a> {
         tuning.apply(subscriptions, &mut settings).await?;
         let manage = subscriptions.manage();
         let unindexed = manage
-            .stream_to_index(&self.basin, &settings)
+            .stream_to_index(&self.basin, &self.subscriber.name, &settings)
             .boxed()
             .await?;
         if unindexed.is_some() {

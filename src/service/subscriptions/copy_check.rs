@@ -20,9 +20,9 @@ use crate::storage::format::subscription::Settings;
 use crate::storage::key::STORE_URL;
 use crate::store::{self, Store, StoreUrl};
 
-/// The remedy if no process delivers the subscriptions of a store.
-pub(super) const DELIVERER_ADVICE: &str = "deploy the stack with `Subscriptions=enabled`, which sets LEAT_DELIVERY_QUEUE, \
-    or start a server on this store";
+/// The remedy for a function without a delivery queue.
+pub(super) const DELIVERER_ADVICE: &str =
+    "deploy the stack with `Subscriptions=enabled`, which sets LEAT_DELIVERY_QUEUE";
 
 /// What a process has to do with the recorded URL, apart from checking it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

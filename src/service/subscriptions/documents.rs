@@ -14,8 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 
-use crate::engine::Updated;
-use crate::service::error::Error as ServiceError;
+use crate::engine::{Stream, Updated};
+use crate::service::error::{Error as ServiceError, stream_error};
 use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::reading::losses;
@@ -318,7 +318,8 @@ impl Documents<'_> {
         Ok(listing)
     }
 
-    /// Sets or clears the flag in a stream's manifest that makes its writers ask for a delivery after each append.
+    /// Sets or clears the flag in a stream's manifest that makes its writers ask for a delivery after each append, and keeps
+    /// delete-on-empty from deleting it.
     ///
     /// The flag must be set while the stream has subscriptions. A process lists them again after each change of the
     /// flag, so the last of several racing processes leaves it right.
@@ -329,29 +330,11 @@ impl Documents<'_> {
         let Some(source) = self.0.source(topic).await? else {
             return Ok(());
         };
-        for _ in 0..ATTEMPTS_MAX {
-            let has_entries = !list_all(self.0.context.store(), topic.prefix())
-                .await?
-                .is_empty();
-            let mark = |now: &Manifest| {
-                if now.header.is_followed() == has_entries {
-                    return None;
-                }
-                let mut next = now.next();
-                next.header.toggle_followed();
-                Some(next)
-            };
-            if let Updated::Unchanged(_) = source
-                .stream
-                .update_keeping_place(mark)
-                .boxed()
-                .await
-                .map_err(|error| source.failed(error))?
-            {
-                break;
-            }
-        }
-        Ok(())
+        let has_entries = || async {
+            let listed = list_all(self.0.context.store(), topic.prefix()).await?;
+            Ok(!listed.is_empty())
+        };
+        set_followed(&source.stream, has_entries).await
     }
 
     /// Like [`Self::mark_stream`], but only logs a failure.
@@ -412,6 +395,30 @@ impl Documents<'_> {
         }
         Ok(())
     }
+}
+
+/// Sets the flag of [`Documents::mark_stream`] to the result of `has_entries`, which it calls again after each change.
+pub(super) async fn set_followed<F: Future<Output = Result<bool>>>(
+    stream: &Stream,
+    has_entries: impl Fn() -> F,
+) -> Result<()> {
+    for _ in 0..ATTEMPTS_MAX {
+        let has_entries = has_entries().await?;
+        let mark = |now: &Manifest| {
+            if now.header.is_followed() == has_entries {
+                return None;
+            }
+            let mut next = now.next();
+            next.header.toggle_followed();
+            Some(next)
+        };
+        let updated = stream.update_keeping_place(mark).boxed().await;
+        let updated = updated.map_err(|error| stream_error(&stream.identity.name, error))?;
+        if let Updated::Unchanged(_) = updated {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn busy(entry: &Entry) -> Error {

@@ -6,14 +6,12 @@
 //!
 //! A heartbeat is no lease, and grants nothing. Servers only compare its time with that of their earlier listings, so
 //! they need no clock for the takeover. If a slow store makes a live server look dead, the cost is one extra round.
-//!
-//! A function without a delivery queue lists the heartbeats, too, to report that nothing delivers its subscriptions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use futures::StreamExt;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -28,14 +26,12 @@ use crate::types::{error::describe, id::random_hex};
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A heartbeat has stopped if this many listings in a row show no renewal.
 const MISSED_RENEWALS: u32 = 2;
-/// Age at which a heartbeat counts as stopped for a function, which has no earlier listings.
-const ALIVE_MS_MAX: u64 = 30_000;
 /// Age at which a stopped heartbeat is deleted. Until then, every other server has time to notice it.
 const KEPT_MS: u64 = 60 * 60 * 1_000;
 /// Time that a stopping server has for removing its heartbeat.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which a function reuses a listing, so that a page of subscriptions does not need one for each.
-const LISTING_AGE_MS_MAX: u64 = 1_000;
+/// Old heartbeats that are deleted at the same time. A crash loop can leave thousands.
+const REMOVALS_AT_ONCE: usize = 16;
 
 static WARNINGS: RecentWarnings = RecentWarnings::new();
 
@@ -131,42 +127,18 @@ impl Heartbeats {
         running.any(|(key, _)| self.0.get(key).is_none_or(|now| now.has_stopped()))
     }
 
-    /// Deletes the heartbeats that have stopped long ago.
+    /// Deletes the heartbeats that have stopped long ago. The future may be dropped at any time.
     pub(super) async fn remove_old(&self, context: &Context) {
+        let now_ms = context.now_ms();
+        let mut old = Vec::new();
         for (key, heartbeat) in &self.0 {
-            let age_ms = context.now_ms().saturating_sub(heartbeat.renewed_ms);
-            if heartbeat.has_stopped() && age_ms > KEPT_MS {
-                context.remove_unused(key).await;
+            if heartbeat.has_stopped() && now_ms.saturating_sub(heartbeat.renewed_ms) > KEPT_MS {
+                old.push(key.clone());
             }
         }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Sighting {
-    at_ms: u64,
-    is_any_alive: bool,
-}
-
-/// Tells a function whether any server is alive.
-#[derive(Debug, Default)]
-pub(super) struct LiveServers(Mutex<Option<Sighting>>);
-
-impl LiveServers {
-    pub(super) async fn is_any_alive(&self, context: &Context) -> store::Result<bool> {
-        let at_ms = context.now_ms();
-        let last = *self.0.lock();
-        if let Some(last) = last.filter(|last| last.at_ms.abs_diff(at_ms) < LISTING_AGE_MS_MAX) {
-            return Ok(last.is_any_alive);
-        }
-        let listed = list_all(context.store(), SERVERS.to_owned()).await?;
-        let is_any_alive = listed
-            .iter()
-            .any(|listed| at_ms.saturating_sub(listed.last_modified_ms) < ALIVE_MS_MAX);
-        *self.0.lock() = Some(Sighting {
-            at_ms,
-            is_any_alive,
-        });
-        Ok(is_any_alive)
+        let remove = |key: String| async move { context.remove_unused(&key).await };
+        futures::stream::iter(old)
+            .for_each_concurrent(REMOVALS_AT_ONCE, remove)
+            .await;
     }
 }

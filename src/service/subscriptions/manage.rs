@@ -19,6 +19,7 @@ use crate::service::subscriptions::Subscriptions;
 use crate::service::subscriptions::change::{Change, add_streams, check_named, resolve_position};
 use crate::service::subscriptions::copy_check::DELIVERER_ADVICE;
 use crate::service::subscriptions::documents::Documents;
+use crate::service::subscriptions::empty_streams::spare_stream;
 use crate::service::subscriptions::error::{Error, Result};
 use crate::service::subscriptions::history::Positions;
 use crate::service::subscriptions::overlooked_answers;
@@ -48,6 +49,10 @@ const SEARCHED_MAX: usize = 1_000;
 const LOADS_AT_ONCE: usize = 16;
 /// Retention of a feed that nobody has asked for, but that a subscription needs.
 const IMPLICIT_FEED_RETENTION: RetentionPolicy = RetentionPolicy::Age(7 * 24 * 60 * 60);
+/// What the feed of an encrypted basin hides from a subscription, with the remedy.
+const HIDDEN_TERMS: &str = "their types and tags from a `query`: select streams with `prefix`, or use a basin without a cipher";
+const HIDDEN_DUE_TIMES: &str =
+    "the due times of their events: use a basin without a cipher for timers";
 
 /// The operations by which clients and tools manage subscriptions.
 #[derive(Clone, Copy)]
@@ -93,6 +98,7 @@ impl Management<'_> {
                 Some(begun) if begun.state != FeedState::Removing => begun.config,
                 _ => FeedConfig {
                     bodies: false,
+                    history: Some(false),
                     retention_policy: Some(IMPLICIT_FEED_RETENTION),
                     ..FeedConfig::default()
                 },
@@ -107,6 +113,9 @@ impl Management<'_> {
         if source.feed.is_some() {
             settings.stream = None;
         }
+        self.check_feed_shows(&source, name, &settings)
+            .boxed()
+            .await?;
         let source = source.collected().await?;
         Delay::new(&source, &settings).check()?;
         Positions(&source).check_given(history)?;
@@ -148,6 +157,7 @@ impl Management<'_> {
             .await;
         let stored = Documents(self.subscriptions).create(&mut new).await?;
         check_is_same(&stored, &settings)?;
+        spare_stream(&source).boxed().await?;
         if stored.settings.has_chosen_arrival == Some(false) && settings.has_chosen_arrival() {
             let change = Change::choosing_arrival();
             let status = self.change_subscription(&stored, &change).boxed().await?;
@@ -181,16 +191,45 @@ impl Management<'_> {
         }
     }
 
+    /// Refuses a new subscription that selects by what the feed of an encrypted basin hides. A retry for an existing one
+    /// passes.
+    async fn check_feed_shows(
+        self,
+        source: &TopicSource,
+        name: &SubscriptionName,
+        settings: &Settings,
+    ) -> Result<()> {
+        let hidden = if settings.has_timers {
+            HIDDEN_DUE_TIMES
+        } else if settings.to_query().names_type_or_tag() {
+            HIDDEN_TERMS
+        } else {
+            return Ok(());
+        };
+        if !source.is_feed_of_encrypted_basin().await? {
+            return Ok(());
+        }
+        match self.subscription(&source.topic.container, name).await {
+            Ok(found) if !self.has_ended(&found).await? => Ok(()),
+            Ok(_) | Err(Error::NotFound(_)) => Err(hidden_by_cipher(source, hidden)),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The stream that must get an event index before a subscription with these settings is created, if any.
     pub(crate) async fn stream_to_index(
         self,
         container: &ContainerName,
+        name: &SubscriptionName,
         settings: &Settings,
     ) -> Result<Option<StreamName>> {
         if !settings.has_timers {
             return Ok(None);
         }
         let source = self.named_source(container, settings).await?;
+        self.check_feed_shows(&source, name, settings)
+            .boxed()
+            .await?;
         timers::stream_to_index(&source.collected().await?, settings).await
     }
 
@@ -444,6 +483,12 @@ impl Management<'_> {
             settings.set_query(query);
             // Refuses a query on an encrypted stream, whose types and tags cannot be read, and one that needs a feed.
             self.required_source(&doc.container, &settings).await?;
+            if *query != doc.settings.to_query()
+                && query.names_type_or_tag()
+                && source.is_feed_of_encrypted_basin().boxed().await?
+            {
+                return Err(hidden_by_cipher(&source, HIDDEN_TERMS));
+            }
         }
         Positions(&source).check_given(change.history)?;
         let tail = source.tail()?;
@@ -529,10 +574,16 @@ impl Management<'_> {
             timers::build_index(&source).await;
         }
         let stored = Documents(self.subscriptions).create(&mut new).await?;
-        if stored.container == *container {
-            Ok(())
-        } else {
-            Err(Error::Taken(new.name))
+        if stored.container != *container {
+            return Err(Error::Taken(new.name));
         }
+        spare_stream(&source).boxed().await
     }
+}
+
+fn hidden_by_cipher(source: &TopicSource, hidden: &str) -> Error {
+    Error::invalid(format!(
+        "{} encrypts its streams, so its feed hides {hidden}",
+        source.topic.container
+    ))
 }

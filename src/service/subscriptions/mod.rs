@@ -23,6 +23,7 @@
 //! | `lag` | how long the oldest event has waited |
 //! | `history` | keeps the positions of a subscription in one history |
 //! | `copy_check` | keeps the copy of a store from delivering |
+//! | `empty_streams` | keeps delete-on-empty from deleting a stream that has a subscription |
 //! | `liveness` | the heartbeats that show which servers are alive |
 //! | `wake_streams` | marks the streams that get wake events |
 //! | `parking` | stores and reads the copies of parked events |
@@ -36,6 +37,7 @@
 mod change;
 mod copy_check;
 mod documents;
+mod empty_streams;
 mod error;
 mod history;
 mod lag;
@@ -90,7 +92,7 @@ use crate::service::lifecycle::Lifecycle;
 use crate::service::lifecycle::container::{CONTAINERS_CACHED_MAX, Containers};
 use crate::service::subscriptions::copy_check::{CopyCheck, CopyCheckState};
 use crate::service::subscriptions::documents::{Documents, Listing};
-use crate::service::subscriptions::liveness::LiveServers;
+use crate::service::subscriptions::empty_streams::FollowedStreams;
 use crate::service::subscriptions::manage::Management;
 use crate::service::subscriptions::parking::Parking;
 use crate::service::subscriptions::reading::source::TopicSource;
@@ -134,6 +136,11 @@ pub(crate) trait DeliveryQueue: fmt::Debug + Send + Sync {
         self.request(topic).await;
     }
 
+    /// Asks for a delivery as one of all the topics of the store. A server loads only some of those at a time.
+    async fn request_among_all(&self, topic: &Topic) {
+        self.request(topic).await;
+    }
+
     /// Reports a topic whose next work is far away. A server begins to watch it, and a function has its reminders.
     fn watch(&self, _topic: &Topic) {}
 }
@@ -148,7 +155,7 @@ struct ProcessState {
     /// Time by which the calls of a server that stops must end.
     calls_end: SetOnce<Deadline>,
     copy_check: CopyCheckState,
-    live_servers: LiveServers,
+    followed_streams: FollowedStreams,
     signing_seed: SigningSeed,
     former_keys: FormerKeys,
     /// URLs of the queues to which subscriptions may send.
@@ -182,7 +189,7 @@ impl ProcessState {
             queue: OnceLock::new(),
             calls_end: SetOnce::new(),
             copy_check: CopyCheckState::default(),
-            live_servers: LiveServers::default(),
+            followed_streams: FollowedStreams::default(),
             signing_seed: SigningSeed::new(),
             former_keys: FormerKeys::default(),
             allowed_queues: OnceLock::new(),

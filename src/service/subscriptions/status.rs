@@ -105,12 +105,7 @@ impl Status {
         };
         // A copy calls no receiver, so its other errors are those of the original.
         let problem = match source.subscriptions.copy_check().check(&doc.settings).await {
-            Ok(()) if problem.is_some() => problem,
-            Ok(()) => {
-                deliverer_problem(&source.subscriptions, &doc)
-                    .boxed()
-                    .await?
-            }
+            Ok(()) => problem.or_else(|| queue_problem(&source.subscriptions, &scanned)),
             Err(error) if error.is_invalid() => Some(error.to_string()),
             Err(error) => return Err(error),
         };
@@ -148,20 +143,18 @@ async fn scan_with_lag(source: &TopicSource, doc: &mut Subscription) -> Result<(
     Ok((work, Lag::measure(source, doc, work).boxed().await?))
 }
 
-/// Reports that nothing delivers a subscription, if this is a function without a delivery queue and no server is alive.
-async fn deliverer_problem(
-    subscriptions: &Subscriptions,
-    doc: &Subscription,
-) -> Result<Option<String>> {
-    let needs_server =
-        subscriptions.copy_check().is_without_queue() && !doc.settings.is_for_handler();
-    let servers = &subscriptions.shared.live_servers;
-    if !needs_server || servers.is_any_alive(&subscriptions.context).await? {
-        return Ok(None);
-    }
-    Ok(Some(format!(
-        "nothing delivers this subscription, because no server is running, and this function has no delivery queue: {DELIVERER_ADVICE}"
-    )))
+/// Reports that this is a function without a delivery queue, which can tell no other process of its appends. A stored
+/// failure of the receiver takes precedence.
+fn queue_problem(subscriptions: &Subscriptions, doc: &Subscription) -> Option<String> {
+    let is_delayed = subscriptions.copy_check().is_without_queue()
+        && !doc.settings.is_for_handler()
+        && doc.progress.failures == 0;
+    is_delayed.then(|| {
+        format!(
+            "this function has no delivery queue, so the events that it appends wait for a sweep of a server, if one is running: \
+             {DELIVERER_ADVICE}"
+        )
+    })
 }
 
 /// What holds up the subscription of a local handler, although it is not stored as a failure.

@@ -127,6 +127,8 @@ async fn visit_subscriptions(subscriptions: &Subscriptions, lookahead: Duration)
         .filter_map(|listed| Some((Entry::parse(&listed.key)?, listed.last_modified_ms)))
         .collect();
     entries.sort_by_cached_key(|(entry, _)| entry.topic().prefix());
+    let followed_streams = &subscriptions.shared.followed_streams;
+    followed_streams.replace(entries.iter().map(|(entry, _)| entry));
     let worst = &Mutex::new(WorstSubscriptions::default());
     let mut containers = HashMap::new();
     let mut visits = Vec::new();

@@ -130,7 +130,7 @@ impl Removable {
     }
 }
 
-/// Whether the stream must be deleted because of its setting `delete_on_empty`.
+/// Whether the stream must be deleted because of its setting `delete_on_empty`, unless it has a subscription.
 #[must_use]
 pub(crate) fn is_empty_for_too_long(manifest: &Manifest, now_ms: u64) -> bool {
     let wait_ms = manifest
@@ -159,7 +159,7 @@ pub(crate) fn next_visit_ms(manifest: &Manifest, now_ms: u64) -> u64 {
     }
     let reasons = [
         expiry_ms(manifest, now_ms),
-        emptiness_ms(manifest),
+        emptiness_ms(manifest, now_ms),
         end_ms(manifest, now_ms),
         end_of_usage_ms(manifest, now_ms),
         has_trimmed_records(manifest).then_some(now_ms + DAY_MS),
@@ -210,8 +210,9 @@ fn expiry_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     }
 }
 
-/// Time at which the stream is deleted because it will have been empty for long enough.
-fn emptiness_ms(manifest: &Manifest) -> Option<u64> {
+/// Time at which the stream is deleted because it will have been empty for long enough. A stream with a subscription is
+/// spared, and only gets a daily check whether it still has one.
+fn emptiness_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     let wait_ms = match manifest.config.delete_on_empty_min_age_secs {
         0 => return None,
         secs => secs.saturating_mul(1_000),
@@ -223,7 +224,11 @@ fn emptiness_ms(manifest: &Manifest) -> Option<u64> {
         let age_secs = manifest.config.retention_policy.age_secs()?;
         age_secs.saturating_mul(1_000)
     };
-    Some(last_write_ms(manifest).saturating_add(with_patience(empty_after_ms.max(wait_ms))))
+    let at_ms = last_write_ms(manifest).saturating_add(with_patience(empty_after_ms.max(wait_ms)));
+    if manifest.header.is_followed() {
+        return Some(at_ms.max(now_ms + DAY_MS));
+    }
+    Some(at_ms)
 }
 
 /// Time at which a Durable Stream expires, or at which an interruption is repaired.

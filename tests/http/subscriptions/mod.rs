@@ -6,6 +6,7 @@ mod changes;
 mod commits;
 mod delays;
 mod early_timers;
+mod empty_streams;
 mod erasure;
 mod events;
 mod failures;

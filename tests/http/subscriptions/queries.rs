@@ -153,3 +153,35 @@ async fn a_new_query_is_checked_like_the_first_one() {
     }
     assert_eq!(leat.show("s").await.get("query"), None);
 }
+
+#[apply(simulated_test!)]
+async fn the_feed_of_an_encrypted_basin_takes_no_new_query_for_types_or_tags_and_no_timers() {
+    let leat = Setup::new().await;
+    let paid = json!({"url": "ok", "query": [{"types": ["paid"]}]});
+    leat.of_basin("PUT", "s", paid.clone()).await.is(201);
+    let cipher = json!({"stream_cipher": "aegis-256"});
+    let basin = "/v1/basins/test-basin";
+    leat.send("PATCH", basin, cipher).await.is(200);
+
+    let tagged = json!([{"stream": "a"}, {"tags": ["x"]}]);
+    for (method, name, body) in [
+        ("PUT", "new", paid.clone()),
+        (
+            "PUT",
+            "new",
+            json!({"url": "ok", "stream": "$all", "query": tagged}),
+        ),
+        ("PUT", "new", json!({"url": "ok", "when": "due"})),
+        ("PATCH", "s", json!({"query": tagged})),
+    ] {
+        let refused = leat.of_basin(method, name, body).await;
+        refused.refused(422, "invalid", "encrypts its streams");
+    }
+
+    leat.of_basin("PUT", "s", paid.clone()).await.is(200);
+    leat.change(json!({"query": paid["query"], "batch_events": 5}))
+        .await;
+    let by_stream = json!({"url": "ok", "query": [{"stream": "a"}]});
+    leat.of_basin("PUT", "new", by_stream).await.is(201);
+    leat.change(json!({"query": []})).await;
+}

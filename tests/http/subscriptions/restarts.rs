@@ -1,12 +1,13 @@
 //! A server that stops or crashes, and the one that continues its work.
 
 use std::io::{Read, Write};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::Router;
+use bytes::Bytes;
 use leat::api::{ApiOptions, router};
 use leat::service::{Options, Service};
-use leat::store::Operation;
+use leat::store::{Operation, Store};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -99,6 +100,59 @@ async fn a_crash_causes_one_takeover_even_if_it_fails_at_first_and_leaves_no_obj
     next.stop.send_replace(true);
     wait(1).await;
     assert_eq!(next.keys("servers").await.len(), 0);
+}
+
+#[apply(simulated_test!)]
+async fn the_heartbeats_of_a_crash_loop_delay_no_takeover() {
+    let leat = Setup::new().await;
+    for number in 0..3_000 {
+        let key = format!("{HEARTBEATS}{number}");
+        leat.store.put(&key, Bytes::new()).await.unwrap();
+    }
+    wait(7_200).await;
+    let slow = Fault::Delay(Duration::from_secs(1));
+    leat.faults
+        .inject(Operation::Delete, HEARTBEATS, usize::MAX, slow);
+    let next = successor(&leat).await;
+    let settings = json!({"url": "ok", "stream": "a"});
+    crash_with_work(&leat.faults, &settings, &json!({"type": "t"}), 1).await;
+    wait(43).await;
+    assert_eq!(next.positions("ok").await, json!([[0]]));
+    wait(200).await;
+    assert_eq!(next.keys("servers").await.len(), 2);
+}
+
+#[apply(simulated_test!)]
+async fn a_round_for_all_topics_bounds_its_loads_but_neither_calls_nor_new_commits() {
+    const TOPICS: usize = 100;
+    let leat = Setup::new().await;
+    leat.stop.send_replace(true);
+    wait(1).await;
+    for number in 0..TOPICS {
+        let name = format!("s{number}");
+        leat.client.append_bodies(&name, &["1"]).await;
+        let settings = json!({"url": "hangs", "stream": name, "position": 0});
+        leat.of_basin("PUT", &name, settings).await.is(201);
+    }
+    leat.faults.hold(Operation::Get, "subscriptions/changed/");
+    let next = Setup::on(leat.faults.clone());
+    wait(1).await;
+    let loads = next.faults.held();
+    assert!((2..TOPICS).contains(&loads), "{loads}");
+    // The rounds begin in the order of the streams' hashes, so some of these streams still wait.
+    for number in 0..TOPICS {
+        let name = format!("s{number}");
+        next.client.append_bodies(&name, &["2"]).await;
+    }
+    wait(1).await;
+    // The appends also cause a round for the feed.
+    assert_eq!(next.faults.held(), TOPICS + 1);
+    next.faults.release();
+    next.stop.send_replace(true);
+    wait(3_600).await;
+
+    let last = Setup::on(leat.faults.clone());
+    assert_eq!(last.calls("hangs").await.len(), TOPICS);
 }
 
 #[apply(simulated_test!)]

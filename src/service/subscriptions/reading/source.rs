@@ -138,6 +138,16 @@ impl TopicSource {
         Ok(current.is_some_and(|basin| basin.header.incarnation != self.stream.identity.container))
     }
 
+    /// Whether this is the feed of a basin whose new streams are encrypted.
+    pub(crate) async fn is_feed_of_encrypted_basin(&self) -> Result<bool> {
+        let (ContainerName::Basin(name), Some(_)) = (&self.topic.container, &self.feed) else {
+            return Ok(false);
+        };
+        let containers = &self.subscriptions.containers;
+        let basin = containers.open_container::<BasinRecord>(name).await?;
+        Ok(basin.config.stream_cipher.is_some())
+    }
+
     /// Fails if the subscriptions of this source get no new events, because of [`TopicSource::is_of_lost_basin`].
     pub(crate) async fn check_basin(&self) -> Result<()> {
         if !self.is_of_lost_basin().boxed().await? {

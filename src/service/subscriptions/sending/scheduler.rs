@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::join_all;
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::beside::beside;
@@ -42,6 +43,9 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_secs(60);
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Time in which a server that shuts down still starts attempts.
 const LAST_ATTEMPTS: Duration = Duration::from_secs(2);
+
+/// Counts one round against the number of topics that a server loads at the same time.
+pub(super) type RoundPermit = OwnedSemaphorePermit;
 
 /// The scheduling state of one subscription.
 struct Slot {
@@ -199,8 +203,12 @@ impl Scheduler {
         }
     }
 
-    /// Makes a round now and after each signal, until the channel is closed.
-    pub(crate) async fn serve(mut self, mut signals: mpsc::Receiver<()>) {
+    /// Makes a round now and after each signal, until the channel is closed. A permit is held until the next round ends.
+    pub(super) async fn serve(
+        mut self,
+        mut permit: Option<RoundPermit>,
+        mut signals: mpsc::Receiver<Option<RoundPermit>>,
+    ) {
         let mut earliest_round = monotonic();
         let mut errors = 0_u32;
         loop {
@@ -219,6 +227,7 @@ impl Scheduler {
                 } else {
                     errors = 0;
                 }
+                drop(permit.take());
             }
             self.start_senders();
             self.next_round = self.next_round.or_else(|| self.next_watch());
@@ -227,7 +236,10 @@ impl Scheduler {
             tokio::select! {
                 biased;
                 signal = signals.recv(), if self.next_round != Some(earliest_round) => match signal {
-                    Some(()) => self.next_round = Some(earliest_round),
+                    Some(given) => {
+                        permit = given.or(permit);
+                        self.next_round = Some(earliest_round);
+                    }
                     None => break,
                 },
                 () = self.wait(due.unwrap_or_else(|| monotonic() + IDLE_MAX)) => if is_idle {

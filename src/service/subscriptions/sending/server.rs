@@ -5,18 +5,21 @@
 //! others poll, and they continue its backlogs and retries. They do the same when the [heartbeat](liveness) of a
 //! server has stopped, as after a crash.
 //!
+//! A store can have thousands of topics, so each round for all of them needs a [`RoundPermit`]. A topic with a new commit
+//! needs none, and no call to a receiver holds one.
+//!
 //! A [`LocalHandler`] has a scheduler of its own, which polls, and so needs neither that object nor a sweep.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::runtime::priority::Priority;
+use crate::runtime::{beside::beside, priority::Priority};
 use crate::service::subscriptions::liveness::{self, Heartbeats};
-use crate::service::subscriptions::sending::scheduler::Scheduler;
+use crate::service::subscriptions::sending::scheduler::{RoundPermit, Scheduler};
 use crate::service::subscriptions::{DeliveryQueue, LocalHandler, Subscriptions};
 use crate::storage::format::subscription::{ENTRIES, Entry, HANDED_OVER, Topic};
 use crate::store::{self, ETag, list_all};
@@ -27,6 +30,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two checks whether another server has stopped.
 const TAKE_OVER_INTERVAL: Duration = Duration::from_secs(30);
 const TAKE_OVER_FAILURE: &str = "cannot check whether another server has left deliveries";
+/// Topics that a server loads at the same time while it makes a round for all of them.
+const ROUNDS_AT_ONCE: usize = 64;
 /// Pause after a panic in the scheduler of a local handler.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
@@ -36,6 +41,8 @@ struct Requests {
     topics: Mutex<BTreeMap<String, Topic>>,
     /// Topics that need a scheduler, but no further round if they have one.
     watched: Mutex<BTreeMap<String, Topic>>,
+    /// Topics whose rounds wait for a [`RoundPermit`].
+    waiting: Mutex<BTreeMap<String, Topic>>,
     arrived: Notify,
 }
 
@@ -43,6 +50,11 @@ struct Requests {
 impl DeliveryQueue for Requests {
     async fn request(&self, topic: &Topic) {
         self.topics.lock().insert(topic.prefix(), topic.clone());
+        self.arrived.notify_one();
+    }
+
+    async fn request_among_all(&self, topic: &Topic) {
+        self.waiting.lock().insert(topic.prefix(), topic.clone());
         self.arrived.notify_one();
     }
 
@@ -55,7 +67,7 @@ impl DeliveryQueue for Requests {
 /// The running schedulers of a server, with the channel by which each is asked for a round.
 struct Schedulers {
     subscriptions: Subscriptions,
-    signals: BTreeMap<String, mpsc::Sender<()>>,
+    signals: BTreeMap<String, mpsc::Sender<Option<RoundPermit>>>,
     tasks: JoinSet<()>,
 }
 
@@ -79,18 +91,24 @@ impl Schedulers {
     }
 
     fn signal(&mut self, topic: Topic) {
+        self.signal_with(topic, None);
+    }
+
+    /// Asks for a round, which holds the permit until it ends.
+    fn signal_with(&mut self, topic: Topic, permit: Option<RoundPermit>) {
         let key = topic.prefix();
-        let sent = self.signals.get(&key).map(|signal| signal.try_send(()));
-        if matches!(
-            sent,
-            None | Some(Err(mpsc::error::TrySendError::Closed(())))
-        ) {
-            let (signal, signals) = mpsc::channel(1);
-            self.signals.insert(key, signal);
-            let scheduler = Scheduler::new(self.subscriptions.clone(), topic);
-            self.tasks
-                .spawn(Priority::Background.scope(scheduler.serve(signals)));
-        }
+        let permit = match self.signals.get(&key) {
+            Some(signal) => match signal.try_send(permit) {
+                Err(mpsc::error::TrySendError::Closed(permit)) => permit,
+                Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => return,
+            },
+            None => permit,
+        };
+        let (signal, signals) = mpsc::channel(1);
+        self.signals.insert(key, signal);
+        let scheduler = Scheduler::new(self.subscriptions.clone(), topic);
+        self.tasks
+            .spawn(Priority::Background.scope(scheduler.serve(permit, signals)));
     }
 }
 
@@ -111,8 +129,10 @@ impl Subscriptions {
         let mut schedulers = Schedulers::new(subscriptions.clone());
         let unknown_change = Notify::new();
         let mut search = Box::pin(search_subscriptions(subscriptions, &unknown_change));
+        let permits = Arc::new(Semaphore::new(ROUNDS_AT_ONCE));
         let mut is_draining = false;
         loop {
+            let has_waiting = !requests.waiting.lock().is_empty();
             tokio::select! {
                 biased;
                 () = &mut search => {}
@@ -138,6 +158,12 @@ impl Subscriptions {
                 _ = subscriptions.shared.calls_end.wait(), if !is_draining => {
                     is_draining = true;
                     schedulers.hand_over();
+                }
+                Ok(permit) = permits.clone().acquire_owned(), if has_waiting => {
+                    let next = requests.waiting.lock().pop_first();
+                    if let Some((_, topic)) = next {
+                        schedulers.signal_with(topic, Some(permit));
+                    }
                 }
             }
         }
@@ -238,7 +264,8 @@ async fn watch_heartbeats(subscriptions: &Subscriptions) {
     let mut known = Heartbeats::default();
     let mut ticks = liveness::ticks();
     loop {
-        ticks.tick().await;
+        // Removals must not delay the next listing, or a crash would go unnoticed meanwhile.
+        beside(ticks.tick(), known.remove_old(&subscriptions.context)).await;
         match take_over_from_crashed(subscriptions, &known).await {
             Ok(current) => known = current,
             Err(error) => liveness::warn(TAKE_OVER_FAILURE, &error),
@@ -251,12 +278,10 @@ async fn take_over_from_crashed(
     subscriptions: &Subscriptions,
     known: &Heartbeats,
 ) -> store::Result<Heartbeats> {
-    let context = &subscriptions.context;
-    let current = known.list_again(context.store()).await?;
+    let current = known.list_again(subscriptions.context.store()).await?;
     if current.has_lost_one_of(known) {
         request_all(subscriptions).await?;
     }
-    current.remove_old(context).await;
     Ok(current)
 }
 
@@ -291,8 +316,10 @@ async fn search_subscriptions(subscriptions: &Subscriptions, again: &Notify) {
 /// Asks for a delivery of each feed and stream with subscriptions.
 async fn request_all(subscriptions: &Subscriptions) -> store::Result<()> {
     for listed in list_all(subscriptions.context.store(), ENTRIES.to_owned()).await? {
-        if let Some(entry) = Entry::parse(&listed.key) {
-            subscriptions.request_delivery(&entry.topic()).await;
+        if let Some(entry) = Entry::parse(&listed.key)
+            && let Some(queue) = subscriptions.shared.queue.get()
+        {
+            queue.request_among_all(&entry.topic()).await;
         }
     }
     Ok(())
