@@ -567,7 +567,7 @@ fn with_erasure(mut plan: Plan) -> Plan {
 fn with_subscriptions(plan: Plan) -> Plan {
     use SubscriptionJob::*;
     let mut plan = with_searches(plan);
-    let feed = plan.feed.take().unwrap_or_default();
+    let feed = plan.feed.take().unwrap_or_else(feed_without_history);
     plan.feed = Some(FeedConfig {
         retention_policy: Some(RetentionPolicy::Infinite),
         ..feed
