@@ -17,15 +17,21 @@ Parameters:
     Description: >-
       Bucket with the data of a deleted stack, or one that you configured with `leat setup`. Empty creates a bucket.
       Leat uses the keys under leat/
+    AllowedPattern: '([A-Za-z0-9._-]{3,63})?'
+    ConstraintDescription: must be empty, or the name of a bucket
   ExpressZone:
     Type: String
     Default: ''
     Description: >-
       Availability zone, such as use1-az4, in which to create an express store for faster appends. Empty creates none
+    AllowedPattern: '[a-z0-9-]{0,14}'
+    ConstraintDescription: must be empty, or the id of a zone, such as use1-az4
   ExistingExpressBucket:
     Type: String
     Default: ''
     Description: Directory bucket with the express store of ExistingBucket, if it has one
+    AllowedPattern: '([A-Za-z0-9._-]{3,63})?'
+    ConstraintDescription: must be empty, or the name of a bucket
   BackupIntervalHours:
     # A Number could have a fraction, with which the backup function would not start.
     Type: String
@@ -51,6 +57,8 @@ Parameters:
     Description: >-
       Bucket for the backup in this region, perhaps of another account, whose bucket policy must then admit BackupRole.
       Empty creates a bucket. Leat uses the keys under leat-backup/
+    AllowedPattern: '([A-Za-z0-9._-]{3,63})?'
+    ConstraintDescription: must be empty, or the name of a bucket
   Subscriptions:
     Type: String
     Default: disabled
@@ -98,6 +106,8 @@ Parameters:
     Type: String
     Default: warn
     Description: Log level, or levels by module, such as info,leat::engine=debug. `info` logs every request
+    AllowedPattern: '(?i:( *|[\w :-]+=)(off|error|warn|info|debug|trace|[0-5]) *(,( *|[\w :-]+=)(off|error|warn|info|debug|trace|[0-5]) *)*)?'
+    ConstraintDescription: must be off, error, warn, info, debug or trace, or such levels by module
   LogRetentionDays:
     Type: Number
     Default: 30

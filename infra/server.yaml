@@ -14,10 +14,14 @@ Parameters:
   BucketName:
     Type: String
     Description: Output BucketName of the main stack
+    AllowedPattern: '[A-Za-z0-9._-]{3,63}'
+    ConstraintDescription: must be the name of a bucket
   ExpressBucketName:
     Type: String
     Default: ''
     Description: Output ExpressBucketName of the main stack, if it has an express store
+    AllowedPattern: '([A-Za-z0-9._-]{3,63})?'
+    ConstraintDescription: must be empty, or the name of a bucket
   DefaultStorageClass:
     Type: String
     Default: standard
@@ -32,6 +36,8 @@ Parameters:
   TokenSecret:
     Type: String
     Description: Secret with the root token, such as leat-root-token for the main stack leat
+    AllowedPattern: '[\w/+=.@:!-]+'
+    ConstraintDescription: must be the name or the ARN of a secret
   CertificateArn:
     Type: String
     Description: ARN of a certificate for your domain name, in ACM in this region

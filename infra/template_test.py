@@ -1,9 +1,10 @@
-"""Tests the permissions boundaries, alarms, timeouts and size of the templates. `infra/package check` runs this."""
+"""Tests the parameters, roles, alarms, timeouts and size of the templates. `infra/package check` runs this."""
 
 import json
 import logging
 import re
 import unittest
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +54,18 @@ def transformed(path: Path) -> Any:
 def properties_of(resource_type: str, template: Any) -> dict[str, Any]:
     resources = template["Resources"].items()
     return {name: resource["Properties"] for name, resource in resources if resource["Type"] == resource_type}
+
+
+def values_of_variables(part: Any) -> Iterator[Any]:
+    """The values of the variables `LEAT_*` of functions and containers in a part of a template."""
+    if isinstance(part, list):
+        for item in part:
+            yield from values_of_variables(item)
+    elif isinstance(part, dict):
+        if str(part.get("Name")).startswith("LEAT_"):
+            yield part["Value"]
+        for name, value in part.items():
+            yield from [value] if name.startswith("LEAT_") else values_of_variables(value)
 
 
 class Templates(unittest.TestCase):
@@ -123,6 +136,49 @@ class Templates(unittest.TestCase):
                 accepted = [value for value in values if re.fullmatch(parameter["AllowedPattern"], value)]
                 self.assertEqual(accepted, [str(number) for number in range(least, most + 1)])
                 self.assertIn(parameter["Default"], accepted)
+
+    def test_every_parameter_that_becomes_a_variable_of_leat_has_a_constraint(self) -> None:
+        for path in ("template.yaml", "infra/web-function.yaml", "infra/server.yaml"):
+            template = yaml_parse((ROOT / path).read_text(encoding="utf-8"))
+            values = json.dumps(list(values_of_variables(template)))
+            used = set(re.findall(r'(?:"Ref": "|\$\{)(\w+)', values)) & template["Parameters"].keys()
+            self.assertGreater(len(used), 3, path)
+            for name in used:
+                with self.subTest(f"{name} of {path}"):
+                    self.assertTrue({"AllowedPattern", "AllowedValues"} & template["Parameters"][name].keys())
+
+    def test_a_text_for_a_variable_of_leat_must_be_one_that_leat_takes(self) -> None:
+        levels = ["warn", "INFO", "off", "3", "info,leat::engine=debug", "warn, leat_events=Trace"]
+        no_levels = [
+            "WARNING",
+            "fatal",
+            "6",
+            " ",
+            "info,",
+            "leat=",
+            "leat= info",
+            "leat",
+            "info;leat=debug",
+            "a=b=info",
+        ]
+        buckets = ["abc", "my.bucket-1", "Old_Bucket", "fast--use1-az4--x-s3"]
+        no_buckets = ["ab", "b" * 64, "s3://my-bucket", "arn:aws:s3:::my-bucket", "my-bucket/leat", "my-bucket "]
+        secrets = ["leat-root-token", "arn:aws:secretsmanager:us-east-1:111122223333:secret:prod/leat-AbCdEf"]
+        for path, names, good, bad in [
+            ("template.yaml", ["LogLevel"], [*levels, ""], no_levels),
+            ("template.yaml", ["ExistingBucket", "ExistingExpressBucket", "ExistingBackupBucket"], buckets, no_buckets),
+            ("template.yaml", ["ExpressZone"], ["", "use1-az4", "usw2-lax1-az1"], ["use1 az4", "USE1-AZ4"]),
+            ("infra/web-function.yaml", ["LogLevel"], levels, no_levels),
+            ("infra/web-function.yaml", ["BucketName", "ExpressBucketName"], buckets, no_buckets),
+            ("infra/server.yaml", ["BucketName", "ExpressBucketName"], buckets, no_buckets),
+            ("infra/server.yaml", ["TokenSecret"], secrets, ["", "leat root token"]),
+        ]:
+            parameters = yaml_parse((ROOT / path).read_text(encoding="utf-8"))["Parameters"]
+            for name in names:
+                with self.subTest(f"{name} of {path}"):
+                    pattern = re.compile(parameters[name]["AllowedPattern"])
+                    self.assertEqual(list(filter(pattern.fullmatch, good + bad)), good)
+                    self.assertTrue(pattern.fullmatch(parameters[name].get("Default", good[0])))
 
     def test_a_container_has_time_to_shut_down(self) -> None:
         [task] = properties_of("AWS::ECS::TaskDefinition", transformed(ROOT / "infra/server.yaml")).values()

@@ -12,7 +12,8 @@ Parameters:
   BucketName:
     Type: String
     Description: Output BucketName of the main stack
-    MinLength: 3
+    AllowedPattern: '[A-Za-z0-9._-]{3,63}'
+    ConstraintDescription: must be the name of a bucket
   RootTokenArn:
     Type: String
     Description: Output RootTokenArn of the main stack
@@ -25,6 +26,8 @@ Parameters:
   ExpressBucketName:
     Type: String
     Description: Output ExpressBucketName of the main stack; empty if it has no express store
+    AllowedPattern: '([A-Za-z0-9._-]{3,63})?'
+    ConstraintDescription: must be empty, or the name of a bucket
   DeliveryQueueArn:
     Type: String
     Description: Output DeliveryQueueArn of the main stack; empty if it has no subscriptions
@@ -59,7 +62,8 @@ Parameters:
     Type: String
     Default: warn
     Description: Log level, or levels by module, such as info,leat::engine=debug. `info` logs every request
-    MinLength: 1
+    AllowedPattern: '(?i:( *|[\w :-]+=)(off|error|warn|info|debug|trace|[0-5]) *(,( *|[\w :-]+=)(off|error|warn|info|debug|trace|[0-5]) *)*)'
+    ConstraintDescription: must be off, error, warn, info, debug or trace, or such levels by module
   LogRetentionDays:
     Type: Number
     Default: 30
