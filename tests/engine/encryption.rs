@@ -1,9 +1,11 @@
 //! Encrypted streams between several processes: re-creation, the inbox, sweeps without the key, and the longest stream.
 
-use std::assert_matches;
+use std::{assert_matches, collections::HashSet, time::Duration};
 
 use bytes::Bytes;
+use futures::{FutureExt, future::join_all};
 use leat::engine::Options;
+use leat::runtime::memory::Budget;
 use leat::service::ServiceError as Error;
 use leat::service::s2::StreamRef;
 use leat::storage::cas::header::Document;
@@ -356,29 +358,176 @@ async fn a_process_forgets_the_key_of_trimmed_records_when_a_session_brings_anot
     assert_matches!(refused, Err(Error::InvalidKey { .. }));
 }
 
+/// Runs `late` until its commit is under way, and lets `early` commit first.
+async fn overtake<T>(process: &Process, late: impl Future<Output = T>, early: impl Future) -> T {
+    let commits = process.faults.count(Operation::Replace, "manifest/");
+    process.faults.hold(Operation::Replace, "manifest/");
+    let first = async {
+        let faults = &process.faults;
+        faults
+            .seen(commits + 1, Operation::Replace, "manifest/")
+            .await;
+        early.await;
+        faults.release();
+    };
+    tokio::join!(late, first).0
+}
+
+/// Appends the record `late` with one of the keys.
+async fn append_late(process: &Process, key: &str, at: Option<u64>) -> Result<AppendAck, Error> {
+    let target = StreamRef {
+        key: Some(EncryptionKey::new(key).expect("short")),
+        ..target("s")
+    };
+    let input = AppendInput::new(vec![record(b"late")], at, None).expect("valid");
+    process.service.records().append(&target, input).await
+}
+
+async fn assert_only_first_key_passed(
+    process: &Process,
+    key: &str,
+    late: Result<AppendAck, Error>,
+) {
+    if key == KEY {
+        assert_eq!(late.expect("appended").start.seq_num, 1);
+        assert_eq!(bodies(process).await, ["early", "late"]);
+    } else {
+        assert_matches!(late, Err(Error::InvalidKey { .. }));
+        assert_eq!(bodies(process).await, ["early"]);
+    }
+}
+
+#[apply(simulated_test!)]
+async fn only_one_of_two_first_appends_chooses_the_key() {
+    for key in [KEY, OTHER_KEY] {
+        let cluster = Cluster::new();
+        let process = with_empty_stream(&cluster).await;
+        let other = cluster.process();
+        let early = append(&process, batch(vec![record(b"early")]));
+        let late = overtake(&other, append_late(&other, key, None), early).await;
+        assert_only_first_key_passed(&process, key, late).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn an_append_for_the_position_behind_a_pending_first_one_is_checked_against_it() {
+    for key in [KEY, OTHER_KEY] {
+        let cluster = Cluster::new();
+        let process = with_empty_stream(&cluster).await;
+        process.faults.hold(Operation::Replace, "manifest/");
+        let after = |ms| tokio::time::sleep(Duration::from_millis(ms));
+        let (early, late, ()) = tokio::join!(
+            append(&process, batch(vec![record(b"early")])),
+            after(50).then(|()| append_late(&process, key, Some(1))),
+            after(100).map(|()| process.faults.release()),
+        );
+        early.expect("appended");
+        assert_only_first_key_passed(&process, key, late).await;
+    }
+}
+
+#[apply(simulated_test!)]
+async fn a_first_append_reports_only_its_own_condition() {
+    let cluster = Cluster::new();
+    let process = with_empty_stream(&cluster).await;
+    let refused = append_late(&process, KEY, Some(3)).await;
+    assert_matches!(refused, Err(Error::SeqNumMismatch { next: 0 }));
+
+    let other = cluster.process();
+    let fence = append(&other, batch(vec![command("fence", b"")]));
+    let late = append(&process, batch(vec![record(b"x")]));
+    let appended = overtake(&process, late, fence).await;
+    assert_eq!(appended.expect("appended").start.seq_num, 1);
+}
+
+#[apply(simulated_test!)]
+async fn a_session_that_loses_the_first_append_keeps_its_order_or_stores_nothing() {
+    for has_same_key in [true, false] {
+        let cluster = Cluster::new();
+        let process = with_empty_stream(&cluster).await;
+        let other = cluster.process();
+        let records = process.service.records();
+        let session = records.append_session(&with_key("s")).await.expect("open");
+        let late = async {
+            let mut outcomes = Vec::new();
+            for first in [record(b"a"), command("fence", b"b"), record(b"c")] {
+                let prepared = session.prepare(batch(vec![first])).await;
+                outcomes.push(session.submit(prepared, None));
+            }
+            join_all(outcomes).await
+        };
+        let early = async {
+            if has_same_key {
+                append(&other, batch(vec![record(b"early")])).await
+            } else {
+                append_with_other_key(&other, record(b"early")).await
+            }
+        };
+        let outcomes = overtake(&process, late, early).await;
+        if has_same_key {
+            assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+            assert_eq!(bodies(&other).await, ["early", "a", "b", "c"]);
+        } else {
+            assert_matches!(
+                outcomes[..],
+                [Err(Error::InvalidKey { .. }), Err(_), Err(_)]
+            );
+            assert_eq!(other.tail("s").await.expect("there"), 1);
+        }
+    }
+}
+
+#[apply(simulated_test!)]
+async fn checks_of_keys_load_only_as_many_records_at_once_as_memory_allows() {
+    const STREAMS: usize = 12;
+    let mut cluster = Cluster::new();
+    let writer = with_empty_stream(&cluster).await;
+    let append_to_all = async |process: &Process, bytes: usize| {
+        let append = async |n| {
+            let input = batch(vec![record(&vec![b'x'; bytes])]);
+            let target = with_key(&format!("s{n}"));
+            let appended = process.service.records().append(&target, input).await;
+            appended.expect("appended");
+        };
+        join_all((0..STREAMS).map(append)).await;
+    };
+    append_to_all(&writer, 1_000_000).await;
+
+    cluster.options.memory = Budget::new(1 << 20);
+    let cold = cluster.process();
+    // Bodies hold the whole budget, so only the reserve is left.
+    let _bodies = cluster.options.memory.share().take(1 << 20).await;
+    cold.faults.hold(Operation::Get, "data/");
+    let look = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let keys = cold.faults.log().into_iter().map(|(_, key)| key);
+        let chunks: HashSet<_> = keys.filter(|key| key.starts_with("data/")).collect();
+        assert_eq!(chunks.len(), 2);
+        cold.faults.release();
+    };
+    tokio::join!(append_to_all(&cold, 1), look);
+}
+
 #[apply(simulated_test!)]
 async fn the_key_of_the_oldest_record_passes_behind_a_record_with_another_key() {
     let cluster = Cluster::new();
-    let process = with_empty_stream(&cluster).await;
-    // Both first appends find the stream empty. Earlier releases also stored such a record later.
-    let other = cluster.process();
-    other.faults.hold(Operation::Replace, "manifest/");
-    let first = async {
-        other.faults.seen(1, Operation::Replace, "manifest/").await;
-        let appended = append(&process, batch(vec![record(b"right")])).await;
-        other.faults.release();
-        appended
-    };
-    let (first, second) = tokio::join!(first, append_with_other_key(&other, record(b"wrong")));
-    assert_eq!(first.expect("appended").start.seq_num, 0);
-    assert_eq!(second.expect("appended").start.seq_num, 1);
+    // This process keeps trusting a key whose records are trimmed. Earlier releases mixed keys in further ways.
+    let other = with_empty_stream(&cluster).await;
+    let wrong = || append_with_other_key(&other, record(b"wrong"));
+    wrong().await.expect("appended");
+    let process = cluster.process();
+    let trim = batch(vec![command("trim", &2_u64.to_be_bytes())]);
+    append(&process, trim).await.expect("a command");
+    let first = append(&process, batch(vec![record(b"right")])).await;
+    assert_eq!(first.expect("appended").start.seq_num, 2);
+    assert_eq!(wrong().await.expect("appended").start.seq_num, 3);
 
     let third = append(&cluster.process(), batch(vec![record(b"right")])).await;
     third.expect("appended");
-    let read = process.service.read_once(&with_key("s"), from_seq(0)).await;
+    let read = process.service.read_once(&with_key("s"), from_seq(2)).await;
     assert_eq!(read.expect("up to the other key").records.len(), 1);
-    let read = process.service.read_once(&with_key("s"), from_seq(1)).await;
-    assert_matches!(read, Err(Error::DecryptionFailed { seq_num: 1 }));
+    let read = process.service.read_once(&with_key("s"), from_seq(3)).await;
+    assert_matches!(read, Err(Error::DecryptionFailed { seq_num: 3 }));
 }
 
 #[apply(simulated_test!)]

@@ -41,6 +41,7 @@ use crate::engine::versions::{
     Attempt, Change, ManifestVersion, OnResize, Purpose, Start, Updated, Versions,
 };
 use crate::runtime::memory::{Held, Share};
+use crate::runtime::reserve::Loan;
 use crate::storage::format::amount::Amount;
 use crate::storage::format::due_marker::DueMarker;
 use crate::storage::format::identity::Identity;
@@ -52,7 +53,8 @@ use crate::storage::header_fields::feed_role::{FeedRole, Membership};
 use crate::storage::key;
 use crate::types::error::describe;
 use crate::types::id::{Incarnation, ObjectId};
-use crate::types::limits::{REQUEST_BODY_BYTES_MAX, REQUEST_DELAY_MS_MAX};
+use crate::types::limits::{BATCH_METERED_BYTES_MAX, REQUEST_BODY_BYTES_MAX, REQUEST_DELAY_MS_MAX};
+use crate::types::overload::NO_MEMORY_FOR_READ;
 use crate::types::record::{AppendAck, AppendInput, ReadLimits, ReadRequest};
 use crate::types::time::Deadline;
 use crate::{storage, store};
@@ -433,6 +435,23 @@ impl Stream {
         RecordLoader::of(&self.versions)
             .read_batch(version, from, limits, metered_bytes_max)
             .await
+    }
+
+    /// Reserves memory for a [`Stream::read_batch`] that an append needs, and for a copy of its records. The append holds the
+    /// memory of its body, so the loan may come from the reserve. Its holder must not wait for more memory.
+    pub(crate) async fn hold_read(
+        &self,
+        manifest: &Manifest,
+        from: u64,
+        deadline: Deadline,
+    ) -> Result<Loan> {
+        let refs = manifest.refs().filter(|it| it.end_seq() > from);
+        let stored: u64 = refs.map(|it| it.metered_bytes).sum();
+        // A read loads the block of its first record, and a batch after it.
+        let loaded = stored.min(2 * BATCH_METERED_BYTES_MAX);
+        let bytes = usize::try_from(2 * loaded).unwrap_or(usize::MAX);
+        let loan = self.shared().hold_load(bytes, deadline.remaining()).await;
+        loan.map_err(|_out_of_memory| Error::Overloaded(NO_MEMORY_FOR_READ))
     }
 
     /// Reads records with their arrival times, also trimmed and expired ones: see [`read_held`].

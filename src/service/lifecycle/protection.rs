@@ -165,7 +165,7 @@ impl SessionGuard {
 
     /// Takes the results of the checks in the order of the session, and refuses every batch after a refused one. Ending the
     /// session instead would also drop earlier batches that are still queued.
-    pub(crate) fn admit(&self, checked: Result<()>) -> Result<()> {
+    pub(crate) fn admit<T>(&self, checked: Result<T>) -> Result<T> {
         let has_refused_earlier = self
             .has_refused
             .fetch_or(checked.is_err(), Ordering::Relaxed);

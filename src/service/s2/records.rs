@@ -12,11 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::Either;
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use tracing::Instrument;
 
 use crate::engine::{self, FirstBatch, ManifestVersion, Reader, Session, Stream};
 use crate::runtime::cpu;
 use crate::runtime::memory::{Held, Share};
+use crate::runtime::priority::Priority;
 use crate::runtime::telemetry::count_cache;
 use crate::service::context::Context;
 use crate::service::error::{Error, Result, stream_error};
@@ -79,19 +83,35 @@ impl MissingStream {
 }
 
 /// A session of pipelined appends to one stream. They are committed in order, and none after the first that fails.
+///
+/// Until the key of an encrypted stream is known to be right, the batches are appended one at a time. Such a batch may need
+/// a second attempt, which later ones must not overtake.
 #[derive(Clone, Debug)]
 pub struct AppendSession {
+    context: Arc<Context>,
     stream: Arc<Stream>,
     session: Arc<Session>,
     cipher: Option<Arc<RecordCipher>>,
-    /// The version with which the session began, until its key is checked for the first encrypted batch.
-    unchecked: Arc<Mutex<Option<Arc<ManifestVersion>>>>,
+    /// Locked from the preparation of a single batch until its outcome is known.
+    unchecked: Arc<tokio::sync::Mutex<Unchecked>>,
     guard: Arc<SessionGuard>,
 }
 
-/// A batch as the stream stores it: encrypted if the stream is.
+/// The version with which a session began, until its key is known to be right.
+type Unchecked = Option<Arc<ManifestVersion>>;
+
+/// A batch that its session can submit.
 #[derive(Debug)]
-pub struct PreparedBatch(Arc<AppendInput>, Result<()>);
+pub struct PreparedBatch(Arc<AppendInput>, Result<Submission>);
+
+/// How a batch of a session is appended.
+#[derive(Debug)]
+enum Submission {
+    /// Behind the earlier batches in the queue. The batch is encrypted already, if the stream is.
+    Pipelined,
+    /// On its own, with a check of the key on this version.
+    Single(Arc<ManifestVersion>, OwnedMutexGuard<Unchecked>),
+}
 
 impl AppendSession {
     /// Memory for the inputs of all sessions on the stream.
@@ -105,51 +125,86 @@ impl AppendSession {
         self.stream.has_room_in_window()
     }
 
-    /// Checks a batch against the protection of the basin. If the stream is encrypted, checks the key and encrypts the batch.
+    /// Checks a batch against the protection of the basin, and encrypts it if the stream needs that. Submit each batch before
+    /// you prepare the next one, which may have to wait for its outcome.
     pub async fn prepare(&self, input: AppendInput) -> PreparedBatch {
-        let checked = match self.guard.check(&input).await {
-            Ok(()) => self.check_key(&input).await,
-            refused => refused,
+        let checked = self.guard.check(&input).await;
+        let input = Arc::new(input);
+        let Some(cipher) = self.cipher.as_ref().filter(|_| checked.is_ok()) else {
+            return PreparedBatch(input, checked.map(|()| Submission::Pipelined));
         };
-        PreparedBatch(
-            encrypt(self.cipher.as_ref(), &Arc::new(input)).await,
-            checked,
-        )
-    }
-
-    /// One check is enough for a session, which refuses every batch after a refused one.
-    async fn check_key(&self, input: &AppendInput) -> Result<()> {
-        let Some(check) = KeyCheck::of(&self.stream, self.cipher.as_ref(), input) else {
-            return Ok(());
-        };
-        let unchecked = self.unchecked.lock().clone();
-        if let Some(version) = unchecked.filter(|_| !check.is_done()) {
-            let checked = check.run(&version).boxed().await;
-            checked.map_err(|error| stream_error(&self.stream.identity.name, error))??;
+        let mut unchecked = self.unchecked.clone().lock_owned().await;
+        unchecked.take_if(|_| KeyCheck::new(&self.stream, cipher).is_done());
+        if let Some(version) = unchecked.clone() {
+            return PreparedBatch(input, Ok(Submission::Single(version, unchecked)));
         }
-        *self.unchecked.lock() = None;
-        Ok(())
+        let encrypted = encrypt(Some(cipher), &input).await;
+        PreparedBatch(encrypted, Ok(Submission::Pipelined))
     }
 
-    /// Queues a batch at once. The future yields its outcome. The memory is released with the batch, even if the future is
-    /// never polled.
+    /// Begins the append of a batch at once. The future yields its outcome. The memory is released with the batch, even if
+    /// the future is never polled.
     pub fn submit(
         &self,
-        PreparedBatch(input, checked): PreparedBatch,
+        PreparedBatch(input, submission): PreparedBatch,
         memory: Option<Held>,
     ) -> impl Future<Output = Result<AppendAck>> + Send + 'static {
-        let submitted = self.guard.admit(checked).map(|()| {
-            self.stream
-                .submit(input, Some(self.session.clone()), memory)
-        });
+        let submitted = match self.guard.admit(submission) {
+            Ok(Submission::Single(version, turn)) => {
+                let session = self.clone();
+                return Either::Left(self.in_task(async move {
+                    let _held = (turn, memory);
+                    session.append_single(&version, &input).boxed().await
+                }));
+            }
+            Ok(Submission::Pipelined) => {
+                let session = Some(self.session.clone());
+                Ok(self.stream.submit(input, session, memory))
+            }
+            Err(refusal) => Err(refusal),
+        };
         let stream = self.stream.clone();
-        async move {
+        Either::Right(async move {
             let outcome = match submitted? {
                 Ok(submitted) => submitted.outcome().await,
                 Err(error) => Err(error),
             };
             outcome.map_err(|error| stream_error(&stream.identity.name, error))
+        })
+    }
+
+    /// Runs an append in a task, so that it goes on like a queued batch if its future is not polled, or is dropped.
+    fn in_task<F>(&self, append: F) -> impl Future<Output = Result<AppendAck>> + use<F>
+    where
+        F: Future<Output = Result<AppendAck>> + Send + 'static,
+    {
+        let append = Priority::inherit(append.in_current_span());
+        let task = self.context.tasks.spawn(append);
+        let stream = self.stream.clone();
+        async move {
+            task.await.unwrap_or_else(|_panic| {
+                let why = "the append has ended without an outcome";
+                let unknown = engine::Error::Indefinite { why, source: None };
+                Err(stream_error(&stream.identity.name, unknown))
+            })
         }
+    }
+
+    /// Appends a batch while no other one of the session is under way. A failure ends the session.
+    async fn append_single(
+        &self,
+        version: &Arc<ManifestVersion>,
+        input: &Arc<AppendInput>,
+    ) -> Result<AppendAck> {
+        if self.session.is_closed() {
+            return Err(Error::session_ended());
+        }
+        let cipher = self.cipher.as_ref();
+        let deadline = || self.context.deadline();
+        let appended = append_checking_key(&self.stream, version, cipher, input, deadline).await;
+        appended
+            .unwrap_or_else(|error| Err(stream_error(&self.stream.identity.name, error)))
+            .inspect_err(|_| self.session.end())
     }
 
     /// Ends the session because its client is gone. Batches that were not sent to the store yet are dropped.
@@ -379,10 +434,11 @@ impl StreamRecords {
                 let session = Session::begin(version.doc.header.incarnation);
                 let unchecked = cipher.is_some().then(|| version.clone());
                 AppendSession {
+                    context: self.context.clone(),
                     stream,
                     session,
                     cipher,
-                    unchecked: Arc::new(Mutex::new(unchecked)),
+                    unchecked: Arc::new(unchecked.into()),
                     guard: SessionGuard::new(&self.context, &target.basin),
                 }
             }))
@@ -524,21 +580,12 @@ async fn append(
             None => stream.append_until(deadline, input.clone(), None).await,
             Some(version) => match append_cipher(&version, key.as_ref()) {
                 Ok(cipher) => {
-                    let check = KeyCheck::of(&stream, cipher.as_ref(), &input);
-                    let check = check.filter(|check| !check.is_done());
-                    if let Some(check) = check
-                        && let Err(refusal) = check.run(&version).boxed().await?
+                    let cipher = cipher.as_ref();
+                    match append_checking_key(&stream, &version, cipher, &input, || deadline).await
                     {
-                        return Ok(Err(refusal));
+                        Ok(outcome) => return Ok(outcome),
+                        Err(error) => Err(error),
                     }
-                    let batch = encrypt(cipher.as_ref(), &input).await;
-                    let appended = stream
-                        .append_until(deadline, batch, Some(version.doc.header.incarnation))
-                        .await;
-                    if let (Ok(_), Some(check)) = (&appended, check) {
-                        check.remember();
-                    }
-                    appended
                 }
                 // The key was checked against a cached version. Retry if the stream was recreated since, perhaps
                 // with another cipher or none.
@@ -554,6 +601,52 @@ async fn append(
             )) => {}
             outcome => return outcome.map(Ok),
         }
+    }
+    Ok(Err(Error::TransactionConflict(
+        stream.identity.name.to_string(),
+    )))
+}
+
+/// Encrypts a batch, and appends it to the incarnation of `version`. The inner error is the refusal of its key.
+///
+/// If the stream has no encrypted record to try the key on, the batch is appended only at the tail that the check has seen.
+/// After a conflict the key is checked again, so the caller does not notice that condition.
+async fn append_checking_key(
+    stream: &Arc<Stream>,
+    version: &Arc<ManifestVersion>,
+    cipher: Option<&Arc<RecordCipher>>,
+    input: &Arc<AppendInput>,
+    deadline: impl Fn() -> Deadline,
+) -> engine::Result<Result<AppendAck>> {
+    for _ in 0..ATTEMPTS_MAX {
+        let check = KeyCheck::of(stream, cipher, input).filter(|check| !check.is_done());
+        let checked_tail = match check {
+            Some(check) => match check.run(version, deadline()).boxed().await? {
+                Ok(tail) => tail,
+                Err(refusal) => return Ok(Err(refusal)),
+            },
+            None => None,
+        };
+        let mut batch = encrypt(cipher, input).await;
+        let own_condition = checked_tail.filter(|tail| input.match_seq_num != Some(*tail));
+        if let Some(tail) = own_condition {
+            // No tail meets two different conditions. The batch is still queued, because its rejection tells whether earlier
+            // batches in the queue move the tail to where the caller expects it.
+            let both = input.match_seq_num.map_or(tail, |_| u64::MAX);
+            Arc::make_mut(&mut batch).match_seq_num = Some(both);
+        }
+        let appended = stream
+            .append_until(deadline(), batch, Some(version.doc.header.incarnation))
+            .await;
+        if let Err(engine::Error::Rejected(Rejection::SeqNumMismatch { next })) = appended
+            && own_condition.is_some_and(|tail| tail != next)
+        {
+            continue;
+        }
+        if let (Ok(_), Some(check)) = (&appended, check) {
+            check.remember();
+        }
+        return appended.map(Ok);
     }
     Ok(Err(Error::TransactionConflict(
         stream.identity.name.to_string(),
