@@ -74,9 +74,9 @@ class Stack:
 
     def target(self, url: SplitResult | None) -> Target:
         secret = self.aws("secretsmanager", "get-secret-value", f"--secret-id={self.secret}")
-        # During a rotation, the secret has two tokens. Among several lines, `#` begins a comment.
+        # During a rotation, the secret has two tokens. A line that begins with `#` is a comment.
         lines = [line.strip() for line in secret.get("SecretString", "").splitlines() if line.strip()]
-        tokens = [line for line in lines if len(lines) == 1 or not line.startswith("#")]
+        tokens = [line for line in lines if not line.startswith("#")]
         if not tokens or not re.fullmatch("[!-~]+", tokens[0]):
             raise Failure(f"the secret {self.secret} must have a token on each line, without spaces and in ASCII")
         advice = f"The token is from the secret {self.secret}, whose changes Leat notices within a minute"

@@ -1,7 +1,8 @@
 //! Loads the root token from a variable, file or AWS Secrets Manager.
 //!
 //! A file or secret is read again from time to time, and may hold two tokens, so that a token can be rotated without
-//! downtime. A removed token stays valid until the next read. If the first read fails, the process does not start.
+//! downtime. A removed token stays valid until the next read. If the first read fails or finds only comments, the
+//! process does not start.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -50,7 +51,7 @@ impl AuthConfig {
 
 /// Loads the root token. Later changes of its file or secret take effect without another call.
 pub(crate) async fn load(config: AuthConfig) -> Result<Auth, ErrorWithCause> {
-    Ok(Auth::Token(match config {
+    let root = match config {
         AuthConfig::Local | AuthConfig::Open => return Ok(Auth::Open),
         AuthConfig::Token(token) => token,
         AuthConfig::TokenFile(path) => {
@@ -63,7 +64,14 @@ pub(crate) async fn load(config: AuthConfig) -> Result<Auth, ErrorWithCause> {
             RootToken::load(File { path, age_max }, Clock::system()).await?
         }
         AuthConfig::TokenSecret(id) => RootToken::load(Secret { id }, Clock::system()).await?,
-    }))
+    };
+    if root.known().iter().next().is_none() {
+        return Err(ErrorWithCause::new(
+            "there is no root token",
+            "all lines of its file or secret begin with `#`, which marks a comment: add a line with a token",
+        ));
+    }
+    Ok(Auth::Token(root))
 }
 
 /// Reloads the root token between the requests of a server or a Web Function.
@@ -120,36 +128,27 @@ impl TokenSource for Secret {
     }
 }
 
-/// Parses one or two lines with a token each.
+/// Parses up to two lines with a token each. Lines that begin with `#` are comments, so commenting a token out revokes it.
+/// An empty text is an error, because a file that is being rewritten looks the same.
 fn parse(origin: &str, bytes: &[u8]) -> Result<Tokens, ErrorWithCause> {
     let invalid =
         |why: String| ErrorWithCause::new(format!("the root token from {origin} is invalid"), why);
     let text = read_text(bytes, u64::MAX).map_err(|error| invalid(error.to_string()))?;
-    let mut lines: Vec<_> = text
+    let lines: Vec<_> = text
         .split(['\r', '\n'])
         .map(str::trim)
-        .filter(|line| !line.is_empty())
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .collect();
-    // Among several lines, those that start with `#` are comments, so commenting a token out revokes it. A sole line is
-    // always the token, including any leading `#`.
-    if lines.len() > 1 {
-        lines.retain(|line| !line.starts_with('#'));
-    }
-    let token = |line: &str| TokenText::new(line).map_err(|error| invalid(error.to_string()));
-    match lines.as_slice() {
-        [first] => Ok(Tokens {
-            first: token(first)?,
-            second: None,
-        }),
-        [first, second] => Ok(Tokens {
-            first: token(first)?,
-            second: Some(token(second)?),
-        }),
-        _ => Err(invalid(format!(
+    if text.trim().is_empty() || lines.len() > 2 {
+        return Err(invalid(format!(
             "there must be one or two lines with a token, got {}",
             lines.len()
-        ))),
+        )));
     }
+    let tokens: Result<_, _> = lines.into_iter().map(TokenText::new).collect();
+    tokens
+        .map(Tokens)
+        .map_err(|error| invalid(error.to_string()))
 }
 
 #[cfg(test)]
@@ -193,7 +192,44 @@ mod tests {
     #[test]
     fn a_comment_is_no_token() {
         assert_tokens(format!("#{OLD}\n# since May\n{NEW}\n").as_bytes(), &[NEW]);
-        assert_tokens(b"#0123456789abcdef\n", &["#0123456789abcdef"]);
+        for comments in ["#{}", " # {}\r\n", "\u{feff}#{}\n#{}\n\n"] {
+            assert_tokens(comments.replace("{}", OLD).as_bytes(), &[]);
+        }
+        assert_tokens(b"0123456789#abcdef\n", &["0123456789#abcdef"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commenting_out_the_last_token_revokes_it_and_stops_a_start() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let start = || load(AuthConfig::TokenFile(file.path().into()));
+        tokio::fs::write(file.path(), OLD).await.unwrap();
+        let (auth, peer) = (start().await.unwrap(), start().await.unwrap());
+        let Auth::Token(root) = &auth else {
+            panic!("the file has a token");
+        };
+        for (text, is_valid) in [
+            ("", true),
+            (&*format!("#{OLD}"), false),
+            ("", false),
+            (OLD, true),
+        ] {
+            tokio::fs::write(file.path(), text).await.unwrap();
+            tokio::time::sleep(FILE_AGE_MAX).await;
+            let found = root.current().await.find(OLD.as_bytes());
+            assert_eq!(found.is_some(), is_valid, "{text}");
+            let signed_by = |signer: &Auth| signer.signing_key().sign(b"m");
+            assert_eq!(auth.has_signed(b"m", &signed_by(&peer)), is_valid);
+            assert_eq!(peer.has_signed(b"m", &signed_by(&auth)), is_valid);
+            assert!(!Auth::Open.has_signed(b"m", &signed_by(&auth)));
+        }
+        tokio::fs::write(file.path(), format!("#{OLD}"))
+            .await
+            .unwrap();
+        let error = describe(&start().await.unwrap_err());
+        assert!(
+            error.contains("begin with `#`") && !error.contains(OLD),
+            "{error}"
+        );
     }
 
     #[test]

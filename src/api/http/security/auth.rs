@@ -49,7 +49,7 @@ impl Auth {
     pub(crate) fn signing_key(&self) -> SigningKey {
         match self {
             Self::Open => SigningKey::of_token(b""),
-            Self::Token(root) => root.known().first.signing_key(),
+            Self::Token(root) => root.known().signing_key(),
         }
     }
 

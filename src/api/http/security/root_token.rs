@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use crate::runtime::freeze::Stopwatch;
 use crate::types::error::{ErrorWithCause, describe};
-use crate::types::{secret::SigningKey, time::Clock};
+use crate::types::{id::random, secret::SigningKey, time::Clock};
 
 /// Allowed length of a root token, in bytes.
 const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 16..=4_096;
@@ -58,16 +58,21 @@ impl PartialEq for TokenText {
     }
 }
 
-/// The root tokens that are valid at one time.
+/// The root tokens that are valid at one time. There are none if the operator has commented them all out.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Tokens {
-    pub(crate) first: TokenText,
-    pub(crate) second: Option<TokenText>,
-}
+pub(crate) struct Tokens(pub(crate) Arc<[TokenText]>);
 
 impl Tokens {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &TokenText> {
-        std::iter::once(&self.first).chain(&self.second)
+        self.0.iter()
+    }
+
+    /// The key of the first token. Without a token it is a random key, which no other process trusts.
+    pub(crate) fn signing_key(&self) -> SigningKey {
+        self.0.first().map_or_else(
+            || SigningKey::of_token(&random::<32>()),
+            TokenText::signing_key,
+        )
     }
 
     pub(crate) fn find(&self, given: &[u8]) -> Option<TokenText> {
@@ -97,10 +102,7 @@ enum Kind {
 impl RootToken {
     /// Checks the length and the characters.
     pub fn new(text: &str) -> Result<Self, InvalidToken> {
-        Ok(Self(Kind::Fixed(Tokens {
-            first: TokenText::new(text)?,
-            second: None,
-        })))
+        Ok(Self(Kind::Fixed(Tokens([TokenText::new(text)?].into()))))
     }
 
     /// Reads the tokens of a source, and follows its changes.
@@ -221,7 +223,10 @@ impl Cache {
             .map_err(|_elapsed| format!("no answer within {RELOAD_TIMEOUT:?}"))?
             .map_err(|error| describe(&error))?;
         if last_error.take().is_some() || tokens != self.known.read().tokens {
-            tracing::info!(valid = tokens.iter().count(), "reloaded the root token");
+            match tokens.0.len() {
+                0 => tracing::warn!("no root token is valid, because all its lines begin with `#`"),
+                valid => tracing::info!(valid, "reloaded the root token"),
+            }
         }
         *self.known.write() = CachedTokens {
             tokens,
@@ -264,10 +269,7 @@ mod tests {
             .await;
             let first = TokenText::new(text)
                 .map_err(|error| ErrorWithCause::new("invalid".to_owned(), error))?;
-            Ok(Tokens {
-                first,
-                second: None,
-            })
+            Ok(Tokens([first].into()))
         }
 
         fn age_max(&self) -> Duration {
@@ -334,7 +336,7 @@ mod tests {
         let (root, ..) = load(&[OLD, NEW]).await;
         tokio::spawn(root.clone().maintain());
         tokio::time::sleep(Duration::from_secs(59)).await;
-        assert!(root.known().first.matches(NEW.as_bytes()));
+        assert!(root.known().find(NEW.as_bytes()).is_some());
     }
 
     #[test]
