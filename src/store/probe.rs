@@ -219,10 +219,7 @@ impl Probe<'_> {
             };
             match answer {
                 Ok(etag) => return Ok(WriteOutcome::Written(etag)),
-                Err(Error::Conflict { .. }) if retries.count == 0 => {
-                    return Ok(WriteOutcome::Conflict);
-                }
-                // An earlier attempt may have succeeded and caused this conflict.
+                // An earlier attempt, or a copy that a proxy has sent, may have succeeded and caused this conflict.
                 Err(Error::Conflict { .. }) => {
                     let found = self
                         .get()
@@ -266,8 +263,10 @@ impl Probe<'_> {
                 };
             }
             match unclear {
-                // The write without an answer succeeded.
-                Some(Error::Indefinite { .. }) if found.etag != *current => return Ok(found.etag),
+                // A write succeeded, but its response was lost, or was that to a second copy of the request.
+                None | Some(Error::Indefinite { .. }) if found.etag != *current => {
+                    return Ok(found.etag);
+                }
                 Some(error) => retries.wait_after(error).await?,
                 None => {
                     let conflict = Error::conflict(Operation::Replace, &self.key);
@@ -396,6 +395,8 @@ mod tests {
         LosesAnswers,
         /// Like S3 if it answers 409 to the first replace, and to all writers of a race.
         ConflictsAtFirst,
+        /// A proxy sends each write twice, and passes on the second response.
+        SendsTwice,
         /// An ETag with quotes never matches, and one without always does.
         IgnoresUnquotedETags,
     }
@@ -457,6 +458,10 @@ mod tests {
         async fn create(&self, key: &str, bytes: Bytes) -> Result<ETag> {
             match self.flaw {
                 Flaw::IgnoresIfNoneMatch => self.inner.put(key, bytes).await,
+                Flaw::SendsTwice => {
+                    let _first = self.inner.create(key, bytes.clone()).await;
+                    self.inner.create(key, bytes).await
+                }
                 Flaw::Hangs => std::future::pending().await,
                 Flaw::Refuses => {
                     let operation = Operation::Create;
@@ -482,6 +487,10 @@ mod tests {
             match self.flaw {
                 Flaw::IgnoresIfMatch => self.inner.put(key, bytes).await,
                 Flaw::NeverMatches => conflict,
+                Flaw::SendsTwice => {
+                    let _first = self.inner.replace(key, bytes.clone(), etag).await;
+                    self.inner.replace(key, bytes, etag).await
+                }
                 Flaw::ConflictsAtFirst
                     if matches!(self.calls.fetch_add(1, Ordering::SeqCst), 0 | 3..=10) =>
                 {
@@ -546,6 +555,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_store_with_transient_conflicts_passes_after_retries() {
         outcome(Flaw::ConflictsAtFirst).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_behind_a_proxy_that_doubles_writes_passes_without_quirks() {
+        let store = FaultyStore::new(Flaw::SendsTwice);
+        let outcome = probe(&store, "test", Deadline::after(Duration::from_secs(5))).await;
+        assert_eq!(outcome.unwrap().1, Quirks::default());
     }
 
     #[tokio::test(start_paused = true)]
