@@ -284,7 +284,10 @@ async fn connect(
     clock: &Clock,
 ) -> Result<(Arc<dyn Store>, Option<String>), BoxError> {
     let mut options = match url.bucket() {
-        Some(_) => S3Options::new(&store::profile_config(profile.as_deref()).await),
+        Some(_) => {
+            store::check_profile(profile.as_deref()).await?;
+            S3Options::new(&store::profile_config(profile.as_deref()).await)
+        }
         None => S3Options::default(),
     };
     options.clock = Some(clock.clone());

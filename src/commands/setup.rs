@@ -6,10 +6,15 @@ use crate::commands::output::{Stdout, exit_code};
 use crate::config::stores::{BoxError, open_both};
 use crate::config::{SetupConfig, Stores};
 use crate::storage::startup::{self, OpenMode};
+use crate::store::check_profile;
 use crate::tools::setup::Setup;
 use crate::types::time::Clock;
 
 pub(super) async fn run(config: SetupConfig, stores: &Stores) -> Result<ExitCode, BoxError> {
+    let mut urls = std::iter::once(&stores.main).chain(stores.separate_express());
+    if urls.any(|url| url.bucket().is_some()) {
+        check_profile(None).await?;
+    }
     let mut setup = Setup::new(&stores.main, config, Box::new(Stdout)).await;
     setup.bucket().await?;
     if let Some(express) = stores.separate_express() {

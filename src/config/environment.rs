@@ -95,10 +95,12 @@ pub(crate) fn clean() -> Result<(), String> {
     ))
 }
 
-/// Whether a variable counts as unset if it is empty. The libraries for AWS and proxies have their own rules.
+/// Whether a variable counts as unset if it is empty. The libraries for AWS and proxies have their own rules, but the SDK
+/// would take an empty `AWS_PROFILE` for a name, and ignore the default profile.
 fn is_unset_if_empty(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    (name.starts_with("LEAT_") || name.starts_with("SSL_CERT_")) && !KEPT_IF_EMPTY.contains(&&*name)
+    let is_own = name.starts_with("LEAT_") && !KEPT_IF_EMPTY.contains(&&*name);
+    is_own || name.starts_with("SSL_CERT_") || name == "AWS_PROFILE"
 }
 
 fn is_setting(name: &OsStr) -> bool {

@@ -206,7 +206,10 @@ struct UncheckedStore<'a> {
 
 async fn connect<'a>(url: &'a StoreUrl, clock: &Clock) -> Result<UncheckedStore<'a>, BoxError> {
     let mut options = match url.bucket() {
-        Some(_) => S3Options::new(&store::sdk_config().await),
+        Some(_) => {
+            store::check_profile(None).await?;
+            S3Options::new(&store::sdk_config().await)
+        }
         None => S3Options::default(),
     };
     options.clock = Some(clock.clone());

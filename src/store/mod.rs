@@ -59,6 +59,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub(crate) use aws::credentials::credentials_expired;
+pub(crate) use aws::profile_check::check_profile;
 pub use aws::sdk_config;
 pub(crate) use aws::{DEFAULT_REGION, profile_config};
 pub(crate) use copied::is_read_only_copy;

@@ -141,7 +141,7 @@ async fn blank_keys_do_not_replace_working_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_profile_that_is_ignored_or_misread_gets_one_warning_without_its_secrets() {
+async fn a_profile_that_is_ignored_or_misread_gets_one_message_without_its_secrets() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("config");
     let s3 = bucket().await;
@@ -182,6 +182,52 @@ async fn a_profile_that_is_ignored_or_misread_gets_one_warning_without_its_secre
     }
     let log = log_with(b"[profile shop]\r\naws_session_token =\r\ns3 =\r\n  a = b\r\n");
     assert!(!log.contains("WARN"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_profile_that_is_not_defined_stops_only_the_commands_that_use_s3() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("credentials");
+    replace(
+        &file,
+        &(profile("default", "usual") + &profile("other", "other")),
+    );
+    let s3 = bucket().await;
+    let run = |selected: &str, command: &str| {
+        let command = command.replace("FOLDER", folder.path().join("store").to_str().unwrap());
+        let all = variables([
+            ("AWS_ENDPOINT_URL", &format!("http://{}", s3.address)),
+            ("AWS_REGION", "us-east-1"),
+            ("AWS_SHARED_CREDENTIALS_FILE", file.to_str().unwrap()),
+            ("AWS_PROFILE", selected),
+        ]);
+        leat(&command.split(' ').collect::<Vec<_>>(), &all)
+    };
+    let in_folder = run("stagign", "setup --store FOLDER");
+    assert!(in_folder.status.success(), "{}", stderr(&in_folder));
+    for (selected, command) in [
+        ("stagign", "setup --store s3://bucket"),
+        ("stagign", "sweep --store s3://bucket"),
+        ("stagign", "backup --store FOLDER --to s3://bucket"),
+        ("stagign", "generations --from s3://bucket"),
+        (
+            "other",
+            "backup --store FOLDER --to s3://bucket --backup-profile stagign",
+        ),
+    ] {
+        let output = run(selected, command);
+        let error = stderr(&output);
+        let refusal = "error: the AWS profile `stagign` is not defined";
+        assert!(
+            !output.status.success() && error.contains(refusal),
+            "{command}: {error}"
+        );
+    }
+    assert_eq!(s3.signers(), [""; 0]);
+
+    let backup = run("", "backup --store FOLDER --to s3://bucket");
+    assert!(backup.status.success(), "{}", stderr(&backup));
+    assert_eq!(s3.signers(), ["usual"]);
 }
 
 /// The test starts itself as that program, because the SDK takes the paths from the environment.

@@ -155,6 +155,21 @@ async fn the_error_names_both_routes() {
 }
 
 #[tokio::test]
+async fn a_role_is_assumed_after_more_failures_of_sts_than_the_sdk_retries() {
+    let network = Network::start().await;
+    let [token, role] = WEB_IDENTITY;
+    let no_proxy = ("HTTP_PROXY", "");
+    for variables in [
+        &[token, role, no_proxy][..],
+        &[("AWS_PROFILE", "from-keys"), no_proxy],
+    ] {
+        network.direct.inject("POST", "", 4, Fault::Answer(500));
+        network.assert_signer(variables, "role").await;
+    }
+    assert_eq!(network.direct.met(), 8);
+}
+
+#[tokio::test]
 async fn the_error_of_a_role_that_sts_denies_names_sts() {
     let network = Network::start().await;
     let [token, _] = WEB_IDENTITY;
@@ -175,6 +190,11 @@ async fn the_error_of_a_role_that_sts_denies_names_sts() {
             "{log}"
         );
     }
+    assert_eq!(
+        network.direct.seen("POST", ""),
+        2,
+        "a denial is not retried"
+    );
 }
 
 #[tokio::test]

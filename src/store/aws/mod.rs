@@ -11,7 +11,7 @@
 //! | `partition` | domains of the regions of AWS |
 //! | `profile_check`, `profile_keys` | mistakes in AWS profiles, and the rotation of their keys |
 //! | `proxied_credentials` | temporary credentials in a network with a proxy |
-//! | `role_credentials` | names STS in the errors of a role's credentials |
+//! | `role_credentials` | retries the requests for a role's credentials, and names STS in their errors |
 
 pub(crate) mod cli;
 pub(super) mod credentials;
@@ -46,7 +46,7 @@ use crate::store::aws::partition::Partition;
 use crate::store::aws::profile_check::{read_profile, unlogged, warn_of_mistakes};
 use crate::store::aws::profile_keys::with_reloaded_keys;
 use crate::store::aws::proxied_credentials::with_proxy_route;
-use crate::store::aws::role_credentials::naming_sts;
+use crate::store::aws::role_credentials::with_role_provider;
 
 /// Region if none is configured. S3-compatible services usually ignore it.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
@@ -99,13 +99,13 @@ pub(crate) async fn profile_config(name: Option<&str>) -> SdkConfig {
     with_own_providers(config.build(), Some(name)).boxed().await
 }
 
-/// Adds to the credentials of the SDK the rotation of keys, the route through a proxy, and errors that name STS.
+/// Adds to the credentials of the SDK the rotation of keys, the route through a proxy, and retries and errors for STS.
 async fn with_own_providers(config: SdkConfig, profile: Option<&str>) -> SdkConfig {
     let config = with_reloaded_keys(config, profile).boxed().await;
     let sts_url = service_url(&config, "sts");
     let proxied = with_proxy_route(config, profile, proxied_http_client(), sts_url.clone());
     let config = proxied.boxed().await;
-    naming_sts(config, profile, &sts_url).boxed().await
+    with_role_provider(config, profile, &sts_url).boxed().await
 }
 
 /// Hides the endpoints that variables set for single services.
@@ -194,7 +194,7 @@ async fn unnamed_region() -> Option<Region> {
 }
 
 /// The last version that retries a failed request for up to 3 s. Later ones give up after 0.15 s, so that a short outage
-/// of Secrets Manager or STS would stop a start, and one of SQS would lose a message.
+/// of Secrets Manager would stop a start, and one of SQS would lose a message.
 ///
 /// In this version, the SDK's providers also keep the credentials of an instance through an outage of the metadata service.
 /// The latest versions leave that to the cache of the SDK's clients, which the requests for objects do not use.

@@ -1,8 +1,9 @@
 //! Finds the mistakes for which the SDK ignores or misreads an AWS profile.
 //!
 //! The SDK treats a file that it cannot read as empty, and then uses another region, endpoint or identity. Such a
-//! process may still work with its variables or its role, so these mistakes are warnings. No text quotes a line of a
-//! file, because it could contain a secret key.
+//! process may still work with its variables or its role, so these mistakes are warnings. But a store or
+//! backup is not opened without the profile that the user has named, because it could be that of another account. No text
+//! quotes a line of a file, because it could contain a secret key.
 
 use std::{env, fs, io::ErrorKind, iter::successors, path::PathBuf};
 
@@ -10,7 +11,7 @@ use aws_config::profile::{self, Profile, ProfileFileLoadError, ProfileSet};
 use tracing::{Dispatch, instrument::WithSubscriber as _};
 
 use crate::runtime::notice::warn_once;
-use crate::types::error::describe;
+use crate::types::error::{Invalid, describe};
 
 pub(crate) const KEY_ID: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
@@ -39,27 +40,62 @@ pub(crate) async fn read_profile(name: Option<&str>) -> Result<ProfileSet, Profi
     .await
 }
 
+/// Fails if the profile with this name, or else the one in `AWS_PROFILE`, is not defined. The profile `default` need not be.
+pub(crate) async fn check_profile(name: Option<&str>) -> Result<(), Invalid> {
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the SDK reads this variable, but does not tell its value if a file is malformed"
+    )]
+    let variable = env::var("AWS_PROFILE").unwrap_or_default();
+    let selected = name.unwrap_or(&variable);
+    if ["", "default"].contains(&selected) {
+        return Ok(());
+    }
+    let profiles = read_profile(name).await;
+    let is_defined = |profiles: &ProfileSet| profiles.get_profile(selected).is_some();
+    if profiles.as_ref().is_ok_and(is_defined) {
+        return Ok(());
+    }
+    let origin = if name.is_none() {
+        " in AWS_PROFILE"
+    } else {
+        ""
+    };
+    let mut text = format!(
+        "the AWS profile `{selected}` is not defined: check its name{origin}, and the files in ~/.aws"
+    );
+    for mistake in file_mistakes(selected).chain(profiles.as_ref().err().map(syntax_mistake)) {
+        text = format!("{text}; {mistake}");
+    }
+    Err(Invalid(text))
+}
+
 /// Logs the mistakes in the two files and in the selected profile.
 pub(crate) async fn warn_of_mistakes(name: Option<&str>) {
     let profiles = read_profile(name).await;
     let selected = profiles
         .as_ref()
         .map_or("default", ProfileSet::selected_profile);
-    for file in [File::Config, File::Credentials] {
-        if let Some(mistake) = file.mistake(selected) {
-            warn_once(&mistake);
-        }
-    }
-    let mistake = match &profiles {
+    let in_profile = match &profiles {
         Ok(profiles) => profile_mistake(profiles),
-        Err(error) => Some(format!(
-            "all AWS profiles are ignored: {}; write each setting as `name = value`, without indentation",
-            describe(error)
-        )),
+        Err(error) => Some(syntax_mistake(error)),
     };
-    if let Some(mistake) = mistake {
+    for mistake in file_mistakes(selected).chain(in_profile) {
         warn_once(&mistake);
     }
+}
+
+fn file_mistakes(profile: &str) -> impl Iterator<Item = String> {
+    [File::Config, File::Credentials]
+        .into_iter()
+        .filter_map(move |file| file.mistake(profile))
+}
+
+fn syntax_mistake(error: &ProfileFileLoadError) -> String {
+    format!(
+        "all AWS profiles are ignored: {}; write each setting as `name = value`, without indentation",
+        describe(error)
+    )
 }
 
 #[derive(Clone, Copy)]

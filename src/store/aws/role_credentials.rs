@@ -1,20 +1,29 @@
-//! Names STS in the errors of credentials that come from a role.
+//! Retries the requests for the credentials of a role, and names STS in their errors.
 //!
-//! The SDK reports only that a request has timed out, or could not connect. That sounds like a problem of the store,
-//! although many networks reach S3 and lack a route to STS.
+//! The SDK's own client for STS ignores our behaviour version, and gives up after a fraction of a second. It also reports
+//! only that a request has timed out, or could not connect. That sounds like a problem of the store, although many networks
+//! reach S3 and lack a route to STS.
+
+use std::{error::Error, iter::successors, time::Duration};
 
 use aws_config::SdkConfig;
 use aws_credential_types::provider::{
     self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future,
 };
 
+use crate::runtime::backoff::Backoff;
 use crate::store::aws::profile_check::read_profile;
 use crate::store::aws::proxied_credentials::RemoteSource;
-use crate::types::error::ErrorWithCause;
+use crate::types::{error::ErrorWithCause, time::Deadline};
 
-/// Lets the errors of `config` name the URL of STS, if its credentials come from there. Without a name of a `profile`, the
-/// environment selects their source.
-pub(crate) async fn naming_sts(
+/// Time after which no further attempt begins.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Half of the longest pause before the first retry.
+const RETRY_UNIT: Duration = Duration::from_millis(200);
+
+/// Lets `config` retry and name the URL of STS in errors, if its credentials come from there. Without a name of a `profile`,
+/// the environment selects their source.
+pub(crate) async fn with_role_provider(
     config: SdkConfig,
     profile: Option<&str>,
     sts_url: &str,
@@ -48,7 +57,11 @@ struct RoleProvider {
 
 impl RoleProvider {
     async fn load(&self) -> provider::Result {
-        let loaded = self.inner.provide_credentials().await;
+        let mut backoff = Backoff::new(RETRY_UNIT, Deadline::after(RETRY_TIMEOUT));
+        let mut loaded = self.inner.provide_credentials().await;
+        while loaded.as_ref().is_err_and(may_be_transient) && backoff.may_retry().await {
+            loaded = self.inner.provide_credentials().await;
+        }
         loaded.map_err(|error| match error {
             // These arise before a request to STS.
             CredentialsError::CredentialsNotLoaded(_)
@@ -58,6 +71,14 @@ impl RoleProvider {
             }
         })
     }
+}
+
+/// Whether a retry can succeed. The provider of a profile wraps a denial by STS in an error of its own.
+fn may_be_transient(error: &CredentialsError) -> bool {
+    let causes = successors(error.source(), |&cause| cause.source());
+    let mut wrapped = causes.filter_map(<dyn Error>::downcast_ref::<CredentialsError>);
+    matches!(error, CredentialsError::ProviderError(_))
+        && !wrapped.any(CredentialsError::is_non_recoverable)
 }
 
 impl ProvideCredentials for RoleProvider {
