@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::runtime::memory::Held;
+use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 
 /// The least that a body counts once it has outlived its request. A small body shares the read buffer of its connection,
 /// and the limit on connections no longer bounds the number of such buffers.
@@ -32,6 +33,8 @@ pub(crate) struct HandlerMemory(RequestMemory);
 #[derive(Debug)]
 struct Permits {
     body: Held,
+    /// The size above which the handler refuses the body, or more.
+    body_bytes_max: usize,
     decoded: Vec<Box<dyn Any + Send>>,
 }
 
@@ -39,6 +42,7 @@ impl HandlerMemory {
     pub(crate) fn new(body: Held) -> Self {
         let permits = Permits {
             body,
+            body_bytes_max: DURABLE_APPEND_BYTES_MAX,
             decoded: Vec::new(),
         };
         Self(RequestMemory(Arc::new(Mutex::new(permits))))
@@ -74,6 +78,17 @@ impl RequestMemory {
     /// The memory of the request whose handler is running; `None` outside a handler, or if the request has no body.
     pub(crate) fn current() -> Option<Self> {
         CURRENT.try_get().ok()
+    }
+
+    /// The size for which a body takes memory while its real size is unknown.
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        self.0.lock().body_bytes_max
+    }
+
+    /// Notes that the handler takes a body of this size. Call it before the body is read.
+    pub(crate) fn allow_body(&self, bytes: usize) {
+        let mut permits = self.0.lock();
+        permits.body_bytes_max = permits.body_bytes_max.max(bytes);
     }
 
     /// Adds memory for the body.

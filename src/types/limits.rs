@@ -26,6 +26,12 @@ pub const BATCH_METERED_BYTES_MAX: u64 = 1024 * 1024;
 /// Metered bytes of one record.
 pub const RECORD_METERED_BYTES_MAX: u64 = 1024 * 1024;
 
+/// Body of an append of records or events in JSON, after decompression. An escape such as `\u0001` has six bytes for one
+/// metered byte, and some encoders escape all text that is not ASCII.
+pub(crate) const JSON_APPEND_BYTES_MAX: usize = 7 * 1024 * 1024;
+/// The most headers that a valid batch can have, since each has at least three metered bytes.
+pub(crate) const BATCH_HEADERS_MAX: u64 = BATCH_METERED_BYTES_MAX / 3;
+
 /// Events in a large page, which a reader gets if it asks for more than a batch.
 pub const LARGE_PAGE_EVENTS_MAX: usize = 10_000;
 /// Metered bytes of a large page.

@@ -5,7 +5,7 @@
 use crate::types::durable::{AppendConditions, Refused};
 use crate::types::error::Invalid;
 use crate::types::limits::{
-    BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX,
+    BATCH_HEADERS_MAX, BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, DURABLE_APPEND_BYTES_MAX,
     DURABLE_APPEND_RECORDS_MAX, RECORD_METERED_BYTES_MAX, WAITING_HEADERS_MAX,
 };
 use crate::types::query::Guard;
@@ -42,6 +42,16 @@ pub fn check_record_count(count: usize) -> Result<(), Invalid> {
     }
     Err(Invalid(format!(
         "a batch must hold 1 to {BATCH_RECORDS_MAX} records, got {count}"
+    )))
+}
+
+/// Refuses a batch with so many headers that it must be too large. Decoding them would take much memory.
+pub(crate) fn check_header_count(headers: usize) -> Result<(), Invalid> {
+    if headers as u64 <= BATCH_HEADERS_MAX {
+        return Ok(());
+    }
+    Err(Invalid(format!(
+        "a batch must be at most {BATCH_METERED_BYTES_MAX} metered bytes, which {headers} headers exceed"
     )))
 }
 

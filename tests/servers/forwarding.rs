@@ -687,6 +687,14 @@ async fn forwarded_events_keep_their_conditions_and_ids() {
     })
     .await;
     assert_eq!(clients[1].tail("shop").await, stored);
+    // One of the two servers forwards these bodies, whose escapes make them larger than other requests may be.
+    let text = "\u{1}".repeat(400_000);
+    let of_events = json!({"events": [{"type": "noted", "metadata": {"note": text}}]});
+    for client in &clients {
+        let append = client.post("/streams/shop/events").json(&of_events);
+        append.send().await.is(200);
+        client.append_bodies("shop", &[&text]).await;
+    }
     load.end(&clients[1]).await;
 }
 

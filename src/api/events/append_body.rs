@@ -9,13 +9,13 @@ use serde::Deserialize;
 
 use crate::api::events::input::{AppendMode, parse_append};
 use crate::api::state::Api;
-use crate::api::v1::{error::Result, room::Room};
+use crate::api::v1::room::{Room, header_bound};
+use crate::api::v1::{error::Result, object::parse};
 use crate::runtime::cpu;
 use crate::types::capped::{CappedList, Count};
 use crate::types::event::NewEvent;
 use crate::types::limits::{BATCH_RECORDS_MAX, EVENT_TAGS_MAX};
 use crate::types::record::Header;
-use crate::types::text::without_bom;
 
 /// Memory of one header: its place in the event, in the record, and in the copy that is queued.
 const HEADER_BYTES: usize = 3 * size_of::<Header>();
@@ -34,7 +34,7 @@ impl AppendBody {
     pub(super) async fn parse(json: Bytes, api: &Api) -> Result<Self> {
         if values_max(&json) > UNCOUNTED_VALUES_MAX {
             let copy = json.clone();
-            let headers = cpu::run(json.len(), move || headers_max(&copy)).await;
+            let headers = cpu::run(json.len(), move || headers_max(&copy)).await?;
             let room = Room::take(headers * HEADER_BYTES, api).await?;
             return Self::parse_in(room, json).await;
         }
@@ -65,7 +65,7 @@ fn values_max(json: &[u8]) -> usize {
 }
 
 /// A bound for the tags and names of metadata in the body of an append. Finding it needs no memory for them.
-fn headers_max(json: &[u8]) -> usize {
+fn headers_max(json: &[u8]) -> Result<usize> {
     #[derive(Deserialize)]
     struct Append {
         events: CappedList<Event, BATCH_RECORDS_MAX>,
@@ -77,16 +77,13 @@ fn headers_max(json: &[u8]) -> usize {
         metadata: Option<Count>,
     }
 
-    let Ok(Append { events }) = serde_json::from_slice(without_bom(json)) else {
-        // Malformed JSON needs a bound, too: the real parser may allocate all headers before it reaches the error.
-        return values_max(json);
-    };
     let headers = |event: Event| {
         // An event with too many tags is refused. The real parser only counts the excess ones, so they need no memory.
         let tags = event.tags.map_or(0, |Count(tags)| tags.min(EVENT_TAGS_MAX));
         tags + event.metadata.map_or(0, |Count(names)| names)
     };
-    events.kept.into_iter().map(headers).sum()
+    let counted = parse(json).map(|Append { events }| events.kept.into_iter().map(headers).sum());
+    header_bound(counted, values_max(json))
 }
 
 #[cfg(test)]
@@ -98,18 +95,27 @@ mod tests {
         let json = r#"{"events":[
             {"type":"a","tags":["x","y,z"],"metadata":{"k":"v,w"},"data":{"tags":[1,2,3,4]}},
             {"type":"b","tags":null}]}"#;
-        assert_eq!(headers_max(json.as_bytes()), 3);
-        assert_eq!(headers_max(format!("\u{feff}{json}").as_bytes()), 3);
+        assert_eq!(headers_max(json.as_bytes()).unwrap(), 3);
+        assert_eq!(
+            headers_max(format!("\u{feff}{json}").as_bytes()).unwrap(),
+            3
+        );
     }
 
     #[test]
     fn tags_beyond_their_limit_need_no_room() {
         let json = serde_json::json!({"events": [{"tags": vec!["x"; 100_000]}]});
-        assert_eq!(headers_max(json.to_string().as_bytes()), EVENT_TAGS_MAX);
+        assert_eq!(
+            headers_max(json.to_string().as_bytes()).unwrap(),
+            EVENT_TAGS_MAX
+        );
     }
 
     #[test]
     fn headers_before_a_mistake_count() {
-        assert_eq!(headers_max(br#"{"events":[{"tags":["x","y","z"]}"#), 3);
+        assert_eq!(
+            headers_max(br#"{"events":[{"tags":["x","y","z"]}"#).unwrap(),
+            3
+        );
     }
 }

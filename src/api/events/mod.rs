@@ -48,7 +48,7 @@ use crate::api::http::security::audit::Audit;
 use crate::api::outage::check_briefly;
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};
-use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, stream_ref};
+use crate::api::v1::extract::{BasinHeader, InPath, body_bytes, json_append_bytes, stream_ref};
 use crate::api::v1::headers::{self, ResponseKind};
 use crate::runtime::cpu;
 use crate::runtime::request_memory::RequestMemory;
@@ -56,7 +56,7 @@ use crate::service::WaitKind;
 use crate::service::s2::StreamRef;
 use crate::types::access::Operation;
 use crate::types::event::EventPage;
-use crate::types::limits::{REQUEST_BODY_BYTES_MAX, UNARY_WAIT_SECS_MAX};
+use crate::types::limits::{JSON_APPEND_BYTES_MAX, UNARY_WAIT_SECS_MAX};
 use crate::types::name::{BasinName, StreamName};
 use crate::types::time::Deadline;
 
@@ -86,7 +86,7 @@ async fn append(
     mut request: Request,
 ) -> Result<Response> {
     let (access, permitted) = access.for_writing();
-    let transfer = Transfer::Complete(api.options.body_limits(REQUEST_BODY_BYTES_MAX));
+    let transfer = Transfer::Complete(api.options.body_limits(JSON_APPEND_BYTES_MAX));
     let forwarder = api.options.forwarder.as_ref();
     if let Some(response) = forward(forwarder, &access, &basin, &name, transfer, &mut request).await
     {
@@ -98,7 +98,7 @@ async fn append(
     headers::check_foreign(&headers, Write::Events)?;
     params::check_none(&uri)?;
     headers::check_json_content_type(&headers)?;
-    let body = body_bytes(&api, &headers, body, Code::BadJson).await?;
+    let body = json_append_bytes(&api, &headers, body).await?;
     let AppendBody { events, mode, room } = AppendBody::parse(body, &api).await?;
     room.keep_with_body();
     let ids_among = permitted.only_events();

@@ -14,9 +14,9 @@ use crate::api::s2::wire::records::{ParsedAppend, count_headers, parse_append};
 use crate::api::s2::wire::{Format, proto::EncodedAppend};
 use crate::api::state::Api;
 use crate::api::v1::error::{Code, Error, Result};
-use crate::api::v1::extract::body_bytes;
+use crate::api::v1::extract::{body_bytes, json_append_bytes};
 use crate::api::v1::headers::check_json_content_type;
-use crate::api::v1::room::{Room, UNCOUNTED_BYTES_MAX};
+use crate::api::v1::room::{Room, UNCOUNTED_BYTES_MAX, header_bound};
 use crate::runtime::cpu;
 use crate::service::s2::StreamRef;
 use crate::service::{Service, ServiceError};
@@ -38,14 +38,13 @@ pub(super) async fn read_proto(api: &Api, headers: &HeaderMap, body: Body) -> Re
 pub(super) async fn read_json(api: &Api, headers: &HeaderMap, body: Body) -> Result<ParsedAppend> {
     let format = Format::of_request(headers)?;
     check_json_content_type(headers)?;
-    let json = body_bytes(api, headers, body, Code::BadJson).await?;
+    let json = json_append_bytes(api, headers, body).await?;
     // Each header is a JSON array, so the number of `[` is a cheap upper bound. Only a high bound needs an exact count.
     let mut headers_max = memchr::memchr_iter(b'[', &json).count();
     if headers_max * size_of::<Header>() > UNCOUNTED_BYTES_MAX {
         let copy = json.clone();
         let counted = cpu::run(json.len(), move || count_headers(&copy)).await;
-        // Malformed JSON keeps the rough bound: the real parser may allocate all headers before it reaches the error.
-        headers_max = counted.unwrap_or(headers_max);
+        headers_max = header_bound(counted, headers_max)?;
     }
     let room = Room::take(headers_max * size_of::<Header>(), api).await?;
     let parsed = cpu::run(json.len(), move || parse_append(&json, format)).await?;

@@ -25,7 +25,7 @@ use crate::api::v1::extract::{BasinHeader, InPath, stream_ref};
 use crate::api::v1::headers::{self, BodyKind};
 use crate::service::{Service, s2::StreamRef};
 use crate::types::access::Operation;
-use crate::types::limits::REQUEST_BODY_BYTES_MAX;
+use crate::types::limits::{JSON_APPEND_BYTES_MAX, REQUEST_BODY_BYTES_MAX};
 use crate::types::name::{BasinName, StreamName};
 
 /// A request for a stream that was not forwarded to another server. It is not authorized yet.
@@ -61,16 +61,15 @@ impl FromRequest<Api> for LocalRequest {
 
 /// How the body of a request is forwarded. `None` for a session without HTTP/2, which this server refuses itself.
 fn transfer_of(api: &Api, request: &Request) -> Option<Transfer> {
+    let complete = |bytes_max| Some(Transfer::Complete(api.options.body_limits(bytes_max)));
     match headers::body_kind(request.headers()) {
         BodyKind::Session if request.version() < Version::HTTP_2 => None,
         BodyKind::Session => {
             let session = ForwardedSession::new(api.options.draining.clone());
             Some(Transfer::Session(Box::new(session)))
         }
-        BodyKind::Proto | BodyKind::Json => {
-            let limits = api.options.body_limits(REQUEST_BODY_BYTES_MAX);
-            Some(Transfer::Complete(limits))
-        }
+        BodyKind::Proto => complete(REQUEST_BODY_BYTES_MAX),
+        BodyKind::Json => complete(JSON_APPEND_BYTES_MAX),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::api::v1::mistaken_settings::{Configuration, parse_configuration};
 use crate::api::v1::object::parse;
 use crate::api::{state::Api, v1::headers};
 use crate::service::s2::StreamRef;
-use crate::types::limits::{LIST_PAGE_NAMES_MAX, REQUEST_BODY_BYTES_MAX};
+use crate::types::limits::{JSON_APPEND_BYTES_MAX, LIST_PAGE_NAMES_MAX, REQUEST_BODY_BYTES_MAX};
 use crate::types::name::{BasinName, NamePart, RequestToken, StreamName};
 use crate::types::{error::Invalid, stream::ListRequest};
 
@@ -102,6 +102,14 @@ impl FromRequestParts<Api> for Query {
     async fn from_request_parts(parts: &mut Parts, _api: &Api) -> Result<Self> {
         Ok(Self(uri::Query::new(parts.uri.query().unwrap_or_default())))
     }
+}
+
+/// Reads the body of an append in JSON, which may be larger than other bodies.
+pub(crate) async fn json_append_bytes(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes> {
+    let limits = api.options.body_limits(JSON_APPEND_BYTES_MAX);
+    body::read(headers, body, limits)
+        .await
+        .map_err(|error| Error::from_body(&error, Code::BadJson))
 }
 
 /// Reads a body. `malformed` is the code for a corrupt one.

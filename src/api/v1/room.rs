@@ -14,11 +14,24 @@ use crate::api::state::Api;
 use crate::api::v1::error::{Error, Result};
 use crate::runtime::memory::Held;
 use crate::runtime::request_memory::RequestMemory;
+use crate::types::{error::Invalid, record::check_header_count};
 
 /// Memory that an append may use for its headers without a reservation.
 pub(crate) const UNCOUNTED_BYTES_MAX: usize = 768 * 1024;
 /// Longest wait for a turn to exceed the budget. Each append ahead in the queue may take the whole write timeout.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The number of headers for which an append needs room. Fails if no valid batch has that many, so that they are never decoded.
+///
+/// A body whose headers could not be `counted` is malformed. It keeps its `rough` bound, because the real parser, which has
+/// the better message, may allocate all headers before it reaches the error.
+pub(crate) fn header_bound(counted: Result<usize>, rough: usize) -> Result<usize> {
+    let headers = *counted.as_ref().unwrap_or(&rough);
+    match check_header_count(headers) {
+        Ok(()) => Ok(headers),
+        Err(Invalid(why)) => Err(counted.err().unwrap_or_else(|| Error::invalid(why))),
+    }
+}
 
 /// The right of an append to keep its headers in memory. It must be kept until the append is decided.
 #[derive(Default)]

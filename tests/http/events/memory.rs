@@ -129,6 +129,35 @@ async fn a_compressed_body_counts_with_its_size_after_decompression() {
 }
 
 #[apply(simulated_test!)]
+async fn the_largest_append_counts_in_full_however_it_is_sent() {
+    let server = Small::new().await;
+    add(&server.client, "a", &[]).await;
+    let body = json!({"records": [{"body": "\u{1}".repeat(1_000_000)}]}).to_string();
+    let compressed = zstd::stream::encode_all(body.as_bytes(), 1).unwrap();
+    for (coding, sent) in [("identity", body.as_bytes()), ("zstd", &compressed)] {
+        let parts: Vec<_> = sent.chunks(60_000).map(Bytes::copy_from_slice).collect();
+        let call = server.client.post("/streams/s/records");
+        let call = call.header("content-type", "application/json");
+        let call = call.header("content-encoding", coding);
+        let parts = stream::iter(parts).map(Ok::<_, !>);
+        server.store.hold(Operation::Replace, "manifest/");
+        let look = async {
+            while server.store.held() == 0 {
+                sleep(Duration::from_millis(10)).await;
+            }
+            let rest = server.budget.bytes_max() - body.len();
+            assert!(
+                server.budget.share().try_take(rest + 1).is_none(),
+                "{coding}"
+            );
+            server.store.release();
+        };
+        let (answer, ()) = tokio::join!(call.body(reqwest::Body::wrap_stream(parts)).send(), look);
+        answer.is(200);
+    }
+}
+
+#[apply(simulated_test!)]
 async fn a_page_is_large_only_while_as_much_memory_remains_for_others() {
     let server = Small::new().await;
     add_batches(&server.client, 3, 10).await;

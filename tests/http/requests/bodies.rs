@@ -8,6 +8,7 @@ use crate::support::client::{Client, WITHIN, raw, raw_status, records};
 use crate::support::server::ServerOptions;
 
 const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
+const JSON_APPEND_BYTES_MAX: usize = 7 * 1024 * 1024;
 
 fn gzip(plain: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
@@ -85,34 +86,38 @@ async fn gzip_and_zstd_bodies_are_accepted() {
 }
 
 #[tokio::test]
-async fn bodies_over_2_mib_are_refused_before_and_after_decompression() {
+async fn json_appends_over_7_mib_are_refused_before_and_after_decompression() {
     let client = Client::with_stream("s").await;
     let post = || {
         client
             .post(&records("s"))
             .header("content-type", "application/json")
     };
-    post().body(padded(BODY_BYTES_MAX)).send().await.is(200);
     post()
-        .header("content-encoding", "gzip")
-        .body(gzip(&padded(BODY_BYTES_MAX)))
+        .body(padded(JSON_APPEND_BYTES_MAX))
         .send()
         .await
         .is(200);
-    let over = padded(BODY_BYTES_MAX + 1);
+    post()
+        .header("content-encoding", "gzip")
+        .body(gzip(&padded(JSON_APPEND_BYTES_MAX)))
+        .send()
+        .await
+        .is(200);
+    let over = padded(JSON_APPEND_BYTES_MAX + 1);
     post()
         .body(over.clone())
         .send()
         .await
-        .refused(422, "invalid", "2097152");
+        .refused(422, "invalid", "7340032");
     post()
         .body(vec![b' '; 8 << 20])
         .send()
         .await
-        .refused(422, "invalid", "2097152");
+        .refused(422, "invalid", "7340032");
     for (coding, pack) in [("gzip", gzip as fn(&[u8]) -> Vec<u8>), ("zstd", zstd)] {
         let call = post().header("content-encoding", coding).body(pack(&over));
-        call.send().await.refused(422, "invalid", "2097152");
+        call.send().await.refused(422, "invalid", "7340032");
         let bomb = pack(&vec![b' '; 256 << 20]);
         assert!(bomb.len() < 1 << 20);
         post()
@@ -120,21 +125,66 @@ async fn bodies_over_2_mib_are_refused_before_and_after_decompression() {
             .body(bomb)
             .send()
             .await
-            .refused(422, "invalid", "2097152");
+            .refused(422, "invalid", "7340032");
     }
     assert_eq!(client.tail("s").await, 2);
 }
 
 #[tokio::test]
-async fn the_error_for_long_json_says_that_escapes_count() {
+async fn a_batch_within_its_metered_bytes_is_stored_however_its_json_is_escaped() {
     let client = Client::with_stream("s").await;
-    let text = |letters| "я".repeat(letters);
-    let of_records = json!({"records": vec![json!({"body": text(375)}); 1_000]});
-    let of_events = |count, letters| json!({"events": vec![json!({"type": "noted", "data": text(letters)}); count]});
+    // JSON has no shorter form of this character than six bytes.
+    let text = "\u{1}".repeat(1_000);
+    let of_records = json!({"records": vec![json!({"body": text}); 1_000]});
+    let event = json!({"type": "noted", "metadata": {"note": text}});
+    let of_events = json!({"events": vec![event; 1_000]});
     for (path, batch) in [
         ("/streams/s/records", of_records),
+        ("/streams/s/events", of_events),
+    ] {
+        assert!(batch.to_string().len() > 6_000_000);
+        client.post(path).json(&batch).send().await.is(200);
+    }
+    assert_eq!(
+        client
+            .read("s", "seq_num=999&count=1")
+            .await
+            .is(200)
+            .bodies(),
+        [text]
+    );
+    let query = client.post("/streams/s/events/query");
+    let query = query.header("content-type", "application/json");
+    let answer = query.body(vec![b' '; BODY_BYTES_MAX + 1]).send().await;
+    answer.refused(422, "invalid", "2097152");
+}
+
+#[tokio::test]
+async fn more_headers_than_a_batch_can_have_are_refused_before_they_are_decoded() {
+    let client = Client::with_stream("s").await;
+    let headers = r#"["a",""],"#.repeat(350_000);
+    let names = r#""a":"","#.repeat(350_000);
+    let of_records = format!(r#"{{"records":[{{"headers":[{headers}["a",""]]}}]}}"#);
+    let of_events = format!(r#"{{"events":[{{"type":"a","metadata":{{{names}"a":""}}}}]}}"#);
+    for (path, body) in [
+        ("/streams/s/records", of_records),
+        ("/streams/s/events", of_events),
+    ] {
+        let post = || client.post(path).header("content-type", "application/json");
+        let cut = post().body(body[..body.len() - 1].to_owned()).send().await;
+        cut.refused(400, "bad_json", "EOF");
+        let whole = post().body(body).send().await;
+        whole.refused(422, "invalid", "350001 headers exceed");
+    }
+}
+
+#[tokio::test]
+async fn the_error_for_long_data_of_events_says_that_escapes_count() {
+    let client = Client::with_stream("s").await;
+    let text = |letters| "я".repeat(letters);
+    let of_events = |count, letters| json!({"events": vec![json!({"type": "noted", "data": text(letters)}); count]});
+    for (path, batch) in [
         ("/streams/s/events", of_events(1_000, 375)),
-        // These bodies have less than 2 MiB, but events are stored with their escapes.
         ("/streams/s/events", of_events(1_000, 250)),
         ("/streams/s/events", of_events(1, 250_000)),
     ] {
@@ -395,7 +445,7 @@ async fn the_error_for_a_large_body_arrives_over_http_2() {
         .post(&records("s"))
         .header("content-type", "application/json")
         .body(large.clone());
-    call.send().await.refused(422, "invalid", "2097152");
+    call.send().await.refused(422, "invalid", "7340032");
     two.post("/nowhere")
         .body(large)
         .send()

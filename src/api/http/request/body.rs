@@ -78,6 +78,9 @@ pub(crate) async fn read_as_sent(
     body: Body,
     limits: BodyLimits,
 ) -> Result<Bytes, BodyError> {
+    if let Some(memory) = RequestMemory::current() {
+        memory.allow_body(limits.bytes_max);
+    }
     let sent = within(limits.total_timeout, collect(body, limits))
         .await
         .ok_or(BodyError::TimedOut)??;

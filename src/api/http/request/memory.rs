@@ -1,7 +1,7 @@
 //! Counts request bodies against the memory budget, from their arrival until the last holder of their bytes is done.
 //!
 //! A body never waits for memory while it holds some. Otherwise large bodies could all stop halfway. So a compressed body takes
-//! the memory of the largest body as well, until its size is known.
+//! the memory of the largest body for its handler as well, until its size is known.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use crate::api::http::compression::content_encoding;
 use crate::api::http::request::body::announced_length;
 use crate::runtime::memory::{Budget, Held, OutOfMemory, Share};
 use crate::runtime::request_memory::{HandlerMemory, WeakRequestMemory};
-use crate::types::limits::DURABLE_APPEND_BYTES_MAX;
 
 /// Longest time for which a body waits for memory.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,11 +99,7 @@ pub(crate) fn hold_body(budget: &Budget, request: &mut Request) -> Option<Handle
         memory: memory.downgrade(),
         waiting: None,
         announced,
-        decompressed_max: if is_compressed {
-            DURABLE_APPEND_BYTES_MAX
-        } else {
-            0
-        },
+        is_compressed,
         received: 0,
         covered: 0,
     });
@@ -123,21 +118,19 @@ struct HeldBody {
     waiting: Option<PendingFrame>,
     /// Value of `content-length`, or 0.
     announced: usize,
-    /// Further memory that decompression can need.
-    decompressed_max: usize,
+    is_compressed: bool,
     received: usize,
     /// Length up to which the body needs no further memory.
     covered: usize,
 }
 
 impl HeldBody {
-    /// The length for which the body takes memory.
-    fn expected(&self) -> usize {
+    /// The length for which the body takes memory, if its handler takes up to `bytes_max`.
+    fn expected(&self, bytes_max: usize) -> usize {
         if http_body::Body::is_end_stream(&self.body) {
             return self.received;
         }
-        // Handlers refuse larger bodies.
-        let largest = DURABLE_APPEND_BYTES_MAX.max(self.received);
+        let largest = bytes_max.max(self.received);
         if self.received <= self.announced {
             self.announced.min(largest)
         } else if self.received <= SHORT_BODY_BYTES {
@@ -164,22 +157,23 @@ impl http_body::Body for HeldBody {
         };
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+            let bytes_max = counted.body_bytes_max();
+            let decompressed = if self.is_compressed { bytes_max } else { 0 };
             let Some(Ok(frame)) = frame else {
-                counted.shrink_body(self.received + self.decompressed_max);
+                counted.shrink_body(self.received + decompressed);
                 return Poll::Ready(frame);
             };
             let bytes = frame.data_ref().map_or(0, Bytes::len);
             self.received = self.received.saturating_add(bytes);
             // The frame that exceeds the largest body only leads to its refusal.
-            let is_covered =
-                self.received <= self.covered || self.covered >= DURABLE_APPEND_BYTES_MAX;
+            let is_covered = self.received <= self.covered || self.covered >= bytes_max;
             if is_covered {
                 return Poll::Ready(Some(Ok(frame)));
             }
-            self.covered = self.expected();
+            self.covered = self.expected(bytes_max);
             let needed = Size {
                 sent: self.covered,
-                decompressed: self.decompressed_max,
+                decompressed,
             };
             counted.shrink_body(0);
             if let Some(held) = self.share.try_take(needed.total()) {

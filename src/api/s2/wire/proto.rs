@@ -14,7 +14,6 @@ use prost::{DecodeError, Message};
 
 use crate::api::v1::error::{Code, Error, Result};
 use crate::types::error::Invalid;
-use crate::types::limits::BATCH_METERED_BYTES_MAX;
 use crate::types::record::{self, Header, ReadBatch, Record, StreamPosition};
 
 #[derive(Clone, PartialEq, Message)]
@@ -42,9 +41,6 @@ struct AppendAck {
 const RECORDS_TAG: u32 = 1;
 /// Field number of `headers` in [`Record`].
 const HEADERS_TAG: u32 = 2;
-/// The most headers that a valid batch can have, since each has at least three metered bytes.
-const BATCH_HEADERS_MAX: u64 = BATCH_METERED_BYTES_MAX / 3;
-
 /// The body of an append. It tells how much memory it will need, before it is decoded.
 pub(crate) struct EncodedAppend {
     body: Bytes,
@@ -57,11 +53,7 @@ impl EncodedAppend {
         let counts = count(&body).map_err(|error| malformed(&error))?;
         let Counts { records, headers } = counts;
         record::check_record_count(records).map_err(invalid)?;
-        if headers as u64 > BATCH_HEADERS_MAX {
-            return Err(Error::invalid(format!(
-                "a batch must be at most {BATCH_METERED_BYTES_MAX} metered bytes, which {headers} headers exceed"
-            )));
-        }
+        record::check_header_count(headers).map_err(invalid)?;
         Ok(Self { body, counts })
     }
 

@@ -119,8 +119,8 @@ pub(crate) fn parse_append(json: &Bytes, format: Format) -> Result<ParsedAppend>
     Ok(ParsedAppend { input, retention })
 }
 
-/// Counts the headers in the body of an append, and needs no memory for them. `None` if the body is malformed.
-pub(crate) fn count_headers(json: &[u8]) -> Option<usize> {
+/// Counts the headers in the body of an append, and needs no memory for them.
+pub(crate) fn count_headers(json: &[u8]) -> Result<usize> {
     #[derive(Deserialize)]
     struct Append {
         records: CappedList<Record, BATCH_RECORDS_MAX>,
@@ -131,9 +131,9 @@ pub(crate) fn count_headers(json: &[u8]) -> Option<usize> {
         headers: Option<Count>,
     }
 
-    let Append { records } = parse(json).ok()?;
+    let Append { records } = parse(json)?;
     let counts = records.kept.into_iter().filter_map(|record| record.headers);
-    Some(counts.map(|Count(headers)| headers).sum())
+    Ok(counts.map(|Count(headers)| headers).sum())
 }
 
 /// Response to a read, and data of a `batch` event.
@@ -245,8 +245,8 @@ mod tests {
     #[test]
     fn brackets_in_texts_are_no_headers() {
         let json = br#"{"records":[{"headers":[["[","["],["k",""]]},{"body":"[[1],[2]]"}]}"#;
-        assert_eq!(count_headers(json), Some(2));
-        assert_eq!(count_headers(br#"{"records":[{"headers":[["k",""]"#), None);
+        assert_eq!(count_headers(json).unwrap(), 2);
+        assert!(count_headers(br#"{"records":[{"headers":[["k",""]"#).is_err());
     }
 
     #[test]
