@@ -56,10 +56,26 @@ pub fn check_is_no_date_in_digits(text: &str) -> Result<(), Invalid> {
     })
 }
 
+/// Refuses a `due_at` whose digits spell a date. If a read may have printed it, a whole second passes, as Leat stores it.
+pub(crate) fn check_due_is_no_date(ms: u64, may_be_read: bool) -> Result<(), Invalid> {
+    if may_be_read && ms.is_multiple_of(1_000) {
+        return Ok(());
+    }
+    check_is_no_date_in_digits(&ms.to_string())
+        .map_err(|Invalid(why)| Invalid(format!("`due_at` is {ms}; {why}")))
+}
+
 /// The day or time that digits such as `2026`, `202601` or `202601311200` spell.
-fn date_in_digits(digits: &str) -> Option<String> {
+fn date_in_digits(text: &str) -> Option<String> {
     const START_OF_YEAR: &str = "YYYY0101000000";
     const DAY_DIGITS: usize = "YYYYMMDD".len();
+    let number = text.parse::<u64>().ok()?.to_string();
+    let has_milliseconds = number.len() == START_OF_YEAR.len() + "000".len();
+    let digits = if has_milliseconds {
+        number.get(..START_OF_YEAR.len())?
+    } else {
+        &number
+    };
     if digits.len() < "YYYY".len() || !digits.len().is_multiple_of(2) {
         return None;
     }
@@ -134,6 +150,8 @@ mod tests {
             ("2026013112", "write 2026-01-31T12:00:00Z"),
             ("202601311230", "write 2026-01-31T12:30:00Z"),
             ("20260131123059", "write 2026-01-31T12:30:59Z"),
+            ("20260131123059000", "write 2026-01-31T12:30:59Z"),
+            ("+202601311230", "write 2026-01-31T12:30:00Z"),
             ("2026-01-31 12:00", "lacks its time zone"),
             ("2026-02-30", "must be a day"),
             ("01/02/2026", "must be a day"),

@@ -627,8 +627,8 @@ fn events_on_days(days: &[u64]) -> String {
 async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stored() {
     let folder = Folder::new();
     let in_future = "line 2: stream `s`: `timestamp` lies in the future (2249-";
-    let raised =
-        "line 3: stream `s`: `timestamp` (2020-01-02T00:00:00Z) would be raised to that of line 2";
+    let older =
+        "line 3: stream `s`: `timestamp` (2020-01-02T00:00:00Z) is older than that of line 2";
     let record = |day| json!({"stream": "s", "body": "1", "timestamp": on_day(day)});
     let undated = json!({"stream": "s", "body": "1"});
     for (scope, input, why) in [
@@ -642,16 +642,16 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
             lines([0, FAR_DAY].map(record)),
             in_future,
         ),
-        ("s --stream-tag=", events_on_days(&[0, 9, 1]), raised),
+        ("s --stream-tag=", events_on_days(&[0, 9, 1]), older),
         (
             "s --stream-tag=",
             lines([record(0), undated, record(1)]),
-            raised,
+            "line 3: stream `s`: `timestamp` (2020-01-02T00:00:00Z) would be raised to that of line 2",
         ),
-        ("s", events_on_days(&[0, 9, 1]), raised),
+        ("s", events_on_days(&[0, 9, 1]), older),
         ("s", events_on_days(&[0, FAR_DAY]), in_future),
         ("s", lines([0, FAR_DAY, 1].map(record)), in_future),
-        ("--bucket", lines([0, 9, 1].map(record)), raised),
+        ("--bucket", lines([0, 9, 1].map(record)), older),
         ("--bucket", lines([0, FAR_DAY].map(record)), in_future),
     ] {
         let summary = folder.fails(&format!("import demo-basin {scope}"), &input, why);
@@ -662,7 +662,7 @@ async fn a_date_that_would_replace_others_stops_the_import_before_a_line_is_stor
     folder.fails(
         joining,
         &events_on_days(&[0, 9, 1]),
-        "raised to that of the last stored record (2020-01-10",
+        "older than that of line 2 (2020-01-10",
     );
     folder.fails(
         joining,
@@ -731,51 +731,6 @@ fn adjusted_timestamps_stay_in_a_header_and_the_others_are_kept() {
 }
 
 #[test]
-fn a_timestamp_may_change_by_an_hour_and_no_more() {
-    let folder = Folder::new();
-    let earlier_by = |ms: u64| {
-        lines([START_MS, START_MS - ms].map(|time| json!({"type": "t", "timestamp": time})))
-    };
-    let hour_ms = DAY_MS / 24;
-    let import = "import demo-basin s";
-    folder.fails(import, &earlier_by(hour_ms + 1), "use --adjust-times");
-    let summary = folder.ok(import, &earlier_by(hour_ms));
-    assert!(summary.contains("Raised 1 timestamp"), "{summary}");
-}
-
-#[test]
-fn a_file_with_the_newest_line_first_is_refused_but_swapped_neighbours_and_exports_are_not() {
-    let folder = Folder::new();
-    let event = |&(stream, minute): &(&str, u64)| json!({"stream": stream, "type": "t", "timestamp": START_MS + minute * 60_000});
-    let file = |events: &[(&str, u64)]| lines(events.iter().map(event));
-    let one_stream = file(&[("a", 3), ("a", 2), ("a", 2), ("a", 1)]);
-    let short_streams = file(&[("a", 4), ("b", 3), ("a", 2), ("b", 1)]);
-    let over_days = events_on_days(&[3, 2, 1]);
-    for input in [&one_stream, &short_streams, &over_days] {
-        for scope in ["", " all --stream-tag=", " --unordered"] {
-            let import = format!("import demo-basin{scope}");
-            let summary = folder.fails(&import, input, "the newest line seems to come first");
-            assert!(summary.contains("created 0 streams"), "{summary}");
-        }
-    }
-    folder.ok("import adjusted-basin --adjust-times", &one_stream);
-    let swapped = file(&[("a", 2), ("a", 1), ("a", 4), ("a", 3)]);
-    folder.ok("import swapped-basin", &swapped);
-    let pairs = [("a", 2), ("a", 1), ("b", 3), ("b", 3), ("c", 5), ("c", 4)];
-    folder.ok("import pairs-basin", &file(&pairs));
-
-    let falling_streams = file(&[("a", 4), ("b", 3), ("c", 2), ("d", 1)]);
-    let joining = "import demo-basin all --stream-tag=";
-    folder.fails(joining, &falling_streams, "the newest line seems");
-    folder.ok("import demo-basin", &falling_streams);
-    for (stream, flags) in [("records", ""), ("events", " --events --ordered")] {
-        let exported = folder.ok(&format!("export demo-basin{flags}"), "");
-        let joining = format!("import copy-basin {stream} --stream-tag=");
-        folder.ok(&joining, &exported);
-    }
-}
-
-#[test]
 fn digits_that_spell_a_date_are_refused_unless_their_unit_is_known() {
     let folder = Folder::new();
     let minute = 202_601_151_200_u64;
@@ -784,6 +739,8 @@ fn digits_that_spell_a_date_are_refused_unless_their_unit_is_known() {
         json!({"type": "t", "timestamp": "202601151200.0"}),
         json!({"body": "1", "timestamp": "20260115120000"}),
         json!({"type": "t", "due_at": minute}),
+        json!({"type": "t", "due_at": "20260115120000"}),
+        json!({"position": 0, "timestamp": START_MS, "type": "t", "tags": [], "due_at": minute}),
     ] {
         let advice = "looks like a date: write 2026-01-15T12:00:00Z";
         folder.fails("import demo-basin s", &line.to_string(), advice);

@@ -123,7 +123,8 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "UNIT", hide_possible_values = true)]
     time_unit: Option<TimeUnit>,
 
-    /// Let timestamps change by more than an hour, and keep the originals in the original-timestamp header
+    /// Accept lines that are out of order, or whose timestamps must change by more than an hour; the originals are kept in
+    /// the original-timestamp header
     #[arg(long)]
     adjust_times: bool,
 

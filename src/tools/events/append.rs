@@ -18,10 +18,11 @@ use crate::runtime::text_input::read_text;
 use crate::tools::events::client::{Client, Patience};
 use crate::tools::events::output::{note, print};
 use crate::tools::events::versions::newest_version;
+use crate::types::date::check_due_is_no_date;
 use crate::types::event_version::VERSION;
 use crate::types::sent_event::any_owned_value;
 use crate::types::text::{explain_json, parse_json};
-use crate::types::{display::size, id::random, limits::REQUEST_BODY_BYTES_MAX};
+use crate::types::{display::size, id::random, limits::JSON_APPEND_BYTES_MAX};
 
 /// An event as the API takes it, or as a read has printed it. The server checks the values.
 #[derive(Default, Deserialize, Serialize)]
@@ -61,6 +62,12 @@ impl Event {
     /// Whether the user has chosen a timestamp. An event with a position has its timestamp from a read.
     fn has_own_timestamp(&self) -> bool {
         self.timestamp.is_some() && self.position.is_none()
+    }
+
+    /// The due time, if it is given as a number, or as a string of digits.
+    fn due_ms(&self) -> Option<u64> {
+        let due = self.due_at.as_ref()?;
+        due.as_u64().or_else(|| due.as_str()?.parse().ok())
     }
 
     /// Whether the user may have forgotten the event's schema version. An event with a position was printed by a read,
@@ -254,7 +261,7 @@ fn has_waiting_input() -> bool {
 }
 
 fn read_stdin() -> Result<Vec<u8>, String> {
-    let bytes_max = REQUEST_BODY_BYTES_MAX as u64;
+    let bytes_max = JSON_APPEND_BYTES_MAX as u64;
     match read_text(io::stdin(), bytes_max) {
         Ok(text) => Ok(text.into_bytes()),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(format!(
@@ -297,6 +304,10 @@ fn parse_events(input: &[u8]) -> Result<Vec<Event>, BoxError> {
                 .is_none_or(|kind| kind == "record");
             metadata.retain(|name, _| !name.starts_with("leat-"));
         }
+        if let Some(ms) = event.due_ms() {
+            check_due_is_no_date(ms, event.position.is_some())
+                .map_err(|why| format!("event number {} of stdin: {why}", events.len() + 1))?;
+        }
         let why = if !has_content {
             "is erased, lost or a reference, so its data is missing: leave it out"
         } else if event.event_type.is_none() {
@@ -312,4 +323,30 @@ fn parse_events(input: &[u8]) -> Result<Vec<Event>, BoxError> {
         return Err(format!("event number {} of stdin {why}", events.len() + 1).into());
     }
     Ok(events)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_due_time_whose_digits_spell_a_date_is_refused_unless_a_read_has_printed_it() {
+        let parse = |fields: &str| parse_events(format!(r#"{{"type":"t",{fields}}}"#).as_bytes());
+        for fields in [
+            r#""due_at":204001151200"#,
+            r#""due_at":"204001151200""#,
+            r#""due_at":"20400115120000""#,
+            r#""due_at":204001151200,"position":3"#,
+        ] {
+            let error = parse(fields).err().unwrap().to_string();
+            assert!(error.contains("write 2040-01-15T12:00:00Z"), "{error}");
+        }
+        for fields in [
+            r#""due_at":2210241600000"#,
+            r#""due_at":"2040-01-15T12:00:00Z""#,
+            r#""due_at":204001151000,"position":3"#,
+        ] {
+            assert!(parse(fields).is_ok(), "{fields}");
+        }
+    }
 }

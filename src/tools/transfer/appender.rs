@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use crate::config::tools::transfer::ImportConfig;
 use crate::engine::{ManifestVersion, Stream};
 use crate::runtime::progress::Progress;
-use crate::service::{DurableError, Service, s2::StreamRef};
-use crate::tools::transfer::input::{Entry, Kind};
+use crate::service::{DurableError, Service, ServiceError, s2::StreamRef};
+use crate::tools::transfer::input::{Adjustment, Entry, Kind};
 use crate::tools::transfer::subscribers::{Subscriber, is_unawaited_timer};
 use crate::tools::transfer::summary::{Note, Summary};
 use crate::tools::transfer::{explain, timeline::FUTURE_MS_MIN};
@@ -56,7 +56,7 @@ impl Appender<'_> {
             if span.is_empty() && batches.is_empty() {
                 let ack = Box::pin(self.service.records().append(&stream, input))
                     .await
-                    .map_err(|error| explain(&error))?;
+                    .map_err(|error| self.explain(&error))?;
                 self.advance(target, batch, ack.end);
                 return Ok(());
             }
@@ -64,7 +64,7 @@ impl Appender<'_> {
         }
         let session = Box::pin(self.service.records().append_session(&stream))
             .await
-            .map_err(|error| explain(&error))?;
+            .map_err(|error| self.explain(&error))?;
         let mut queued = Vec::new();
         for (batch, input) in batches {
             queued.push((batch, session.submit(session.prepare(input).await, None)));
@@ -73,10 +73,21 @@ impl Appender<'_> {
             self.advance(
                 target,
                 batch,
-                outcome.await.map_err(|error| explain(&error))?.end,
+                outcome.await.map_err(|error| self.explain(&error))?.end,
             );
         }
         Ok(())
+    }
+
+    fn explain(&self, error: &ServiceError) -> String {
+        match error {
+            ServiceError::InvalidKey { .. } if self.config.scope.key.is_some() => {
+                "the key in --key-file does not decrypt its records: give the key that they were appended with, or import \
+                 into a new stream"
+                    .to_owned()
+            }
+            error => explain(error),
+        }
     }
 
     /// Appends messages at the tail of a Durable Stream.
@@ -125,15 +136,13 @@ impl Appender<'_> {
             last = last
                 .max(record.timestamp.unwrap_or(now_ms))
                 .min(end.timestamp);
-            match record.timestamp {
-                Some(_) if config.timestamping.mode == TimestampingMode::Arrival => {
-                    summary.note(Note::Replaced, *line);
-                }
-                Some(given) if given < last => summary.note(Note::Raised, *line),
-                Some(given) if given > last => summary.note(Note::Lowered, *line),
-                Some(_) => {}
-                None if last > now_ms + FUTURE_MS_MIN => summary.note(Note::Raised, *line),
-                None => summary.note(Note::Undated, *line),
+            let uses_arrival = config.timestamping.mode == TimestampingMode::Arrival;
+            match (entry.adjustment, record.timestamp) {
+                (Some(Adjustment::Kept), _) => summary.note(Note::Adjusted, *line),
+                (None, Some(given)) if given == last && !uses_arrival => {}
+                (_, Some(_)) => summary.note(Note::TimeDropped, *line),
+                (_, None) if last > now_ms + FUTURE_MS_MIN => summary.note(Note::Raised, *line),
+                (_, None) => summary.note(Note::Undated, *line),
             }
             if is_command(record) {
                 summary.note(Note::Command, *line);

@@ -13,6 +13,7 @@ use crate::tools::transfer::dump::{self, Spelling};
 use crate::tools::transfer::line::Encoding;
 use crate::tools::transfer::summary::Note;
 use crate::tools::transfer::value::{self, Time};
+use crate::types::date::check_due_is_no_date;
 use crate::types::due::{DueTime, is_garbled};
 use crate::types::erasure::ERASED;
 use crate::types::event::NewEvent;
@@ -23,7 +24,7 @@ use crate::types::text::{any_value, event_data, explain_json};
 use crate::types::{durable::ContentType, error::Invalid, name::StreamName};
 
 /// Header of the placeholder for a lost record.
-const LOST: &str = "leat-lost";
+pub(super) const LOST: &str = "leat-lost";
 /// Header in which a feed names the stream of a record. A read shows it as `stream`.
 const FEED_STREAM: &str = "leat-stream";
 
@@ -72,8 +73,6 @@ pub(super) struct Line {
     pub(super) record: Record,
     /// Whether the line has the fields of an event instead of those of a record.
     pub(super) is_event: bool,
-    /// Whether the line has the form that an export writes.
-    pub(super) is_exported: bool,
     /// Whether the line has fields that only `leat export` writes, so that no database has changed its values.
     pub(super) is_own: bool,
     pub(super) notes: Vec<Note>,
@@ -99,17 +98,17 @@ impl Line {
         if given.due_at.is_some_and(value::has_exponent) {
             notes.push(Note::DueExponent);
         }
+        if let Some(Ok(ms)) = given.due_at.map(|raw| value::whole_number("due_at", raw)) {
+            check_due_is_no_date(ms, is_exported)?;
+        }
         let mut record = if is_event {
             given.event()?
         } else {
             given.record()?
         };
-        if let Some(raw) = given.due_at.filter(|_| !is_exported) {
-            value::check_is_no_date("due_at", raw)?;
-        }
         if let Some(raw) = given.timestamp {
             if unit_ns.is_none() && !is_exported {
-                value::check_is_no_date("timestamp", raw).map_err(|Invalid(why)| {
+                value::check_is_no_date(raw).map_err(|Invalid(why)| {
                     Invalid(format!("{why}, or name the unit with --time-unit"))
                 })?;
             }
@@ -178,7 +177,6 @@ impl Line {
             content_type,
             record,
             is_event,
-            is_exported,
             is_own,
             notes,
         })

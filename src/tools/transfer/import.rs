@@ -130,11 +130,7 @@ impl Import<'_> {
         for stream in prepared {
             let entries = part.entry(stream.name).or_default();
             entries.drain(..stream.stored);
-            if self.config.adjusts_times {
-                for line in stream.timeline.adjust(entries) {
-                    self.summary.lock().note(Note::Adjusted, line);
-                }
-            }
+            stream.timeline.adjust(entries, self.config.adjusts_times);
         }
         let rest = by_stream(&part);
         let (runs, at_once) = if self.config.is_unordered {

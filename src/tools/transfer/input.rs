@@ -12,10 +12,11 @@ use parking_lot::Mutex;
 use crate::config::tools::transfer::ImportConfig;
 use crate::runtime::text_input::LineReader;
 use crate::storage::format::placeholder::empty_trim;
-use crate::tools::transfer::direction::Direction;
+use crate::tools::transfer::at_line;
 use crate::tools::transfer::dump::has_doubled_backslashes;
+use crate::tools::transfer::given::{LOST, Line};
+use crate::tools::transfer::order::{Disorder, NewestLine, NumberedLine};
 use crate::tools::transfer::summary::{Note, Summary};
-use crate::tools::transfer::{at_line, given::Line};
 use crate::types::erasure::ERASED;
 use crate::types::error::check_length;
 use crate::types::limits::{DURABLE_APPEND_BYTES_MAX, RECORD_METERED_BYTES_MAX, TERM_BYTES_MAX};
@@ -44,6 +45,19 @@ pub(super) struct Entry {
     pub(super) kind: Kind,
     pub(super) content_type: Option<ContentType>,
     pub(super) record: Record,
+    /// Why the line may not follow the earlier lines of the input, if it is new.
+    pub(super) disorder: Option<Disorder>,
+    /// What the import has done because the stream cannot have the timestamp of the line.
+    pub(super) adjustment: Option<Adjustment>,
+}
+
+/// What has become of a timestamp that its record does not get.
+#[derive(Clone, Copy)]
+pub(super) enum Adjustment {
+    /// It is in the header [`ORIGINAL_TIMESTAMP`].
+    Kept,
+    /// The record cannot take that header.
+    Dropped,
 }
 
 /// What the record of an entry stands for.
@@ -69,22 +83,22 @@ impl Entry {
         }
     }
 
-    /// Whether the record can get one more header, and lacks the one for the timestamp of its line.
-    pub(super) fn takes_original_timestamp(&self) -> bool {
+    /// The header with the timestamp of the line, if the record has room for it and lacks such a header. Commands, placeholders
+    /// and what an erasure leaves must keep their exact form.
+    pub(super) fn original_timestamp(&self) -> Option<Header> {
         let forbids = |Header { name, .. }: &Header| {
-            name.is_empty() || name == ERASED || name == ORIGINAL_TIMESTAMP
+            name.is_empty() || name == ERASED || name == LOST || name == ORIGINAL_TIMESTAMP
         };
-        self.kind != Kind::Message && !self.record.headers.iter().any(forbids)
-    }
-
-    /// Keeps the timestamp of its line in a header, if it can.
-    pub(super) fn keep_original_timestamp(&mut self, given: u64) {
-        if self.takes_original_timestamp() {
-            self.record.headers.push(Header {
-                name: ORIGINAL_TIMESTAMP.into(),
-                value: given.to_string().into(),
-            });
+        if self.kind == Kind::Message || self.record.headers.iter().any(forbids) {
+            return None;
         }
+        let header = Header {
+            name: ORIGINAL_TIMESTAMP.into(),
+            value: self.record.timestamp?.to_string().into(),
+        };
+        let mut record = self.record.clone();
+        record.headers.push(header.clone());
+        (record.metered_bytes() <= RECORD_METERED_BYTES_MAX).then_some(header)
     }
 }
 
@@ -104,11 +118,12 @@ pub(super) struct Input<'a> {
     first: Option<(bool, Option<StreamName>)>,
     /// Stream of the last entry.
     last: Option<StreamName>,
-    /// Next sequence numbers, unless the lines have their own.
-    counted: HashMap<StreamName, u64>,
-    /// With `--start-at`: the last original sequence number of each stream in the input, to warn of gaps and disorder.
-    replaced: HashMap<Option<StreamName>, u64>,
-    direction: Direction,
+    /// The next sequence number and the newest line of each stream, unless the lines keep their own numbers.
+    counted: HashMap<StreamName, (u64, NewestLine)>,
+    /// With `--start-at`: the last numbered line of each stream in the input, to find gaps and disorder.
+    replaced: HashMap<Option<StreamName>, NumberedLine>,
+    /// Whether the last line goes back from the previous one in `replaced`.
+    disorder: Option<Disorder>,
 }
 
 impl<'a> Input<'a> {
@@ -128,7 +143,7 @@ impl<'a> Input<'a> {
             last: None,
             counted: HashMap::new(),
             replaced: HashMap::new(),
-            direction: Direction::default(),
+            disorder: None,
         }
     }
 
@@ -146,7 +161,6 @@ impl<'a> Input<'a> {
                 part.entry(stream).or_default().push(entry);
             }
         }
-        self.direction.end_part()?;
         Ok(part)
     }
 
@@ -189,16 +203,14 @@ impl<'a> Input<'a> {
             return Ok(None);
         }
         let mut line = self.parse(json)?;
-        if !self.config.adjusts_times {
-            let target = self.config.scope.stream.as_ref();
-            self.direction.add(self.line, &line, target);
-        }
+        self.disorder = None;
         if self.config.start_at.is_some()
-            && let Some(seq_num) = line.seq_num
-            && let Some(last) = self.replaced.insert(line.stream.clone(), seq_num)
-            && last.checked_add(1) != Some(seq_num - line.commands_before)
+            && let Some(own) = NumberedLine::of(self.line, &line)
+            && let Some(last) = self.replaced.insert(line.stream.clone(), own)
+            && last.seq_num.checked_add(1) != Some(own.seq_num - line.commands_before)
         {
-            line.notes.push(if seq_num > last {
+            self.disorder = own.disorder_after(last);
+            line.notes.push(if own.seq_num > last.seq_num {
                 Note::Gap
             } else {
                 Note::Backwards
@@ -300,11 +312,16 @@ impl<'a> Input<'a> {
         let Some(stream) = scope.stream.clone().or(stream) else {
             return refuse("`stream` is missing: add it, or name a stream in the command");
         };
+        let mut disorder = self.disorder;
         let place = own.unwrap_or_else(|| {
-            let next = self
+            let (next, newest) = self
                 .counted
                 .entry(stream.clone())
-                .or_insert(start_at.unwrap_or(0));
+                .or_insert_with(|| (start_at.unwrap_or(0), NewestLine::default()));
+            let older = record
+                .timestamp
+                .and_then(|ms| newest.add(self.line, seq_num, ms));
+            disorder = disorder.or(older);
             std::mem::replace(next, next.saturating_add(1))
         });
         if place > SEQ_NUM_MAX {
@@ -354,6 +371,8 @@ impl<'a> Input<'a> {
                 kind,
                 content_type,
                 record,
+                disorder,
+                adjustment: None,
             },
         ))
     }
@@ -374,7 +393,6 @@ fn filler(event: &Line) -> Line {
             body,
         },
         is_event: true,
-        is_exported: event.is_exported,
         is_own: event.is_own,
         notes: Vec::new(),
     }

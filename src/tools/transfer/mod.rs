@@ -9,7 +9,6 @@
 
 mod appender;
 mod destination;
-mod direction;
 mod dump;
 pub(crate) mod export;
 mod given;
@@ -17,6 +16,7 @@ pub(crate) mod import;
 mod input;
 mod line;
 mod lines;
+mod order;
 pub(crate) mod output;
 mod repeat;
 mod sorter;

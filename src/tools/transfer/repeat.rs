@@ -16,7 +16,7 @@ use crate::types::config::TimestampingMode;
 use crate::types::record::{Header, SequencedRecord};
 use crate::types::{erasure::ERASED, event::StoredEvent, query::RecordLayout};
 
-/// The largest change of a timestamp that leaves no header. The present moves on between the check of a line and its
+/// The largest change of a timestamp that releases up to 0.3.0 stored without a header. The present moves on between the check of a line and its
 /// append, so this is more than the check allows.
 const UNNOTED_CHANGE_MS_MAX: u64 = CHANGE_MS_MAX + CHANGE_MS_MAX / 4;
 
@@ -45,7 +45,8 @@ impl Dating<'_> {
         if given == record.timestamp || entry.kind == Kind::Filler {
             return true;
         }
-        let would_have_header = entry.takes_original_timestamp() && !is_erased(self.stream, record);
+        let would_have_header =
+            entry.original_timestamp().is_some() && !is_erased(self.stream, record);
         if would_have_header && given.abs_diff(record.timestamp) > UNNOTED_CHANGE_MS_MAX {
             return false;
         }
@@ -99,7 +100,9 @@ impl Dating<'_> {
 /// The header in which an import has kept the timestamp of the line that it stored as this record.
 fn added_original<'a>(entry: &Entry, stored: &'a SequencedRecord) -> Option<&'a Header> {
     let last = stored.headers.last()?;
-    (last.name == ORIGINAL_TIMESTAMP && entry.takes_original_timestamp()).then_some(last)
+    let has_own = |header: &Header| header.name == ORIGINAL_TIMESTAMP;
+    let can_be_added = entry.kind != Kind::Message && !entry.record.headers.iter().any(has_own);
+    (last.name == ORIGINAL_TIMESTAMP && can_be_added).then_some(last)
 }
 
 /// Whether the records are the same, apart from their timestamps.

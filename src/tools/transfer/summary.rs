@@ -12,10 +12,12 @@ use crate::types::{name::ContainerName, subscription::SubscriptionName};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Note {
     Undated,
+    /// The line has no timestamp, and the record before lies in the future.
     Raised,
-    Lowered,
-    Replaced,
+    /// The record has another timestamp than its line, and keeps the given one in a header.
     Adjusted,
+    /// Like [`Self::Adjusted`], but without the header.
+    TimeDropped,
     Gone,
     Command,
     CommandLeftOut,
@@ -103,14 +105,14 @@ impl fmt::Display for Summary {
             match note {
                 Note::Undated => write!(f, "Dated {records} without a timestamp to the present"),
                 Note::Raised => write!(f, "Raised {timestamps} to that of the record before"),
-                Note::Lowered => write!(f, "Lowered {timestamps} from the future to the present"),
-                Note::Replaced => write!(
+                Note::Adjusted => write!(
                     f,
-                    "Replaced {timestamps} in streams that use the arrival time"
+                    "Adjusted {timestamps}, and kept each original in the header `original-timestamp`"
                 ),
-                Note::Adjusted => {
-                    write!(f, "Adjusted {timestamps} out of order or in the future")
-                }
+                Note::TimeDropped => write!(
+                    f,
+                    "warning: adjusted {timestamps} of records that cannot keep the original in the header `original-timestamp`"
+                ),
                 Note::Gone => write!(
                     f,
                     "Skipped {records} at sequence numbers that are trimmed or expired"

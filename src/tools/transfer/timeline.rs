@@ -1,11 +1,11 @@
 //! Predicts which timestamps of an import a stream would change, before their lines are stored.
 //!
 //! The timestamps of a stream never decrease. So one date that is too late would replace those of all lines after it,
-//! for good. A [`Timeline`] simulates the stream's rule, and either refuses a line whose timestamp would change by more
-//! than an hour, or keeps the original timestamp in a header.
+//! for good. A [`Timeline`] simulates the stream's rule. Without `--adjust-times`, it refuses a line that is out of order
+//! (see `order.rs`), or whose timestamp would change by more than an hour. It keeps each changed timestamp in a header.
 
 use crate::tools::transfer::Failure;
-use crate::tools::transfer::input::{Entry, Kind, ORIGINAL_TIMESTAMP};
+use crate::tools::transfer::input::{Adjustment, Entry, Kind, ORIGINAL_TIMESTAMP};
 use crate::types::config::{Timestamping, TimestampingMode};
 use crate::types::time::rfc3339;
 
@@ -24,7 +24,7 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
-    /// Refuses new lines whose timestamps the stream would change by more than an hour.
+    /// Refuses new lines that are out of order, or whose timestamps the stream would change by more than an hour.
     pub(super) fn check(mut self, entries: &[Entry]) -> Result<(), Failure> {
         // The line that has set the last timestamp, or `None` if a stored record has.
         let mut latest = None;
@@ -37,7 +37,7 @@ impl Timeline {
             next = entry.seq_num + 1;
             let stamp = self.stamp(entry.record.timestamp);
             if let Some(given) = entry.record.timestamp
-                && given.abs_diff(stamp) > CHANGE_MS_MAX
+                && (entry.disorder.is_some() || given.abs_diff(stamp) > CHANGE_MS_MAX)
             {
                 return Err(Failure(entry.line, self.objection(entry, given, latest)));
             }
@@ -49,11 +49,12 @@ impl Timeline {
         Ok(())
     }
 
-    /// Gives new lines timestamps that the stream can have, and moves the given ones to a header. Returns the numbers of these lines.
-    pub(super) fn adjust(mut self, entries: &mut [Entry]) -> Vec<u64> {
+    /// Copies the timestamps that the stream will change to a header. With `moves_future`, a line that lies in the future gets
+    /// the timestamp of a neighbour. Lowering it to the present would raise all later lines to the present, too.
+    pub(super) fn adjust(mut self, entries: &mut [Entry], moves_future: bool) {
         let mut given_times = entries.iter().filter_map(|entry| entry.record.timestamp);
         let first_usable = given_times.find(|given| !self.is_too_late(*given));
-        let mut adjusted = Vec::new();
+        let uses_arrival = self.timestamping.mode == TimestampingMode::Arrival;
         let mut next = 0;
         for entry in entries {
             if entry.seq_num < next {
@@ -61,25 +62,29 @@ impl Timeline {
             }
             next = entry.seq_num + 1;
             let given = entry.record.timestamp;
-            // Lowering a future timestamp to the present is not enough. Timestamps never decrease, so the later lines
-            // would lose theirs.
-            let is_too_late = given.is_some_and(|given| self.is_too_late(given));
-            self.last_ms = self.stamp(if is_too_late { first_usable } else { given });
-            let Some(given) = given.filter(|given| *given != self.last_ms) else {
+            let is_moved = moves_future && given.is_some_and(|given| self.is_too_late(given));
+            self.last_ms = self.stamp(if is_moved { first_usable } else { given });
+            if given.is_none_or(|given| given == self.last_ms && !uses_arrival) {
                 continue;
-            };
-            entry.record.timestamp = Some(self.last_ms);
-            entry.keep_original_timestamp(given);
-            adjusted.push(entry.line);
+            }
+            if let Some(header) = entry.original_timestamp() {
+                entry.record.headers.push(header);
+                entry.adjustment = Some(Adjustment::Kept);
+            }
+            if is_moved {
+                entry.record.timestamp = Some(self.last_ms);
+                entry.adjustment.get_or_insert(Adjustment::Dropped);
+            }
         }
-        adjusted
     }
 
-    /// Why the stream would change the timestamp of the next line, and what the user can do.
+    /// Why the next line is refused, and what the user can do.
     fn objection(&self, entry: &Entry, given: u64, latest_line: Option<u64>) -> String {
         let date = rfc3339(given);
         let last = rfc3339(self.last_ms);
-        let why = if self.timestamping.mode == TimestampingMode::Arrival {
+        let why = if let Some(disorder) = entry.disorder {
+            disorder.describe(given)
+        } else if self.timestamping.mode == TimestampingMode::Arrival {
             format!(
                 "`timestamp` ({date}) would be replaced, because the stream uses the arrival time: import into a stream with the timestamping mode `client-prefer`"
             )
@@ -89,12 +94,12 @@ impl Timeline {
             )
         } else if let Some(line) = latest_line {
             format!(
-                "`timestamp` ({date}) would be raised to that of line {line} ({last}): correct the input"
+                "`timestamp` ({date}) would be raised to that of line {line} ({last}): sort the lines in the order of time"
             )
         } else {
             format!(
-                "`timestamp` ({date}) would be raised to that of the last stored record ({last}): import the lines in the \
-                 order of time into a new stream"
+                "`timestamp` ({date}) would be raised to that of the last stored record ({last}): sort all lines in the \
+                 order of time and import them into a new stream"
             )
         };
         // Durable Streams have no such setting.

@@ -73,12 +73,12 @@ pub(super) fn has_exponent(raw: &RawValue) -> bool {
     text.contains(['e', 'E']) && number(text).is_some()
 }
 
-/// Refuses a number that spells a day, with or without a time, such as `202601151200`. Shorter numbers pass, because
+/// Refuses a timestamp that spells a day, with or without a time, such as `202601151200`. Shorter numbers pass, because
 /// the timestamps of records can be counters.
-pub(super) fn check_is_no_date(field: &str, raw: &RawValue) -> Result<(), Invalid> {
-    match whole_number(field, raw).map(|number| number.to_string()) {
+pub(super) fn check_is_no_date(raw: &RawValue) -> Result<(), Invalid> {
+    match whole_number("timestamp", raw).map(|number| number.to_string()) {
         Ok(digits) if digits.len() >= "YYYYMMDD".len() => check_is_no_date_in_digits(&digits)
-            .map_err(|Invalid(why)| Invalid(format!("`{field}` is {digits}; {why}"))),
+            .map_err(|Invalid(why)| Invalid(format!("`timestamp` is {digits}; {why}"))),
         _ => Ok(()),
     }
 }

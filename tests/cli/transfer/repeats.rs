@@ -23,6 +23,12 @@ fn records_at(times: &[u64]) -> String {
     lines(times.iter().map(record))
 }
 
+/// Like [`records_at`], with numbers, so that the times may fall.
+fn numbered_records_at(times: &[u64]) -> String {
+    let record = |(n, time)| json!({"seq_num": n, "body": "1", "timestamp": time});
+    lines(times.iter().enumerate().map(record))
+}
+
 /// Lets all records of a stream in `demo-basin` expire.
 async fn expire(folder: &Folder, client: &Client, stream: &str) {
     let patch = client.patch(&format!("/streams/{stream}"));
@@ -106,7 +112,7 @@ async fn an_import_whose_timestamps_were_changed_can_be_repeated() {
     ];
     for (stream, config, flag, times) in cases {
         client.stream_with(stream, config).await;
-        let input = records_at(times);
+        let input = numbered_records_at(times);
         let skipped = format!("Skipped {} records that", times.len());
         for scope in ["demo-basin", "--bucket chats"] {
             let import = format!("import {scope} {stream}{flag}");
@@ -116,7 +122,7 @@ async fn an_import_whose_timestamps_were_changed_can_be_repeated() {
         }
         let next_day: Vec<_> = times.iter().map(|time| time + DAY_MS).collect();
         let import = format!("import demo-basin {stream}{flag}");
-        folder.fails(&import, &records_at(&next_day), OTHER_TIME);
+        folder.fails(&import, &numbered_records_at(&next_day), OTHER_TIME);
     }
     // The record before a raised one need not be among the lines.
     let raised = "import demo-basin raised --start-at 2";
