@@ -497,7 +497,7 @@ async fn checks_of_keys_load_only_as_many_records_at_once_as_memory_allows() {
     let cold = cluster.process();
     // Bodies hold the whole budget, so only the reserve is left.
     let _bodies = cluster.options.memory.share().take(1 << 20).await;
-    cold.faults.hold(Operation::Get, "data/");
+    cold.faults.hold(Operation::GetRange, "data/");
     let look = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let keys = cold.faults.log().into_iter().map(|(_, key)| key);

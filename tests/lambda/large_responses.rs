@@ -232,7 +232,7 @@ async fn a_request_body_over_the_limit_gets_an_api_error() {
     let function = Function::with_basin(&[]).await;
     for gateway in GATEWAYS {
         let body = vec![b' '; 4 * 1024 * 1024];
-        let sent = call("POST", "/v1/basins").body("application/json", body.clone());
+        let sent = call("POST", "/basins").body("application/json", body.clone());
         function
             .call(gateway, sent)
             .await
