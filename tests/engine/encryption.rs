@@ -494,6 +494,7 @@ async fn checks_of_keys_load_only_as_many_records_at_once_as_memory_allows() {
     append_to_all(&writer, 1_000_000).await;
 
     cluster.options.memory = Budget::new(1 << 20);
+    cluster.options.cache_bytes_max = 1 << 20;
     let cold = cluster.process();
     // Bodies hold the whole budget, so only the reserve is left.
     let _bodies = cluster.options.memory.share().take(1 << 20).await;
@@ -506,6 +507,8 @@ async fn checks_of_keys_load_only_as_many_records_at_once_as_memory_allows() {
         cold.faults.release();
     };
     tokio::join!(append_to_all(&cold, 1), look);
+    let loaded = cold.faults.range_bytes();
+    assert!(loaded < STREAMS as u64 * 1_100_000, "{loaded}");
 }
 
 #[apply(simulated_test!)]

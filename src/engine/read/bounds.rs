@@ -28,6 +28,8 @@ pub(super) struct Bounds {
     pub(super) until_ms: u64,
     /// Object that was already missing before the manifest was loaded again.
     pub(super) missing: Option<ObjectId>,
+    /// Whether no read of the following records is expected, so that loading a large chunk whole would be a waste.
+    pub(super) is_sample: bool,
 }
 
 impl Default for Bounds {
@@ -42,6 +44,7 @@ impl Default for Bounds {
             amount,
             until_ms: u64::MAX,
             missing: None,
+            is_sample: false,
         }
     }
 }

@@ -43,6 +43,8 @@ pub(super) const FETCHES_AT_ONCE: usize = 32;
 const RETENTION_SLACK_MS: u64 = 5_000;
 /// Reads that look for the end of damaged records.
 const DAMAGED_READS_MAX: usize = 16;
+/// Size up to which a sample loads a chunk whole, which saves a request.
+const SAMPLE_WHOLE_BYTES_MAX: u64 = 256 * 1024;
 
 const ONE_RECORD: ReadLimits = ReadLimits {
     count: Some(1),
@@ -119,6 +121,24 @@ impl<'v> RecordLoader<'v> {
         let bounds = Bounds {
             seq_num: from,
             metered_bytes_max,
+            ..Bounds::default()
+        };
+        self.read_from(version, bounds, limits).await
+    }
+
+    /// Like [`RecordLoader::read_batch`], but loads only the needed blocks of a large chunk. A whole chunk that the cache
+    /// cannot keep would be downloaded twice.
+    pub(crate) async fn read_sample(
+        &self,
+        version: &Arc<ManifestVersion>,
+        from: u64,
+        limits: ReadLimits,
+        metered_bytes_max: u64,
+    ) -> Result<Batch> {
+        let bounds = Bounds {
+            seq_num: from,
+            metered_bytes_max,
+            is_sample: true,
             ..Bounds::default()
         };
         self.read_from(version, bounds, limits).await
@@ -331,9 +351,12 @@ impl<'v> RecordLoader<'v> {
         chunk_ref: Ref,
         bounds: Bounds,
     ) -> Result<ChunkRecords> {
-        let Some(chunk) = ChunkReader::of(self.shared, manifest, &chunk_ref) else {
+        let Some(mut chunk) = ChunkReader::of(self.shared, manifest, &chunk_ref) else {
             return Err(Error::invariant("index", "level 0 names a page"));
         };
+        if bounds.is_sample {
+            chunk = chunk.whole_up_to(SAMPLE_WHOLE_BYTES_MAX);
+        }
         let first = chunk.first;
         let footer = chunk
             .footer()

@@ -437,7 +437,20 @@ impl Stream {
             .await
     }
 
-    /// Reserves memory for a [`Stream::read_batch`] that an append needs, and for a copy of its records. The append holds the
+    /// Like [`Stream::read_batch`], for a caller that does not read on: see [`RecordLoader::read_sample`].
+    pub(crate) async fn read_sample(
+        &self,
+        version: &Arc<ManifestVersion>,
+        from: u64,
+        limits: ReadLimits,
+        metered_bytes_max: u64,
+    ) -> Result<Batch> {
+        RecordLoader::of(&self.versions)
+            .read_sample(version, from, limits, metered_bytes_max)
+            .await
+    }
+
+    /// Reserves memory for a [`Stream::read_sample`] that an append needs, and for a copy of its records. The append holds the
     /// memory of its body, so the loan may come from the reserve. Its holder must not wait for more memory.
     pub(crate) async fn hold_read(
         &self,

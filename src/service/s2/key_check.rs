@@ -196,7 +196,7 @@ impl<'a> KeyCheck<'a> {
         };
         let read = self
             .stream
-            .read_batch(version, from, limits, READ_BYTES_MAX);
+            .read_sample(version, from, limits, READ_BYTES_MAX);
         match read.await {
             Err(engine::Error::Unreadable { resume_at, .. }) => Ok(Batch {
                 next_seq_num: resume_at,
