@@ -1042,7 +1042,7 @@ paths:
         Records that are erased already are not counted, so the retry of a finished erasure reports 0.
 
         If the bucket has versioning, the records are erased, but the response is 500 with the code `storage`, because old versions of
-        the objects keep their content.
+        the objects keep their content. Suspend versioning, and run `leat setup`.
 
         The last bytes leave the store with the sweeps 26 to 29 hours later, except in these cases:
 
@@ -1200,7 +1200,8 @@ paths:
         The stream `$leat-parked` is outside the feed. An erasure removes the receiver's text from each `reason`, but the status code
         stays unless the parked event itself is erased.
 
-        **Queries and delays.** A `query` for types or tags matches neither encrypted records nor changes such as `deleted`. A delay counts
+        **Queries and delays.** A `query` for types or tags matches neither encrypted records nor changes such as `deleted`, so a new
+        one is refused for the feed of a basin with a `stream_cipher`. A delay counts
         from the arrival of an event, whatever its timestamp, so for imported events from the import.
 
         **Handlers in Rust.** The URL `leat:handler` needs the format `events`. Its status shows failures with the status
@@ -3157,7 +3158,7 @@ components:
       properties:
         name: &feed_name { type: [string, 'null'], description: 'Name by which the feed is read, `$all` by default' }
         bodies: &feed_bodies { type: [boolean, 'null'], description: Whether events contain copies of the records. True by default }
-        history: &feed_history { type: [boolean, 'null'], description: 'Whether existing records become events. A new feed of a basin that has streams needs it, and otherwise it is false by default' }
+        history: &feed_history { type: [boolean, 'null'], description: 'Whether existing records become events. A new feed needs it if its basin or bucket has streams, and otherwise it is false by default' }
         retention_policy: { $ref: '#/components/schemas/RetentionPolicy' }
     Feed:
       type: object
@@ -3230,7 +3231,7 @@ components:
               type: integer
               format: int64
               minimum: 0
-              description: Delete the stream once it is empty, and this many seconds have passed since its last append or its creation; 0 for never
+              description: Delete the stream once it is empty, and this many seconds have passed since its last append or its creation, unless it has a subscription; 0 for never
     StreamReconfiguration:
       type: object
       description: A field that is left out keeps its value. Null stands for the default
@@ -3409,7 +3410,7 @@ components:
         history: { type: [string, 'null'], description: 'The `history` in which the positions were read. In another one, the request gets 409 `other_history`' }
         query: { $ref: '#/components/schemas/EventQuery' }
         dry_run: { type: [boolean, 'null'], description: Only count }
-        confirm_all: { type: [boolean, 'null'], description: Allows a query that matches every event }
+        confirm_all: { type: [boolean, 'null'], description: 'Allows an empty query, and items that name neither a tag nor a stream. A dry run does not need it' }
         copies_only:
           type: [boolean, 'null']
           description: >-

@@ -418,10 +418,11 @@ async fn imported_records_reach_the_feed_which_is_exported_by_name_only() {
         .await
         .unwrap();
     let basin = leat.basin("some-basin").unwrap();
-    let feed = basin
-        .enable_feed(&leat::FeedConfig::default())
-        .await
-        .unwrap();
+    let config = FeedConfig {
+        history: Some(false),
+        ..FeedConfig::default()
+    };
+    let feed = basin.enable_feed(&config).await.unwrap();
     basin.stream("s").unwrap().delete().await.unwrap();
     assert_eq!(folder.ok("export some-basin", ""), "");
     folder.ok("import some-basin", line);
@@ -509,7 +510,8 @@ async fn repaired_durable_streams_and_feeds_are_imported_with_their_offsets() {
         post("POST", stream, content_type, "2".to_owned()).await;
     }
     // The event of the deepest message is deeper still.
-    client.put("/buckets/rooms/feed").send().await.is(200);
+    let enable = client.put("/buckets/rooms/feed");
+    enable.json(&json!({"history": false})).send().await.is(200);
     post(
         "POST",
         "json",

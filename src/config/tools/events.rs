@@ -177,6 +177,10 @@ pub(crate) struct EraseArgs {
     #[arg(long = "position", value_name = "POSITION", conflicts_with_all = ["tags", "types", "query"])]
     pub(crate) positions: Vec<u64>,
 
+    /// Allow a selection without a tag, which erases all events of its types, or of the stream (confirm_all)
+    #[arg(long)]
+    pub(crate) confirm_all: bool,
+
     /// Erase only the copies in a feed or among parked events (copies_only); the original streams keep the data
     #[arg(long)]
     pub(crate) copies_only: bool,
@@ -226,9 +230,15 @@ impl EventsArgs {
         }
         if let Action::Erase(args) = &self.action
             && args.positions.is_empty()
-            && args.selection.query().is_unrestricted()
+            && !args.confirm_all
+            && !args.dry_run
         {
-            checker.problem("this would erase every event: select some with --tag, --type, --query or --position");
+            let query = args.selection.query();
+            if query.is_unrestricted() {
+                checker.problem("this would erase every event: select some with --tag, --query or --position, or add --confirm-all");
+            } else if !query.is_narrowed_by_tags_or_streams() {
+                checker.problem("this would erase every event of a type: add --tag, or a tag to each item of --query, or add --confirm-all");
+            }
         }
         EventsConfig {
             url: url.unwrap_or_default(),
