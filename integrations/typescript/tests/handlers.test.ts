@@ -306,6 +306,16 @@ test("work that a reaction returns is awaited, or is an error", async (context) 
   assert.deepEqual([status, tried], [500, [0, -1]]);
 });
 
+test("each lazy statement that a reaction returns in an array runs once", async (context) => {
+  const { stream, call, tried, logged } = await setUp(context);
+  const [first, second] = [-1, -2].map((id) => ({
+    then: (resolve: (rows: number) => void) => resolve(tried.push(id)),
+  }));
+  const { status } = await stream.fetchHandler(logged(() => [first, [second, first], null]))(post(call));
+  assert.deepEqual([status, tried.slice(0, 3)], [200, [0, -1, -2]]);
+  assert.notEqual(tried[3], -1);
+});
+
 test("whatever a reaction throws is a failure with a text", async (context) => {
   const { stream, call } = await setUp(context);
   for (const thrown of [undefined, null, "", Object.create(null), Object.assign(new Error(), { message: 7 })]) {
