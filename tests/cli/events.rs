@@ -550,6 +550,18 @@ async fn an_erasure_shows_its_preview_and_needs_consent() {
 }
 
 #[tokio::test]
+async fn an_erasure_without_a_tag_needs_a_flag_and_reports_its_result() {
+    let (_server, _client, user) = start().await;
+    user.ok("append --type a --tag x --data 1", "");
+    user.ok("append --type b --tag x --data 2", "");
+    user.fails("erase --type a --yes", "", "--confirm-all");
+    assert_eq!(parse(&user.ok("erase --dry-run", ""))["records"], 2);
+    let output = user.run("erase --type a --confirm-all --yes", "");
+    assert_eq!(parse(&stdout(&output))["records"], 1);
+    assert!(stderr(&output).ends_with("Erased 1 event.\n"));
+}
+
+#[tokio::test]
 async fn an_erasure_by_position_leaves_the_other_events_of_the_tag() {
     let (_server, _client, user) = start().await;
     for _ in 0..3 {

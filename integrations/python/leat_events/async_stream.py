@@ -49,7 +49,7 @@ from .events.iteration import AsyncIteration
 from .events.pace import Pace
 from .events.past import AsOf, ReadBounds, cursor_at
 from .events.queries import check_cursor, without_copied_tag
-from .events.read import Batches, Following, Reader, check_tags
+from .events.read import Batches, Following, Reader
 from .events.routes import (
     DEFAULT_EXTRA_READS,
     ERASED_CHOICES,
@@ -688,7 +688,6 @@ class AsyncEventStream(Handlers):
         bound = self._routes.bind(() if query is None else query)
         selection: Json
         if query is not None and positions is None:
-            check_tags(self._routes, bound.items)
             selection = {"query": bound.items}
         elif positions is not None and query is None:
             selection = {"positions": [check_whole_number(position, "A position") for position in positions]}

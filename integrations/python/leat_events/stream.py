@@ -617,8 +617,9 @@ class EventStream(Handlers):
     ) -> Erasure:
         """Removes the data and metadata of the events that match, or of those at up to 1,000 positions, for good.
 
-        It returns when no read shows them any more. A query that matches every event needs `confirm_all`. A dry run
-        only counts.
+        It returns when no read shows them any more. A dry run only counts. An item that names neither a tag nor a
+        stream erases everybody's events, and needs `confirm_all`. For a client from `for_stream`, a type is enough,
+        unless its stream is a feed. An item with a `command:` tag beside other tags is refused.
 
         Name the `views` that have these events. The call brings them up to date, saves their copies, and drops the
         tables of their other versions. A client from `for_stream` does that for its stream, and for `$all` if it comes

@@ -621,11 +621,11 @@ export class EventStream<E extends AnyEvent = AnyEvent, OnErased extends "delive
    * const { events } = await shop.erase([{ types: ["registered"], tags: ["customer:ann"] }]);
    * await shop.erase({ positions: [41] });
    * @throws {LeatError} `erasure_incomplete` if the erasure may have begun, or a view may still have the data: call it
-   * again. `invalid` for a query that matches every event without `confirmAll`, or for a feed without `copiesOnly`.
+   * again. `invalid` if the query needs `confirmAll`, if an item has a `command:` tag beside other tags, or for a feed
+   * without `copiesOnly`.
    * @throws {TypeError} at an unknown option.
    */
   erase(selection: Query<E["type"]> | Positions, options: EraseWithViewsOptions<E> = {}): Promise<Erasure> {
-    if (Array.isArray(selection)) this.#reads.checkTags(selection);
     return this.#views.erase(selection, options);
   }
 

@@ -95,6 +95,7 @@ function eventForm(stream, found) {
   }
   /** The bodies that were sent without a definite response. */
   const mayBeStored = new Set()
+  const madeId = randomId()
   const expires = found?.config.retention_policy.age !== undefined
   return {
     content: [
@@ -103,8 +104,8 @@ function eventForm(stream, found) {
       field("Data as JSON", h("textarea", { name: "data", rows: 5, placeholder: '{"cents": 900}', class: "code", ...plain })),
       ...dueTime.content,
       field("Version", h("input", { name: "version", type: "number", min: 1, max: 1_000_000, placeholder: "1" }), "Clients upcast the data from this version."),
-      field("Id", h("input", { name: "id", required: true, value: randomId(), ...plain }), "The idempotency key: an event with this id is stored only once, however often you retry."),
-      expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen its retention."),
+      field("Id", h("input", { name: "id", required: true, value: madeId, ...plain }), "The idempotency key: an event with this id is stored only once, however often you retry."),
+      expires && h("p", { class: "soft" }, "With its first event, a stream keeps everything for ever, unless somebody has chosen a retention for it or its basin."),
     ],
     repeatAdvice: "Press “Append” to retry: with the same id, the event is stored only once.",
     input,
@@ -117,8 +118,11 @@ function eventForm(stream, found) {
     async send(event) {
       const body = eventsBody(event)
       const { first, isRepeat, warning } = await appendEvents(stream, body).catch((error) => {
-        // An earlier attempt has stored the event, and it was erased before this retry.
-        if (error.body?.reason === "erased" && mayBeStored.has(body)) return { first: error.body.position, isRepeat: true, warning: undefined }
+        // An earlier attempt has stored the event, and it was erased before this retry. A typed id can be from an earlier append.
+        if (error.body?.reason === "erased" && mayBeStored.has(body)) {
+          if (event.id === madeId) return { first: error.body.position, isRepeat: true, warning: undefined }
+          throw new Failure(409, `It is unknown whether the event was stored: the erased event ${error.body.position} has its id. To store the data again, use a new id.`)
+        }
         if (isIndefinite(error)) mayBeStored.add(body)
         throw error
       })

@@ -169,7 +169,11 @@ impl<'a> Append<'a> {
         let call = client.call::<AppendResponse>("events", "", Some(&body), Patience::Short);
         let answer = match call.await {
             Ok(answer) => answer,
-            Err(failure) if let Some(first) = failure.stored_before_erasure => {
+            // The user's own id can be from an earlier append, and so proves nothing.
+            Err(failure)
+                if self.random_id.is_some()
+                    && let Some(first) = failure.stored_before_erasure =>
+            {
                 let last = first + self.events.len() as u64 - 1;
                 note(
                     "An attempt whose response was lost has stored this, and it was erased since.",
