@@ -380,7 +380,7 @@ async fn bad_input_is_named_and_nothing_is_stored() {
         (r#"{"type":null,"commands_before":1}"#, "has no `type`"),
         (r#"{"type":"a","metadata_base64":[]}"#, "only `leat import`"),
         (r#"{"type":""}"#, "422 invalid"),
-        (&" ".repeat(3 << 20), "too much for one append"),
+        (&" ".repeat(7 << 20), "too much for one append"),
     ] {
         user.fails("append", &format!("{{\"type\":\"a\"}}\n{second}"), part);
     }

@@ -1,6 +1,7 @@
 //! `leat export` and `leat import`.
 
 mod events;
+mod order;
 mod placeholders;
 mod repeats;
 mod reserved_name;
@@ -212,10 +213,10 @@ fn a_repeated_import_continues_and_a_trimmed_stream_keeps_its_numbers() {
 #[test]
 fn files_are_read_as_people_save_them_and_errors_name_their_line() {
     let folder = Folder::new();
-    let saved = "\u{feff}{\"body\":{\"n\":1.50},\"timestamp\":\"1970-01-01T00:00:02Z\"}\r\n \r\n{\"body\":\"b\",\"timestamp\":\"7\"}";
+    let saved = "\u{feff}{\"body\":{\"n\":1.50},\"timestamp\":\"1970-01-01T00:00:02Z\",\"seq_num\":0}\r\n \r\n{\"body\":\"b\",\"timestamp\":\"7\",\"seq_num\":1}";
     let summary = folder.ok("import demo-basin s --input input", saved);
     assert!(
-        summary.contains("Raised 1 timestamp to that of the record before (first in line 3)"),
+        summary.contains("Adjusted 1 timestamp, and kept each original in the header `original-timestamp` (first in line 3)"),
         "{summary}"
     );
     assert!(
@@ -241,7 +242,7 @@ fn files_are_read_as_people_save_them_and_errors_name_their_line() {
         ("{}", "`body` is missing"),
         ("[]", "expected one JSON object per line"),
         (r#"{"body":"","timestamp":1.8e18}"#, "`timestamp` is 1.8e18"),
-        (r#"{"body":"","seq_num":2}"#, "either all lines or none"),
+        (r#"{"body":""}"#, "either all lines or none"),
         (
             r#"{"body":"?","body_encoding":"base64"}"#,
             "`body` is not base64",
@@ -281,7 +282,20 @@ fn encrypted_streams_need_their_key_and_a_key_is_never_ignored() {
             .unwrap()
             .contains("secret")
     );
-    folder.fails("import demo-basin t", line, "--key-file");
+    folder.fails("import demo-basin t", line, "give its key with --key-file");
+    fs::write(
+        folder.0.path().join("other"),
+        format!("B{}=", "A".repeat(42)),
+    )
+    .unwrap();
+    // More lines than a batch holds go through a session.
+    for count in [1, 1_001] {
+        folder.fails(
+            "import demo-basin s --start-at 4 --key-file other",
+            &"{\"body\":\"x\"}\n".repeat(count),
+            "the key in --key-file does not decrypt its records",
+        );
+    }
     folder.ok("import plain-basin", line);
     folder.fails(
         "import plain-basin t --key-file key",
