@@ -248,7 +248,9 @@ class Handlers(TestCase):
             self.assertRaisesRegex(TypeError, "a generator", self.store.deliver, "mails", function)
             expiring = self.stream.sqs_handler(self.logged(), on_expired=function)
             self.assertRaisesRegex(TypeError, "a generator", expiring, {"Records": [{"body": body}]})
-        handler = self.stream.lambda_handler({"mails": lambda event, _: [note(event)]})
+        for lazy in [lambda *_: map(print, "a"), lambda *_: [[generator()]]]:
+            self.assertRaisesRegex(TypeError, "lazy iterator", self.store.deliver, "mails", lazy)
+        handler = self.stream.lambda_handler({"mails": lambda event, _: [[note(event)]]})
         outcome = call_lambda(handler, self.headers, self.body)[0], self.tried
         self.assertEqual(outcome, (200, [0, 1, 2]) if self.client is AsyncEventStream else (500, []))
 

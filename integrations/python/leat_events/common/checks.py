@@ -3,6 +3,12 @@
 import math
 from collections.abc import Sequence
 from datetime import timedelta
+from types import AsyncGeneratorType, GeneratorType
+
+
+def is_lazy(value: object) -> bool:
+    """Whether a value is an iterator whose code has not run. That excludes a cursor, whose statement has run."""
+    return isinstance(value, GeneratorType | AsyncGeneratorType | map | filter) or type(value).__module__ == "itertools"
 
 
 def check_names(names: Sequence[str], what: str) -> Sequence[str]:

@@ -6,10 +6,9 @@ from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple, Protocol
 
-from ..common.checks import check_choice
+from ..common.checks import check_choice, is_lazy
 from ..common.runtime import Runtime
 from ..common.surrogates import mended
 from ..common.types import Cursor, StoredEvent
@@ -149,12 +148,12 @@ async def complete(runtime: Runtime, returned: object, what: str) -> object:
     # A coroutine function may return a further coroutine.
     while isinstance(returned, Awaitable):
         returned = await runtime.result(returned, what)
-    if isinstance(returned, GeneratorType | AsyncGeneratorType):
-        raise TypeError(f"{what} has returned a generator, whose code has not run. Use a function without yield")
+    if is_lazy(returned):
+        fact = f"{what} has returned a generator or another lazy iterator, whose code has not run"
+        raise TypeError(f"{fact}. Use a loop or a list, and no yield")
     # As from `[send(item) for item in items]`.
     for item in returned if isinstance(returned, list | tuple) else []:
-        if isinstance(item, Awaitable):
-            await complete(runtime, item, what)
+        await complete(runtime, item, what)
     return returned
 
 

@@ -1,12 +1,9 @@
 """Finishes the work that `apply` or `erase` has returned instead of doing it."""
 
 from collections.abc import Awaitable, Coroutine, Iterator
-from types import AsyncGeneratorType, GeneratorType
 
+from ..common.checks import is_lazy
 from .database import RuleError, Transaction
-
-# A cursor is an iterator, too, but its statement has run.
-LAZY = (GeneratorType, AsyncGeneratorType, map, filter)
 
 
 async def complete(transaction: Transaction, returned: object) -> object:
@@ -31,6 +28,6 @@ def awaitables_in(value: object) -> Iterator[Awaitable[object]]:
             yield from awaitables_in(item)
     elif isinstance(value, Awaitable):
         yield value
-    elif isinstance(value, LAZY) or type(value).__module__ == "itertools":
+    elif is_lazy(value):
         fact = "A function of the view has returned a generator or another lazy iterator, whose code has not run"
         raise RuleError(f"{fact}. Use a loop or a list, and no yield")

@@ -9,7 +9,8 @@ const PUBLICATIONS = `
   WITH publications AS (
     SELECT nspname::text AS name, marker[1] AS view_id, marker[2] AS source, p.oid AS function_id,
       substring(prosrc FROM 'Version ([0-9a-f]+)') AS version_id,
-      substring(prosrc FROM 'maximum age ([0-9]+|Infinity)') AS max_age_ms
+      substring(prosrc FROM 'maximum age ([0-9]+|Infinity)') AS max_age_ms,
+      pg_get_userbyid(proowner) = current_user AS is_own
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace,
       regexp_match(prosrc, 'Leat view ([0-9a-f]+) in schema ([0-9a-z_]+)') AS marker
     WHERE proname = 'leat_require_tables' AND pg_has_role(proowner, 'USAGE')
@@ -47,12 +48,15 @@ export const DETACHED_NAMES = `${PUBLICATIONS}
 export const CANDIDATES = `${PUBLICATIONS}
   SELECT json_build_array(name, source, max_age_ms, ${IS_DETACHED})::text
   FROM publications p WHERE view_id = $2 AND (version_id = $3 OR starts_with(source, $4))
+    AND (is_own OR source = $1)
     AND (source != $1 OR ${IS_DETACHED})
   ORDER BY name`;
 
 /** What the schema `$1` has, apart from a publication of the view with the id `$2`. */
 export const OTHER_CONTENT = `${PUBLICATIONS}
   SELECT 'the tables of another view or stream' FROM publications WHERE name = $1 AND view_id != $2
+  UNION ALL
+  SELECT 'a publication of another role' FROM publications WHERE name = $1 AND NOT is_own
   UNION ALL
   SELECT 'the ' || pg_describe_object(classid, objid, 0)
   FROM pg_depend d JOIN pg_namespace n ON (n.tableoid, n.oid) = (d.refclassid, d.refobjid)
@@ -89,7 +93,11 @@ export const DEFINING_GATE = `
       -- Leat view %1$s in schema %2$s
       -- Version %3$s, maximum age %4$s ms
       IF are_built IS NULL THEN RETURN true; END IF;
-      IF NOT are_built THEN
+      -- Once the source is dropped, a reader could put code under its name, which would run as the owner.
+      IF NOT are_built OR NOT EXISTS (
+        SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+        WHERE nspname = %2$L AND relname = 'leat_caught_up' AND pg_get_userbyid(relowner) = current_user
+      ) THEN
         RAISE object_not_in_prerequisite_state USING
           MESSAGE = 'The published tables are being built again, or were dropped',
           HINT = 'Try again later. If the error lasts, publish the view again.';

@@ -340,7 +340,20 @@ test("row security, and a role that does not own the tables, are refused", async
   await forget("ann");
   await assert.rejects(open().publishView(define(), name), { code: "publish_refused", message: new RegExp(analyst) });
   await client.publishView(own, name);
+  // Other code has tables of its own, which the publication's role could not read.
+  const administered = define({ version: 3 });
+  await assert.rejects(open().publishView(administered, name), { code: "publish_refused", message: /another role/ });
   assert.deepEqual(await ask(`SELECT name FROM ${name}.people`), ["bob"]);
+});
+
+test("the function of a publication reads no object that another role has put in place of its tables", async (context) => {
+  const { client, view, define, analyst, reports, poolOfRole } = await setUpReports(context);
+  const schema = await schemaOf(client, view);
+  await client.erase(ANN, { views: [define({ version: 2 })] });
+  await ask(`CREATE SCHEMA ${schema} AUTHORIZATION ${analyst}`);
+  await poolOfRole.query(`CREATE VIEW ${schema}.leat_caught_up AS SELECT now() AS at`);
+  await assert.rejects(poolOfRole.query(`SELECT ${reports}.leat_require_tables(true)`), UNBUILT);
+  await ask(`DROP SCHEMA ${schema} CASCADE`);
 });
 
 test("a publication from 0.3.0 is rebuilt and taken over with its text, until the next call", async (context) => {
