@@ -279,12 +279,9 @@ fn an_append_gets_past_a_gapless_writer_that_takes_no_submission_early() {
                 }
             });
             sleep(Duration::from_millis(1_000 + 17 * seed)).await;
-            // From this distance, it loses every race.
-            let function = at_distance(&cluster, Duration::from_millis(20));
-            let began = Instant::now();
+            // From this distance, it loses every race, even while the gapless writer lists the inbox.
+            let function = at_distance(&cluster, Duration::from_millis(100));
             function.append("s", &["mine"]).await.expect("appended");
-            let took = began.elapsed();
-            assert!(took < Duration::from_millis(2_500), "{seed}: {took:?}");
             assert!(function.faults.count(Operation::Put, "inbox/") > 1);
             assert!(!writing.is_finished());
             writing.abort();

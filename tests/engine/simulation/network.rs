@@ -20,9 +20,7 @@ use super::world::{Host, START_MS, Trace, time};
 use super::{HOUR, MINUTE, SECOND, one_in, pick};
 use crate::fault::Fault;
 use crate::helpers::fake_store::latencies::EXPRESS;
-use crate::helpers::fake_store::{
-    Action, Bucket, Request, Response, Transport, epoch_in_inbox, timed,
-};
+use crate::helpers::fake_store::{Action, Bucket, Request, Response, Transport, timed};
 
 /// Longest time after which a request takes effect. Leat cleans up after those that take less than a day.
 pub(super) const LATE_MS_MAX: u64 = 20 * HOUR;
@@ -181,7 +179,7 @@ impl Connection {
     fn count_for_coverage(&self, operation: Operation, key: &str, fault: Option<Fault>) {
         let mut state = self.host.state.lock();
         state.manifest_requests += u32::from(key.contains("manifest/"));
-        if operation == Operation::Put && epoch_in_inbox(key).is_some() {
+        if operation == Operation::Put && key.contains("inbox/") && !key.ends_with("hint") {
             state.submission = Some(key.to_owned());
             let mut inbox = self.network.inbox.lock();
             inbox.submissions += 1;

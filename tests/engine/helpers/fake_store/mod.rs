@@ -27,7 +27,7 @@ use leat::store::{ETag, Fetched, ListQuery, Listed, Object, Result, Store};
 use leat::types::time::Clock;
 
 pub(crate) use self::bucket::Bucket;
-pub(crate) use self::request::{Action, Request, Response, epoch_in_inbox};
+pub(crate) use self::request::{Action, Request, Response};
 pub(crate) use self::script::Faulty;
 pub(crate) use crate::fault::Fault;
 

@@ -125,7 +125,7 @@ impl Request {
 }
 
 /// The epoch in the key of a submission, or in the prefix of an epoch.
-pub(crate) fn epoch_in_inbox(key: &str) -> Option<u64> {
+fn epoch_in_inbox(key: &str) -> Option<u64> {
     let (_, below_inbox) = key.split_once("inbox/")?;
     u64::from_str_radix(below_inbox.split('/').nth(2)?, 16).ok()
 }
