@@ -108,7 +108,7 @@ EXPRESS_GB = 17 * 1024 / 1e9
 
 # Random appends a second to one stream on functions: PUT and LIST, GET, and dollars per million for these requests and the time
 # of the functions: `measure_tail_latency_of_appends` in tests/engine.
-ONE_STREAM = {1: (1.07, 0.86, 6.4), 5: (1.42, 2.68, 9.4), 20: (2.94, 7.98, 20.2)}
+ONE_STREAM = {1: (1.08, 0.87, 6.4), 3: (1.8, 2.15, 10.9), 5: (3.26, 3.33, 19.1), 20: (3.88, 9.32, 25.3)}
 # Dollars per million appends of one process that commits each alone: `measure_contention` in tests/engine.
 LONE_WRITER = 5.23
 # Dollars per million appends, at 200 a second to 500 streams: `just bench-peer`.
@@ -151,7 +151,7 @@ WEB_ENVIRONMENTS, WEB_IDLE_SECONDS = 2, 375
 WEB_ALARM_METRICS, WEB_LIVE_READ_SECONDS = 12, 54
 # Dollars per million commands, at 20 a second on one stream. For classic functions, they pay for S3 and the time of the functions:
 # `measure_tail_latency_of_commands`. For two processes and for one, they pay for S3: `measure_few_writers`.
-SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS = 20.9, 4.01, 3.59
+SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS = 25.7, 4.01, 3.59
 
 FUNCTION_SECOND = MEMORY_GB * LAMBDA_GB_SECOND
 

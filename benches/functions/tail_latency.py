@@ -118,7 +118,7 @@ def main() -> None:
     parser.add_argument("--baseline", type=program, help="another build of Leat to compare with")
     parser.add_argument("--rates", type=positive, nargs="+", default=[1, 5, 10, 20], help="appends a second")
     parser.add_argument("--functions", type=positive, default=16, help="an append waits while all are in use")
-    parser.add_argument("--seconds", type=positive, default=200, help="duration of each round")
+    parser.add_argument("--seconds", type=positive, default=180, help="duration of each round")
     parser.add_argument("--rounds", type=positive, default=3, help="runs of each load; the table has their medians")
     add_results_option(parser)
     arguments = parser.parse_args()
