@@ -633,29 +633,34 @@ await step("encrypted streams and Durable Streams offer neither queries nor even
   await dialog.getByText("It is unknown whether this was stored.").waitFor()
 })
 
-await step("the id of an erased event is refused, unless the form retries its own append", async () => {
-  const erase = () => ask("POST", "/v1/streams/people/erase", { positions: [1] }, IN_BASIN)
-  async function register() {
+await step("the id of an erased event is refused, unless the form retries with an id that it has made", async () => {
+  async function register(id) {
     await press("Append")
     await dialog.getByLabel(/^Type/).fill("registered")
     await dialog.getByLabel(/^Data/).fill('"Ann"')
-    await dialog.getByLabel(/^Id/).fill("registered:7")
+    if (id) await dialog.getByLabel(/^Id/).fill(id)
+    await press("Append", dialog)
+  }
+  async function retryAfterErasure(position, id) {
+    const eraseAndLose = (route) =>
+      route
+        .fetch()
+        .then(() => ask("POST", "/v1/streams/people/erase", { positions: [position] }, IN_BASIN))
+        .then(() => route.abort())
+    await page.route(/people\/events$/, eraseAndLose, { times: 1 })
+    await register(id)
+    await dialog.getByText("It is unknown whether this was stored.").waitFor()
     await press("Append", dialog)
   }
   await page.keyboard.press("Escape")
   await append("people", [{ type: "opened" }])
   await go(`${STREAMS}/people`)
-  const eraseAndLose = (route) =>
-    route
-      .fetch()
-      .then(erase)
-      .then(() => route.abort())
-  await page.route(/people\/events$/, eraseAndLose, { times: 1 })
-  await register()
-  await dialog.getByText("It is unknown whether this was stored.").waitFor()
-  await press("Append", dialog)
+  await retryAfterErasure(1)
   await seen("This was already stored as event 1")
-  await register()
+  await retryAfterErasure(2, "registered:7")
+  await dialog.getByText("It is unknown whether the event was stored: the erased event 2 has its id").waitFor()
+  await page.keyboard.press("Escape")
+  await register("registered:7")
   await dialog.getByText("was erased and cannot be compared").waitFor()
 })
 
