@@ -63,10 +63,10 @@ COMMAND_HTTP_REQUESTS = 2.1
 # One append on functions with a subscription: PUT and LIST, GET, requests to SQS, invocations: `just bench-functions --seconds 45`.
 SUBSCRIPTIONS = {
     "one stream, delivered, lone appends": (3, 6.1, 4, 2),
-    "one stream, delivered, 10 a second": (1.8, 4.1, 1.3, 1.4),
+    "one stream, delivered, 10 a second": (3, 5.1, 1.4, 1.4),
     "feed, nothing to deliver, lone appends": (6, 16.1, 6, 3),
-    "feed, nothing to deliver, 10 a second to one stream": (2, 5.4, 0.2, 1.1),
-    "feed, nothing to deliver, 10 a second to 100 streams": (3.6, 12.4, 3.8, 2.3),
+    "feed, nothing to deliver, 10 a second to one stream": (4.1, 4.9, 0.3, 1.1),
+    "feed, nothing to deliver, 10 a second to 100 streams": (3.9, 14.5, 3.8, 2.3),
 }
 # The same counts for the delivery of 1,000 waiting events: `just bench-functions --only backlog`.
 BACKLOGS = {
@@ -151,7 +151,7 @@ WEB_ENVIRONMENTS, WEB_IDLE_SECONDS = 2, 375
 WEB_ALARM_METRICS, WEB_LIVE_READ_SECONDS = 12, 54
 # Dollars per million commands, at 20 a second on one stream. For classic functions, they pay for S3 and the time of the functions:
 # `measure_tail_latency_of_commands`. For two processes and for one, they pay for S3: `measure_few_writers`.
-SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS = 25.7, 4.01, 3.59
+SALE_FUNCTIONS, SALE_TWO_PROCESSES, SALE_ONE_PROCESS = 25.7, 4.12, 3.59
 
 FUNCTION_SECOND = MEMORY_GB * LAMBDA_GB_SECOND
 
