@@ -23,7 +23,9 @@ use futures::FutureExt;
 
 use crate::engine::ManifestVersion;
 use crate::storage::cas::header::State;
-use crate::storage::format::expiry::{Removable, SLACK_MS, is_empty_for_too_long, next_visit_ms};
+use crate::storage::format::expiry::{
+    Removable, SLACK_MS, is_deleted_as_empty, is_empty_for_too_long, next_visit_ms,
+};
 use crate::storage::format::feed::position::kept_from;
 use crate::storage::format::manifest::Manifest;
 use crate::storage::format::spare_chunks;
@@ -251,8 +253,7 @@ impl Visit<'_> {
         } else if is_empty && is_followed {
             self.check_subscriptions().boxed().await?
         } else if is_empty {
-            let may_end =
-                |now: &Manifest| is_empty_for_too_long(now, now_ms) && !now.header.is_followed();
+            let may_end = |now: &Manifest| is_deleted_as_empty(now, now_ms);
             let ended = self
                 .sweeper
                 .service

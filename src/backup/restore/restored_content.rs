@@ -6,7 +6,7 @@
 use crate::backup::restore::job::Job;
 use crate::backup::restore::later_records::LaterRecords;
 use crate::storage::format::durable_state::Stage;
-use crate::storage::format::expiry::{Removable, is_empty_for_too_long};
+use crate::storage::format::expiry::{Removable, is_deleted_as_empty};
 use crate::storage::format::manifest::Manifest;
 use crate::types::display::duration;
 use crate::types::{config::RetentionPolicy, durable::Lifetime};
@@ -53,7 +53,7 @@ pub(super) fn describe_expired(
         return Some("the whole stream, because its lifetime is over".to_owned());
     }
     let run = &later.supplied;
-    if run.positions.is_empty() && is_empty_for_too_long(saved, now_ms) {
+    if run.positions.is_empty() && is_deleted_as_empty(saved, now_ms) {
         return Some("the whole stream, because it is deleted when it is empty".to_owned());
     }
     let secs = saved.config.retention_policy.age_secs()?;

@@ -145,6 +145,12 @@ pub(crate) fn is_empty_for_too_long(manifest: &Manifest, now_ms: u64) -> bool {
                 .saturating_add(SLACK_MS)
 }
 
+/// Whether `delete_on_empty` ends the stream: it has been empty for too long, and has no subscription.
+#[must_use]
+pub(crate) fn is_deleted_as_empty(manifest: &Manifest, now_ms: u64) -> bool {
+    is_empty_for_too_long(manifest, now_ms) && !manifest.header.is_followed()
+}
+
 fn last_write_ms(manifest: &Manifest) -> u64 {
     manifest.log.last_arrival_ms.max(manifest.created_at_ms)
 }
@@ -403,5 +409,14 @@ mod tests {
         );
         manifest.identity = Some(UsageStream::Hours.identity());
         assert_eq!(days(&manifest, CREATED + HOUR_MS / 2), 10);
+    }
+
+    #[test]
+    fn a_subscription_keeps_an_empty_stream_from_counting_as_deleted() {
+        let mut manifest = stream();
+        manifest.config.delete_on_empty_min_age_secs = 1;
+        assert!(is_deleted_as_empty(&manifest, CREATED + DAY_MS));
+        manifest.header.toggle_followed();
+        assert!(!is_deleted_as_empty(&manifest, CREATED + DAY_MS));
     }
 }
