@@ -191,7 +191,7 @@ impl<D: Document> Put<'_, D> {
 
     /// Loads the document. `outdated` is the ETag of the base, if the store has just answered the PUT with a conflict.
     ///
-    /// That ETag leads straight to a manifest in the express store. After any other response, that store may be down,
+    /// The ETag leads straight to a manifest in the express store. After any other response, the express store may be down,
     /// so the load begins in the main store, to which the manifest may have moved.
     async fn load(&self, outdated: Option<&ETag>) -> store::Result<Fetched> {
         if let Some(etag) = outdated {

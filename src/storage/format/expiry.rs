@@ -217,7 +217,7 @@ fn expiry_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
 }
 
 /// Time at which the stream is deleted because it will have been empty for long enough. A stream with a subscription is
-/// spared, and only gets a daily check whether it still has one.
+/// spared, and only gets a daily check whether a subscription remains.
 fn emptiness_ms(manifest: &Manifest, now_ms: u64) -> Option<u64> {
     let wait_ms = match manifest.config.delete_on_empty_min_age_secs {
         0 => return None,

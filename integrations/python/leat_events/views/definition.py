@@ -200,7 +200,7 @@ class Identity(NamedTuple):
 
     @property
     def version_key(self) -> VersionKey:
-        """Its two ids are the same in the client for TypeScript."""
+        """The ids of the view and of its version are the same in the client for TypeScript."""
         version_id = sha256(self.version.encode(errors="backslashreplace")).hexdigest()
         return VersionKey(self.view_id, version_id, self.of_version)
 
