@@ -10,7 +10,7 @@ fn help(args: &[&str]) -> String {
 }
 
 /// The names and descriptions of the commands that a help lists, except for `help` itself.
-fn commands(help: &str) -> Vec<(&str, &str)> {
+pub(crate) fn commands(help: &str) -> Vec<(&str, &str)> {
     help.lines()
         .skip_while(|line| *line != "Commands:")
         .take_while(|line| !line.is_empty())

@@ -35,6 +35,7 @@ mod signals_and_pipes;
 mod store_access;
 mod sweep_and_inspect;
 mod templates;
+mod texts;
 mod throttling;
 mod transfer;
 

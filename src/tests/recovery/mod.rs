@@ -4,6 +4,7 @@
 //! time. Each function states the goal during one fault, and [`Scenario::run`] checks the recovery from it. See
 //! `docs/design/progress-tests.md`.
 
+mod background_work;
 mod clients;
 mod dead_connections;
 mod feed_obstacles;

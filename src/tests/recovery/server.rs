@@ -148,7 +148,7 @@ impl Server {
         self.leat.basin(BASIN).unwrap().stream(name).unwrap()
     }
 
-    async fn set_up(&self, method: &str, path: &str, body: Value) {
+    pub(super) async fn set_up(&self, method: &str, path: &str, body: Value) {
         let (status, body) = self.request(method, path, body.to_string()).await;
         assert!(status < 300, "{method} {path}: {status} {body:?}");
     }
@@ -185,10 +185,8 @@ impl Server {
         tokio::spawn(async move { Box::pin(sweeper.sweep(None)).await })
     }
 
-    /// The number of events that a receiver has got without a gap.
     pub(super) fn delivered(&self, url: &str) -> u64 {
-        let positions = self.receiver.next_positions.lock();
-        positions.get(url).copied().unwrap_or(0)
+        self.receiver.delivered(url)
     }
 }
 
@@ -201,8 +199,15 @@ fn for_ever() -> Value {
 }
 
 #[derive(Debug, Default)]
-struct Receiver {
+pub(super) struct Receiver {
     next_positions: Mutex<HashMap<String, u64>>,
+}
+
+impl Receiver {
+    /// The number of events that a URL has got without a gap.
+    pub(super) fn delivered(&self, url: &str) -> u64 {
+        self.next_positions.lock().get(url).copied().unwrap_or(0)
+    }
 }
 
 #[async_trait]
