@@ -118,14 +118,13 @@ pub mod api;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod backup;
 #[cfg_attr(not(clippy), doc(hidden))]
-pub mod commands;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod config;
+pub mod cli;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod engine;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod lambda;
 mod library;
+mod process;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod runtime;
 #[cfg_attr(not(clippy), doc(hidden))]
@@ -140,8 +139,6 @@ pub mod store;
 pub mod sweeper;
 #[cfg(test)]
 mod tests;
-#[cfg_attr(not(clippy), doc(hidden))]
-pub mod tools;
 #[cfg_attr(not(clippy), doc(hidden))]
 pub mod types;
 

@@ -1,4 +1,4 @@
-//! The `leat` program: chooses the memory allocator, and calls `commands::main`.
+//! The `leat` program: chooses the memory allocator, and calls `cli::main`.
 //!
 //! jemalloc finds its settings by the name of a symbol, so a wrong name still compiles, but lets the process use far more
 //! memory than its budget.
@@ -20,5 +20,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 static ALLOCATOR_SETTINGS: &[u8; 10] = b"narenas:1\0";
 
 fn main() -> ExitCode {
-    leat::commands::main()
+    leat::cli::main()
 }

@@ -47,7 +47,7 @@ use crate::api::{
     self, DecodedPath, GatewayLimits, MalformedRequest, Renewal, RequestScope, Streamed, Throttle,
     sleep_until,
 };
-use crate::config::Responses;
+use crate::cli::config::Responses;
 use crate::lambda::answer::{Answer, TooLong};
 pub(crate) use crate::lambda::delivery::{Queue, run_deliveries};
 pub(crate) use crate::lambda::embedded_metrics::EmbeddedMetrics;

@@ -8,10 +8,10 @@ use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 
-use crate::config::library::{DeliveryConfig, LibraryConfig};
-use crate::config::stores::{self, BoxError};
 use crate::engine::{self, JournalOptions};
+use crate::library::config::{DeliveryConfig, LibraryConfig};
 use crate::library::{Leat, Process, testing::TestClock};
+use crate::process::stores::{self, BoxError};
 use crate::service::Options;
 use crate::{serve, types::time::Clock};
 

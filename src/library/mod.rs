@@ -11,6 +11,7 @@
 
 mod basin;
 mod builder;
+mod config;
 mod embedded;
 mod errors;
 mod feed;
@@ -35,12 +36,12 @@ pub use feed::{Event, Events, Feed, FeedError};
 use crate::api::{
     self, Allowed, ApiOptions, Auth, BrowserAccess, HttpWebhooks, Loopback, Receivers, RootToken,
 };
-use crate::config::Stores;
-use crate::config::library::DeliveryConfig;
-use crate::config::stores::for_stores;
+use crate::cli::config::Stores;
 use crate::engine::JournalOptions;
 use crate::lambda::Queue;
+use crate::library::config::DeliveryConfig;
 use crate::library::embedded::HandlerRegistry;
+use crate::process::stores::for_stores;
 use crate::runtime::priority::Priority;
 use crate::service::subscriptions::{DeliveryRole, hand_over_deliveries};
 use crate::service::{Options, Service};

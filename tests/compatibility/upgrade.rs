@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use leat::api::{self, ApiOptions, Auth, RootToken};
+use leat::cli::inspect::Listing;
+use leat::cli::inspect::{Inspector, Report};
 use leat::runtime::progress::Progress;
 use leat::service::{Options, Service};
 use leat::storage::format::store_record::StoreRecord;
@@ -11,8 +13,6 @@ use leat::storage::startup::{self, NamedStore, OpenMode};
 use leat::storage::{key, placement::Placement};
 use leat::store::{LocalStore, Store, WithExpress, list_all};
 use leat::sweeper::{self, Sweeper};
-use leat::tools::inspect::Listing;
-use leat::tools::inspect::{Inspector, Report};
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 

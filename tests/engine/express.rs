@@ -450,10 +450,10 @@ async fn streams_that_the_express_store_has_lost_continue_from_a_copy() {
         .await
         .expect_err("the records are gone");
     assert!(error.to_string().contains("leat recover"), "{error}");
-    let config = |dry_run| leat::config::RecoverConfig { dry_run, yes: true };
+    let config = |dry_run| leat::cli::config::RecoverConfig { dry_run, yes: true };
     let busy = lost.process().faults;
     busy.inject(Operation::Replace, "manifest/", 1, Fault::Conflict);
-    leat::tools::recover::run(Arc::new(busy), config(false), &mut Vec::new())
+    leat::cli::recover::run(Arc::new(busy), config(false), &mut Vec::new())
         .await
         .expect_err("it is still lost");
     for (dry_run, says) in [
@@ -462,7 +462,7 @@ async fn streams_that_the_express_store_has_lost_continue_from_a_copy() {
         (false, "has all streams"),
     ] {
         let mut out = Vec::new();
-        leat::tools::recover::run(lost.store.clone(), config(dry_run), &mut out)
+        leat::cli::recover::run(lost.store.clone(), config(dry_run), &mut out)
             .await
             .expect("recovered");
         let out = String::from_utf8(out).expect("text");
@@ -621,11 +621,11 @@ async fn a_server_that_runs_during_the_recovery_continues_with_the_restored_stre
     {
         cluster.store.delete(&listed.key).await.expect("deleted");
     }
-    let config = leat::config::RecoverConfig {
+    let config = leat::cli::config::RecoverConfig {
         dry_run: false,
         yes: true,
     };
-    leat::tools::recover::run(cluster.store.clone(), config, &mut Vec::new())
+    leat::cli::recover::run(cluster.store.clone(), config, &mut Vec::new())
         .await
         .expect("recovered");
     let restored = cluster.process().bodies("s").await.len();

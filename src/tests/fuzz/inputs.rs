@@ -7,13 +7,13 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use prost::Message;
 
 use crate::api::{Coding, compress};
-use crate::config::tools::transfer::{ImportConfig, Scope};
+use crate::cli::transfer::flags::{ImportConfig, Scope};
+use crate::cli::transfer::import;
 use crate::runtime::progress::Progress;
 use crate::tests::fuzz::mutation::{mutate, other_bytes, other_number};
 use crate::tests::fuzz::process::{BASIN, Process, small_options};
 use crate::tests::fuzz::tree::{Envelope, Node};
 use crate::tests::fuzz::{Tally, written};
-use crate::tools::transfer::import;
 use crate::types::{name::ContainerName, record::Record};
 
 const MUTANTS_PER_CASE: u64 = 40;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::cli::repair::Repairer;
 use crate::storage::cas::header::{Document, State};
 use crate::storage::format::index::{self, Page, Ref};
 use crate::storage::format::manifest::{Manifest, PendingTrim};
@@ -16,7 +17,6 @@ use crate::tests::fuzz::scene::{MutatedStore, Scene};
 use crate::tests::fuzz::tree::{Envelope, Node};
 use crate::tests::fuzz::uses::{self, Outcomes, Use};
 use crate::tests::fuzz::{sandbox, scene_named, written};
-use crate::tools::repair::Repairer;
 use crate::types::{config::RetentionPolicy, time::Clock};
 
 const MAX: u64 = u64::MAX;

@@ -9,8 +9,12 @@ use futures::FutureExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::backup::{Backup, Copies, Expired, Mode, Selection};
-use crate::config::RecoverConfig;
-use crate::config::tools::transfer::{ExportConfig, Scope};
+use crate::cli::config::RecoverConfig;
+use crate::cli::inspect::{Inspector, Listing};
+use crate::cli::recover;
+use crate::cli::repair::Repairer;
+use crate::cli::transfer::export::Export;
+use crate::cli::transfer::flags::{ExportConfig, Scope};
 use crate::runtime::progress::Progress;
 use crate::service::walk::Container;
 use crate::storage::format::{manifest::Manifest, store_record::StoreRecord, subscription::Entry};
@@ -23,8 +27,6 @@ use crate::tests::fuzz::decoders::{container_of, manifests};
 use crate::tests::fuzz::process::{Process, small_options};
 use crate::tests::fuzz::sandbox;
 use crate::tests::fuzz::scene::{MutatedStore, Scene};
-use crate::tools::inspect::{Inspector, Listing};
-use crate::tools::{recover, repair::Repairer, transfer::export::Export};
 use crate::types::{
     id::{Incarnation, random_below},
     name::ContainerName,

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::Auth;
-use crate::config::{ExpressStore, Stores};
+use crate::cli::config::{ExpressStore, Stores};
 use crate::library::{Leat, Process};
 use crate::service::Options;
 use crate::storage::format::subscription::{HANDED_OVER, SERVERS};

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tower::ServiceExt;
 
 use crate::api::{ApiOptions, Auth};
-use crate::config::{ExpressStore, Stores};
+use crate::cli::config::{ExpressStore, Stores};
 use crate::engine::JournalOptions;
 use crate::library::{Leat, Process};
 use crate::service::{Options, subscriptions::Webhooks};

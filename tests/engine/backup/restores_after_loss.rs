@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use leat::backup::{Expired, Mode, Restored, Selection};
+use leat::cli::repair::Repairer;
 use leat::storage::key;
 use leat::store::Operation;
-use leat::tools::repair::Repairer;
 
 use crate::helpers::backups::{DAY, keeping, restore, small, whole_basin};
 use crate::helpers::cluster::{Cluster, Process, basin, name};

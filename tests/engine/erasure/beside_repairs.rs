@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use leat::cli::repair::Repairer;
 use leat::storage::{format::manifest::Manifest, key};
 use leat::store::Operation;
-use leat::tools::repair::Repairer;
 use leat::types::feed::FeedConfig;
 use leat::types::id::ObjectId;
 use leat::{Erase, Record};

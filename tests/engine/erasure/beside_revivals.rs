@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use leat::Record;
 use leat::backup::{Expired, Mode, Selection};
+use leat::cli::repair::Repairer;
 use leat::service::ServiceError as Error;
 use leat::store::Operation;
-use leat::tools::repair::Repairer;
 
 use crate::helpers::backups::{keeping, small};
 use crate::helpers::cluster::{Cluster, basin, name};

@@ -2,9 +2,9 @@
 
 use std::assert_matches;
 
+use leat::cli::repair::Repairer;
 use leat::service::ServiceError as Error;
 use leat::store::{Store, list_all};
-use leat::tools::repair::Repairer;
 use leat::types::config::RetentionPolicy;
 use leat::{Condition, Declined, NewEvent, Query};
 

@@ -273,11 +273,11 @@ async fn a_recovered_stream_appears_again_with_the_records_that_are_left() {
         for listed in server.service_list("express/").await {
             cluster.store.delete(&listed.key).await.expect("deleted");
         }
-        let config = leat::config::RecoverConfig {
+        let config = leat::cli::config::RecoverConfig {
             dry_run: false,
             yes: true,
         };
-        leat::tools::recover::run(cluster.store.clone(), config, &mut Vec::new())
+        leat::cli::recover::run(cluster.store.clone(), config, &mut Vec::new())
             .await
             .expect("recovered");
         let process = crate::helpers::journals::function(&cluster);
@@ -475,11 +475,11 @@ async fn a_subscription_of_a_recovered_stream_fails_until_it_gets_a_position() {
     for listed in server.service_list("express/").await {
         cluster.store.delete(&listed.key).await.expect("deleted");
     }
-    let config = leat::config::RecoverConfig {
+    let config = leat::cli::config::RecoverConfig {
         dry_run: false,
         yes: true,
     };
-    leat::tools::recover::run(cluster.store.clone(), config, &mut Vec::new())
+    leat::cli::recover::run(cluster.store.clone(), config, &mut Vec::new())
         .await
         .expect("recovered");
     let process = crate::helpers::journals::function(&cluster);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leat::tools::repair::Repairer;
+use leat::cli::repair::Repairer;
 use leat::{Leat, Model, QueryItem};
 use serde_json::Value;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use leat::cli::inspect::Inspector;
 use leat::runtime::progress::Progress;
 use leat::storage::cas::document::load;
 use leat::storage::cas::header::State;
@@ -16,7 +17,6 @@ use leat::storage::format::store_record::StoreRecord;
 use leat::storage::key::{self, StreamKind};
 use leat::storage::placement::Placement;
 use leat::store::{ListQuery, Store};
-use leat::tools::inspect::Inspector;
 use leat::types::id::Incarnation;
 use leat::types::name::{BasinName, BucketName};
 

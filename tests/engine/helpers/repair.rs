@@ -3,10 +3,10 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use leat::backup::Backup;
+use leat::cli::repair::Repairer;
 use leat::engine::Options;
 use leat::storage::format::manifest::Manifest;
 use leat::store::{Operation, Store, list_all};
-use leat::tools::repair::Repairer;
 use leat::types::time::Clock;
 
 use crate::helpers::cluster::{Cluster, Process, SMALL, name};

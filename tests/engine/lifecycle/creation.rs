@@ -4,12 +4,12 @@ use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leat::cli::inspect::Inspector;
 use leat::runtime::progress::Progress;
 use leat::service::ServiceError as Error;
 use leat::storage::format::{due_marker::DueMarker, store_record::StoreRecord};
 use leat::storage::key::{self, CatalogEntry};
 use leat::store::{Counts, Operation};
-use leat::tools::inspect::Inspector;
 use leat::types::config::{
     BasinConfig, Patch, RetentionPolicy, StreamConfigLayer, StreamConfigPatch,
 };

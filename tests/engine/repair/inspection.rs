@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use leat::cli::inspect::Listing;
+use leat::cli::inspect::Report;
 use leat::runtime::progress::Progress;
 use leat::store::Operation;
-use leat::tools::inspect::Listing;
-use leat::tools::inspect::Report;
 use leat::types::name::ContainerName;
 use leat::types::time::monotonic;
 

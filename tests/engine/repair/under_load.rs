@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use leat::cli::inspect::Inspector;
 use leat::engine::Options;
 use leat::runtime::progress::Progress;
 use leat::storage::format::store_record::StoreRecord;
-use leat::tools::inspect::Inspector;
 use leat::types::id::{Incarnation, random_below};
 use leat::types::time::monotonic;
 

@@ -1,8 +1,8 @@
 //! Every position of a subscription belongs to one history, and its receiver learns of another one.
 
+use leat::cli::repair::Repairer;
 use leat::engine;
 use leat::store::{Object, Store, list_all};
-use leat::tools::repair::Repairer;
 use leat::types::time::Clock;
 use serde_json::{Value, json};
 

@@ -6,12 +6,12 @@ use futures::FutureExt;
 use serde_json::{Value, json};
 
 use crate::backup::{Backup, Copies, Expired, Mode, Selection};
-use crate::config::stores::{BoxError, TRANSFER_WRITE_TIMEOUT};
+use crate::cli::repair::Repairer;
+use crate::process::stores::{BoxError, TRANSFER_WRITE_TIMEOUT};
 use crate::runtime::priority::Priority;
 use crate::service::{Options, Service};
 use crate::storage::startup::{self, OpenMode};
 use crate::store::{Retrying, SimulatedBucket, Store};
-use crate::tools::repair::Repairer;
 use crate::types::time::Clock;
 
 /// The backup lies in the same bucket as the store, so that its requests get faults, too.

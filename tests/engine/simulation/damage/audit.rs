@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leat::backup::{Backup, Expired, Mode, Selection};
+use leat::cli::inspect::Inspector;
 use leat::engine::Engine;
 use leat::runtime::progress::Progress;
 use leat::service::{Service, ServiceError as Error};
@@ -13,7 +14,6 @@ use leat::storage::format::{basin::BasinRecord, identity::Identity, manifest::Ma
 use leat::storage::key::StreamKind;
 use leat::storage::placement::Placement;
 use leat::store::{Store, memory};
-use leat::tools::inspect::Inspector;
 use leat::types::id::Incarnation;
 use leat::types::record::{ReadLimits, SequencedRecord};
 use leat::types::time::{Clock, rfc3339_ms};

@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use leat::backup::{Backup, Copies, Expired, FeedUse, Gaps, Mode, Selection, Untrim};
+use leat::cli::repair::Repairer;
 use leat::runtime::progress::Progress;
 use leat::service::Service;
 use leat::store::Store;
-use leat::tools::repair::Repairer;
 use leat::types::time::{Clock, rfc3339_ms};
 
 use super::audit::inspector;
@@ -218,7 +218,7 @@ impl Operator {
 }
 
 /// Like `leat repair --yes`. The text has the plans that were carried out.
-async fn repair(repairer: &Repairer) -> leat::tools::inspect::Result<Report> {
+async fn repair(repairer: &Repairer) -> leat::cli::inspect::Result<Report> {
     let mut text = String::new();
     let mut last = String::new();
     for _ in 0..12 {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use leat::cli::repair::Repairer;
 use leat::service::Service;
 use leat::storage::key;
 use leat::storage::placement::Placement;
-use leat::tools::repair::Repairer;
 use leat::types::machine::{Machine, simulate};
 use leat::types::time::{Clock, monotonic};
 use leat::{EventRead, History, SequencedRecord};
